@@ -1,1 +1,1 @@
-"""The deterministic simulation: workers, shards and clients in one process, from a seed."""
+"""A deterministic simulation that runs workers, shards and clients in one process from a seed."""

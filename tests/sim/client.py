@@ -1,4 +1,4 @@
-"""A simulated client: sends random pipelines in random pieces, checks each reply as it comes."""
+"""A simulated client that sends random pipelines in random pieces and checks every reply."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """One connection; it is also its session's driver."""
+    """A connection that sends `quota` random commands on its own keys, and checks the replies.
+
+    It also stands in for the socket, as the driver of its server-side session.
+    """
 
     def __init__(self, world: World, worker: SimWorker, number: int, quota: int) -> None:
         self.world = world
@@ -24,13 +27,14 @@ class Client:
         self.requests = Requests(self.random, b"c%d" % number, world.options.tags)
         self.model = Model(world.deaths_of)
         self.quota = quota
-        self.waiting: deque[Request] = deque()  # sent, at least in part, and unanswered
-        self.unsent: deque[tuple[bytes, list[Request]]] = deque()  # chunks, what each completes
+        self.waiting: deque[Request] = deque()  # generated, and not yet answered
+        # Pieces of the pipeline, each with the requests whose last byte it contains.
+        self.unsent: deque[tuple[bytes, list[Request]]] = deque()
         self.received = bytearray()
         self.closed = False
         self.abandoned: list[Request] = []  # unanswered when it hung up
         self.answered = 0
-        self.session: Any = worker.host.dispatcher.open_session(number + 1)  # 0: an internal one
+        self.session: Any = worker.host.dispatcher.open_session(number + 1)  # ID 0 is internal
         self.session.driver = self
         self.sending = False
         self.expected: dict[bytes, object] | None = None
@@ -44,7 +48,10 @@ class Client:
             self.check()
 
     def close_session(self, session: Any) -> None:
-        """The server hangs up, which it may do only over a write that may be lost."""
+        """Handle a disconnect by the server, and fail the run unless a shard crash justifies it.
+
+        A crash justifies it if a write, a large reply or the commit of a batch may have been lost.
+        """
         session.closed_by_driver()
         self.world.note(f"{self.name} is disconnected")
         if session not in self.worker.host.lost_batches and not any(
@@ -90,7 +97,7 @@ class Client:
             self.world.clock.after(self.random.randrange(300), self.send)
 
     def send(self) -> None:
-        """One piece arrives at the worker."""
+        """Deliver the next piece of the pipeline to the worker."""
         self.sending = False
         if self.closed or not self.unsent:
             return
@@ -114,7 +121,7 @@ class Client:
             self.gone()
 
     def check(self) -> None:
-        """Take the replies that are complete; each must be one of those that are right."""
+        """Consume the complete replies received so far. Fail the run if the model rules one out."""
         while self.received:
             if not self.waiting or self.waiting[0].sent_us is None:
                 self.world.fail(f"{self.name} got {bytes(self.received[:80])!r} unasked")
@@ -127,7 +134,7 @@ class Client:
             elif head.startswith(LOADING) and self.world.shard_was_down(self, request):
                 reply = LOADING
             elif any(one.startswith(head) for one in [*outcomes, LOADING]):
-                return  # the rest has to come
+                return  # the reply is incomplete
             else:
                 wanted = " or ".join(repr(one[:60]) for one in outcomes)
                 self.world.fail(

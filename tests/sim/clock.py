@@ -1,4 +1,4 @@
-"""Virtual time: a queue of events for the world, and an event loop for a worker's coroutines."""
+"""Virtual time: the simulation's event queue, and an asyncio event loop that runs on it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ START_MS = 1_700_000_000_000
 
 
 class Clock:
-    """Events in the order of their time; those of one moment in the order they were added."""
+    """A virtual clock that runs events in time order, and simultaneous ones in FIFO order."""
 
     def __init__(self) -> None:
         self.now_us = 0
@@ -35,7 +35,7 @@ class Clock:
         self.at(self.now_us + delay_us, event)
 
     def step(self) -> bool:
-        """Let the next event happen; False when there is none."""
+        """Advance to the next event and run it. Return False if no event is left."""
         if not self.events:
             return False
         due_us, _, event = heapq.heappop(self.events)
@@ -45,16 +45,19 @@ class Clock:
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """An event loop that runs what is ready when it is told to, in order, and never waits."""
+    """An event loop that never waits, and runs its ready callbacks only in `run_ready`.
+
+    It calls `wake` when a timer fires. The owner must then arrange a call of `run_ready`.
+    """
 
     is_simulated = True  # disk jobs run without a thread
 
     def __init__(self, clock: Clock | None = None, wake: Callable[[], object] = int) -> None:
         self.clock = clock
-        self.wake = wake  # somebody owes a `run_ready`
+        self.wake = wake
         self.ready: deque[asyncio.Handle] = deque()
-        self.abandoned = False  # the world has ended in the middle
-        self.failure: BaseException | None = None  # of a task that nobody awaits
+        self.abandoned = False  # the process was killed or the run was aborted
+        self.failure: BaseException | None = None  # raised by a callback or an unawaited task
 
     def get_debug(self) -> bool:
         return False
@@ -110,9 +113,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return asyncio.Task(coroutine, loop=self, **options)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """A callback or task failed, which is the end of the run. What is left over is not news.
+        """Save a callback's or task's exception for `run_ready`, unless the loop is abandoned.
 
-        A task tells this while it is freed, where nothing can be raised.
+        It cannot be raised here, because a task reports its exception from its destructor.
         """
         if "exception" in context and not self.abandoned:
             self.failure = context["exception"]

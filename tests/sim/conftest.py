@@ -1,4 +1,4 @@
-"""A seed must decide the whole run, so slot migration and replication see simulated time."""
+"""Gives slot migration and replication a simulated clock, so that a seed determines the run."""
 
 import itertools
 from types import SimpleNamespace
@@ -16,7 +16,7 @@ from sessions.host import clients
 from shards.migration import moving
 from tests.sim.clock import Clock
 
-WORK_SECONDS = 0.00002  # between two looks at the performance counter
+WORK_SECONDS = 0.00002  # how far perf_counter advances with each call
 
 
 @pytest.fixture(autouse=True)

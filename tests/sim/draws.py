@@ -11,7 +11,7 @@ POOL_MAX = 21  # `Random.sample` uses another algorithm for some longer sequence
 
 
 class Draws(Random):
-    """Yields the same numbers as `Random` for the same seed."""
+    """An RNG that yields the same numbers as `Random` for the same seed, but faster."""
 
     def randrange(self, start: int, stop: int | None = None) -> int:  # type: ignore[override]
         if stop is None:

@@ -1,4 +1,4 @@
-"""Planted faults: networks that break one promise each, which the simulation has to notice."""
+"""Faulty networks, each of which breaks one guarantee, to check that the simulation notices."""
 
 from __future__ import annotations
 
@@ -19,12 +19,15 @@ from tests.support.envelopes import (
 
 
 def is_main(link: MemoryLink) -> bool:
-    """Not a bulk link: a shard that is given another command's bytes ends its process at once."""
+    """Return whether `link` is a main link, as opposed to a bulk link for large values.
+
+    Faults spare the bulk links, because a shard exits if it receives another command's payload.
+    """
     return ".bulk" not in link.name
 
 
 class SwappingNetwork(Network):
-    """Now and then a message overtakes the one before it on its link."""
+    """Occasionally lets a message overtake the previous one on its link."""
 
     def arrival_us(self, link: MemoryLink, data: bytes) -> int:
         last = self.last_us.get(link.name, 0)
@@ -35,7 +38,7 @@ class SwappingNetwork(Network):
 
 
 class LosingNetwork(Network):
-    """Now and then a message is lost."""
+    """Occasionally drops a message."""
 
     def carry(self, link: MemoryLink, data: bytes) -> None:
         if is_main(link) and self.random.random() < 0.02:
@@ -45,7 +48,10 @@ class LosingNetwork(Network):
 
 
 class RepeatingNetwork(Network):
-    """Now and then a reply is delivered twice. A repeated request is dropped by its position."""
+    """Occasionally delivers a reply message twice.
+
+    It duplicates no requests, because a shard ignores those whose position it has already passed.
+    """
 
     def carry(self, link: MemoryLink, data: bytes) -> None:
         super().carry(link, data)
@@ -55,7 +61,7 @@ class RepeatingNetwork(Network):
 
 
 class DeafeningNetwork(Network):
-    """No shard ever hears what was read of its replies."""
+    """Drops every message in which a worker acknowledges a shard's replies."""
 
     def carry(self, link: MemoryLink, data: bytes) -> None:
         if is_main(link) and data[0] == MESSAGE_READ:
@@ -65,7 +71,7 @@ class DeafeningNetwork(Network):
 
 
 class BabblingNetwork(Network):
-    """One reply is for a client that nobody knows, once `babbles` is set."""
+    """Readdresses one reply to a client that does not exist, once `babbles` is set."""
 
     babbles = False
 
@@ -85,7 +91,7 @@ class BabblingNetwork(Network):
 
 
 class MisplacingNetwork(Network):
-    """Two replies to one client change places, as if the ring let them out in the wrong order."""
+    """Swaps two replies to the same client, as if the server had sent them in the wrong order."""
 
     def carry(self, link: MemoryLink, data: bytes) -> None:
         super().carry(link, self.misplaced(data) if is_main(link) else data)
@@ -108,9 +114,9 @@ class MisplacingNetwork(Network):
 
 
 class HauntedNetwork(Network):
-    """What was on its way to a shard that died comes to its next incarnation.
+    """Delivers the messages that were in flight to a crashed shard to its replacement.
 
-    With `forging`, it also bears the new epoch, so that only the links could have kept it away.
+    With `forging`, they also get the new epoch, so that the shard cannot recognize them as stale.
     """
 
     forging = False
@@ -143,5 +149,5 @@ class ForgingNetwork(HauntedNetwork):
 
 
 def world_with(network: type[Network]) -> type[World]:
-    """A World whose network is this one."""
+    """Return a subclass of World that uses the given network class."""
     return type("FaultyWorld", (World,), {"network_type": network})

@@ -1,8 +1,9 @@
-"""What a client may be told: exact semantics of the commands used, over sets of possible values.
+"""A model of one client's keys, which computes the replies that the client may receive.
 
-A key is usually known exactly. It is one of several things after a connection was lost (each
-unanswered write was executed, or was not), and while a shard's death may or may not have come
-before a command. A `Possible` is a value and how many deaths of its slot it has lived through.
+A key's value is usually known exactly. It has several possible values after a lost connection,
+because each unanswered write may or may not have run. The same is true if a shard crashed, and lost
+its data, either before or after a command. A `Possible` pairs a value with the number of crashes of
+its shard that it already accounts for.
 """
 
 from __future__ import annotations
@@ -34,21 +35,21 @@ def integer(number: int) -> bytes:
 
 @dataclass(slots=True)
 class Request:
-    """One command: its bytes, its keys, and what it does to their values."""
+    """A command, with its encoded form, its keys and its effect on their values."""
 
     text: str  # for the trace
     raw: bytes
     keys: tuple[Key, ...]
     effect: Effect
     writes: bool = False
-    large: bool = False  # its reply may come by the bulk link
+    large: bool = False  # its reply may be large enough for the bulk link
     sent_us: int | None = None  # when its last byte had reached the worker
     closes: bool = False
 
 
 @dataclass(slots=True)
 class Model:
-    """The keys of one client."""
+    """The possible values of one client's keys."""
 
     deaths: Callable[[bytes], list[int]]  # by key name: when its slot's contents were lost
     values: dict[Key, frozenset[Possible]] = field(default_factory=dict)
@@ -57,7 +58,7 @@ class Model:
         return self.values.get(key, frozenset({(None, 0)}))
 
     def now(self, key: Key, sent_us: int) -> list[Possible]:
-        """What a command sent at that time may have found."""
+        """Return the states in which a command sent at `sent_us` may have found `key`."""
         deaths = self.deaths(key[1])
         least = sum(1 for death in deaths if death <= sent_us)
         found: dict[Possible, None] = {}
@@ -67,7 +68,7 @@ class Model:
         return sorted(found, key=lambda one: (one[1], one[0] or b"", one[0] is None))
 
     def outcomes(self, request: Request) -> dict[bytes, dict[Key, set[Possible]]]:
-        """Every reply that would be right, with what the keys hold then."""
+        """Map each valid reply to `request` to the states that its keys may have afterwards."""
         assert request.sent_us is not None
         found: dict[bytes, dict[Key, set[Possible]]] = {}
         for state in product(*(self.now(key, request.sent_us) for key in request.keys)):
@@ -82,7 +83,7 @@ class Model:
             self.values[key] = frozenset(possible)
 
     def may_have_run(self, request: Request) -> None:
-        """A command whose reply will never come."""
+        """Record that `request` will never get a reply, so it may or may not have taken effect."""
         if request.writes:
             for after in self.outcomes(request).values():
                 for key, possible in after.items():

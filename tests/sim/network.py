@@ -1,4 +1,4 @@
-"""When messages arrive: late, in order on their link, in any order between links."""
+"""A simulated network that delays messages at random, but keeps their order within each link."""
 
 from __future__ import annotations
 
@@ -11,19 +11,22 @@ from tests.sim.clock import Clock
 
 
 class Network:
-    """All links of a world. Faulty ones are subclasses: see tests/sim/faults.py."""
+    """Carries the messages between workers and shards. faults.py has faulty subclasses."""
 
     def __init__(self, clock: Clock, random: Random) -> None:
         self.clock = clock
         self.random = random
         self.last_us: dict[str, int] = {}
         self.wake: dict[str, Callable[[], None]] = {}
-        self.faults = 0  # how many were planted
+        self.faults = 0  # how many faults a subclass has injected
 
     def pair(
         self, name: str, wake_first: Callable[[], None], wake_second: Callable[[], None]
     ) -> tuple[MemoryLink, MemoryLink]:
-        """A link's two ends; whose turn it is after a delivery is called `wake`."""
+        """Create a link and return its two ends.
+
+        `wake_first` and `wake_second` are called when a message arrives at the respective end.
+        """
         first, second = MemoryLink.pair(name, self.carry)
         self.wake[first.name] = wake_first
         self.wake[second.name] = wake_second

@@ -1,4 +1,4 @@
-"""The other end of a simulated server's replication link: a model that only knows INCR."""
+"""Model replicas and primaries for a simulated server to talk to. Their data is INCR counters."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class ModelReplica(asyncio.Protocol):
         self.is_online = False
 
     def attach(self, server: Server) -> bytes:
-        """Send PSYNC. Returns the error if it is refused."""
+        """Start replicating from `server`. Return the error reply if it refuses PSYNC, else b""."""
         reply = server.result_of(server.admin([b"PSYNC", b"?", b"-1"], {}))
         if reply.startswith(b"-"):
             return reply
@@ -69,7 +69,7 @@ class ModelReplica(asyncio.Protocol):
                     self._acknowledge()
 
     def _sync(self, data: bytes) -> bytes:
-        """Returns the start of the stream."""
+        """Parse the reply to PSYNC and any snapshot. Return the stream bytes that follow them."""
         self.input += data
         if found := CONTINUE.match(self.input):
             end = found.end()
@@ -95,7 +95,7 @@ class ModelReplica(asyncio.Protocol):
 
 
 class ModelPrimary(asyncio.Protocol):
-    """Accepts any partial resync at PORT."""
+    """A fake primary that listens on PORT and accepts every partial resync."""
 
     def __init__(self, server: Server) -> None:
         server.listeners[PORT] = server.loop, lambda: self

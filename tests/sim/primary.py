@@ -1,4 +1,4 @@
-"""A simulated server whose stream is merged at random moments and applied by a replica."""
+"""A simulated primary whose shards' streams are merged at random times and applied by a replica."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ MERGE_CHANCE = 0.1
 
 
 class Script(Sharer):
-    """A client that sends the given pipelines, each when the one before is answered."""
+    """A client that sends the given pipelines, each after the previous one has been answered."""
 
     def __init__(
         self, world: Primary, pipelines: Iterable[Sequence[Call]], worker: Any = None
@@ -45,7 +45,7 @@ class Script(Sharer):
         return self.pipelines.pop(0)
 
     def flush_session(self, session: Any) -> None:
-        """A large reply can arrive in pieces."""
+        """Process only complete replies, because a large one can arrive in pieces."""
         splitter = self.splitters.setdefault(session, ReplySplitter())
         splitter.feed(session.take_output())
         whole = b"".join(iter(splitter.take, None))
@@ -56,7 +56,10 @@ class Script(Sharer):
 
 
 class Primary(MovingWorld):
-    """`on_applied` is called after each command or transaction that the replica applies."""
+    """A sharded primary, together with a single-shard replica that applies its stream.
+
+    `on_applied` is called after each command or transaction that the replica applies.
+    """
 
     def __init__(self, seed: int, directory: Path, ring_bytes: int = 4096) -> None:
         super().__init__(seed, Options(clients=0, deaths=0, hang_ups=0), directory, moves=0)
@@ -73,7 +76,7 @@ class Primary(MovingWorld):
         self.full_sync()
 
     def topology(self) -> Topology:
-        """With a replicator, cross-shard writes take locks, which the merger relies on."""
+        """Add a replicator, so that cross-shard writes take the locks that the merger relies on."""
         topology = super().topology()
         topology.workers.append((REPLICATOR, 1))
         return topology
@@ -118,7 +121,7 @@ class Primary(MovingWorld):
         self.on_applied()
 
     def drain(self) -> None:
-        """Merge until no published record is left."""
+        """Merge and apply the stream until the shards have no published record left."""
         self.merge()
         while not self.merger.idle:
             unflushed = [producer for producer in self.producers if not producer.flush()]
@@ -126,7 +129,7 @@ class Primary(MovingWorld):
             assert unflushed or self.merger.merged >= self.rounds.latest() or self.clock.step()
 
     def run_until(self, condition: Callable[[], object] = bool) -> None:
-        """Run until the condition holds or nothing is left to happen."""
+        """Run until `condition` holds or no event is left, merging the stream at random times."""
         while not condition() and self.clock.step():
             if self.random.random() < MERGE_CHANCE:
                 self.merge()
@@ -150,7 +153,7 @@ class Primary(MovingWorld):
         self.run_until()
 
     def finish(self) -> None:
-        """Run to the end. The replica must then have the same keys, expired ones included."""
+        """Run to the end, then check that the replica has the same keys, including expired ones."""
         self.run_until()
         live(self, self.scripts)
         assert all(job.state == "done" for job in self.jobs)

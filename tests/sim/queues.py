@@ -1,8 +1,8 @@
-"""Clients wait for elements of lists on all shards; others push them, whatever else happens.
+"""A job queue workload: some clients block on lists on all shards, and others push to them.
 
-Each element is pushed once and acknowledged. In the end it is in one list, or was given to one
-client, or to one that had gone before it was told. Without deaths none is lost: what was given to
-nobody is still there. Nobody waits for ever while there is something for him.
+Every element is unique. In the end it must be in exactly one list, or have been popped by exactly
+one client. It may only be missing if a shard crashed, or if the client that popped it lost its
+connection before the reply. No client may still be blocked.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.support.resp_client import parse
 
 
 class Queues:
-    """Lists that some push to, some wait for, and some move elements between."""
+    """Generates pushes, blocking pops and blocking moves, and tracks where each element goes."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -77,14 +77,14 @@ class Queues:
         assert set(every) <= self.sent
         if self.world.deaths:
             return
-        # What a client was given that had gone, or whose worker had, was taken for it.
+        # A pop without a reply, after a hang-up or worker crash, may have taken up to two elements.
         lost = self.pushed - set(every)
         unanswered = sum(1 for sharer in waiting for call in sharer.unknown if call[0] != "LLEN")
         assert len(lost) <= 2 * unanswered + 2 * hang_ups
 
 
 def push_and_wait(world: World, options: Options) -> None:
-    """Let clients do so until all of them are done, with the trouble that the options name."""
+    """Run the workload to the end with the faults in `options`, and check the result."""
     queues = Queues(world)
     pushing = [
         Sharer(world, world.random.choice(world.workers), number, queues.push, queues.heard)

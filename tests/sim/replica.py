@@ -1,4 +1,4 @@
-"""A simulated replica: the last worker of a world applies a stream that arrives in pieces."""
+"""A simulated replica, whose last worker applies a replication stream that arrives in pieces."""
 
 from __future__ import annotations
 

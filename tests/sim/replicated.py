@@ -58,7 +58,7 @@ PATIENCE_US = 20_000_000
 
 
 class WorkerProcess(Worker, SimHost):
-    """A worker's control messages, on a host without sockets."""
+    """A simulated worker that handles control messages with the real code, but has no sockets."""
 
     connect, disconnect = SimHost.connect, SimHost.disconnect
     connection_closed, report_sample = SimHost.connection_closed, SimHost.report_sample
@@ -104,14 +104,18 @@ class SimSupervisor:
         self.everyone = coordinators + shards
 
     def add_replicator(self) -> None:
-        """It always runs here."""
+        """Do nothing, because the simulated replicator is always running."""
 
     def is_deaf(self, child: Any) -> bool:
         return child.is_stuck
 
 
 class Server(World):
-    """Starts from `data`, saved at `position`. Directives are given with underscores."""
+    """A simulated server with a router, two workers, three shards and a replicator.
+
+    It starts as if it had loaded `data` from a snapshot taken at the replication position
+    `position`. `directives` are configuration settings, with underscores in place of hyphens.
+    """
 
     def __init__(
         self,
@@ -132,7 +136,7 @@ class Server(World):
         self.recordings: dict[int, Recording] = {}
         self.loop = self.new_loop()
         self.has_aof = False
-        self.snapshot_chunks = 0  # of padding
+        self.snapshot_chunks = 0  # chunks of padding to add to each snapshot
         self.supervisor: Any = SimSupervisor(self.sockets.name)
         self.supervisor.plan.page = SimpleNamespace(shard=self.published)
         self.refusals = Refusals(self.supervisor)
@@ -170,7 +174,7 @@ class Server(World):
         self.sockets.cleanup()
 
     def published(self, shard: int, name: str) -> int:
-        """As in the page that all processes share."""
+        """Return a shard's key count, which a real router reads from shared memory."""
         assert name == "keys"
         return self.shards[shard].keyspace.total_size
 
@@ -236,7 +240,10 @@ class Server(World):
             (recording.follow if message["on"] else recording.stop)()
 
     def crash(self, index: int, unpublished: Call = ("PING",)) -> None:
-        """A shard dies after it has logged a last write, and its successor starts at once."""
+        """Kill shard `index` and restart it at once. It keeps its data only if `has_aof` is set.
+
+        The shard first runs the command `unpublished`, which never reaches the replication stream.
+        """
         self.recordings[index].stop()
         self.shards[index].run(list(unpublished))
         logged = self.data if self.has_aof else {}
@@ -284,7 +291,7 @@ class Server(World):
 
     @contextlib.asynccontextmanager
     async def _snapshot(self, *, on_cut: Any, record: bool, **_: Any) -> AsyncIterator[Rdb]:
-        """No write may be in flight at its start."""
+        """Yield a JSON snapshot for a full sync. No write may be in flight when it starts."""
         await self.replicator.stream._at_cut(on_cut, record)
         data = json.dumps(self.data).encode()
 

@@ -1,4 +1,4 @@
-"""Random commands of one client, each with its exact effect."""
+"""Generates random commands for a simulated client, each with a model of its exact effect."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ def number(value: Value) -> int | None:
 
 
 class Requests:
-    """The commands of one connection; names of keys begin with its own prefix."""
+    """Generates the commands of one connection.
+
+    All key names start with `prefix`, and use one of `tags` different hash tags.
+    """
 
     def __init__(self, random: Random, prefix: bytes, tags: int) -> None:
         self.tags = TAGS[:tags]
@@ -230,7 +233,7 @@ class Requests:
 
         return self.make([b"COPY", *names], names, effect, True)
 
-    # No shard
+    # Commands that the worker answers itself
 
     def ping(self) -> Request:
         return self.make([b"PING"], [], lambda now: (b"+PONG\r\n", now), False)

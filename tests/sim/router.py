@@ -1,5 +1,4 @@
-"""The part of a router that moves slots, in a world whose processes
-may die."""
+"""Adds the router's slot migration to the simulation, in which processes may crash at any time."""
 
 from __future__ import annotations
 
@@ -27,23 +26,23 @@ from tests.sim.world import Options, SimShard, SimWorker, World
 from tests.support.slots import SLOTS
 
 DELAY_US_MAX = 400
-"""Of a control message; those to one process arrive in their order."""
+"""The longest random delay of a control message. Messages to one process stay in order."""
 
 
 class Control:
-    """The router's end of the control link to one incarnation of a process."""
+    """The router's end of the control link to a process. A restarted process gets a new one."""
 
     def __init__(self, world: MovingWorld, process: SimShard | SimWorker) -> None:
         self.world = world
         self.process = process
         self.waiting: list[asyncio.Future[Any]] = []
-        self.answers: list[Any] = []  # that take a while
-        self.arrived_us = 0  # when the last message does, or the process has time for one
-        self.begun: list[Any] = []  # what answers a message by and by
+        self.answers: list[Any] = []  # the coroutines of asynchronous request handlers
+        self.arrived_us = 0  # the next message is delivered after this time
+        self.begun: list[Any] = []  # the same coroutines as in `answers`
         self.sent: Callable[[ToChild], object] = lambda message: None
 
     def post(self, event: Callable[[], object]) -> None:
-        """Let something happen in the process after all that it was sent before."""
+        """Run `event` after a random delay, and after all earlier messages to this process."""
         now = self.world.clock.now_us + self.world.random.randrange(1, DELAY_US_MAX)
         self.arrived_us = max(self.arrived_us + 1, now)
         self.world.clock.at(self.arrived_us, lambda: event() if self.process.alive else None)
@@ -93,10 +92,10 @@ class Control:
         self.world.clock.after(self.world.random.randrange(1, DELAY_US_MAX), arrive)
 
     def close(self) -> None:
-        """The process has died."""
+        """Fail all pending requests, because the process has died."""
         for answer in self.answers:
             if inspect.getcoroutinestate(answer) == inspect.CORO_CREATED:
-                answer.close()  # it did not come to that
+                answer.close()  # it never started
         for future in self.waiting:
             if not future.done():
                 future.set_exception(ControlClosed())
@@ -104,11 +103,11 @@ class Control:
                 self.world.wake(self.world.loop)
         for answer in self.begun:
             if inspect.iscoroutine(answer) and inspect.getcoroutinestate(answer) == "CORO_CREATED":
-                answer.close()  # its turn never comes
+                answer.close()  # it will never run
 
 
 class Child:
-    """One worker or shard, through all its incarnations."""
+    """The router's handle on the worker or shard `group[index]`. It stays valid across restarts."""
 
     joined = True
     leaving = False
@@ -121,7 +120,7 @@ class Child:
 
     @property
     def epoch(self) -> int:
-        """It counts up with a death, as does that of the next one who is born."""
+        """The epoch of the process or, if it is dead, the epoch that its replacement will have."""
         process = self.group[self.index]
         return int(process.epoch) + (not process.alive)
 
@@ -135,7 +134,7 @@ class Child:
 
 
 class SimSupervisor:
-    """What SlotMover asks of actors.supervisor.Supervisor."""
+    """A stand-in for the parts of the router's Supervisor that SlotMover uses."""
 
     def __init__(self, world: MovingWorld) -> None:
         self.world = world
@@ -151,7 +150,7 @@ class SimSupervisor:
         self.client_holders = self.coordinators = self.workers
 
     def figure(self, shard: int, name: str) -> int:
-        """As in the page that all processes share."""
+        """Return the shard's stat `name`, which a real router reads from shared memory."""
         return int(getattr(self.world.shards[shard].keyspace, name))
 
     async def ask(self, children: Sequence[Child], message: ToChild, _: float = 0) -> list[Any]:
@@ -167,7 +166,7 @@ class SimSupervisor:
 
 
 class ShardLoop(VirtualLoop):
-    """One whose tasks go on whenever a shard has done something for them."""
+    """An event loop that calls `wake` for every new callback, so that its tasks keep running."""
 
     def call_soon(self, callback: Callable[..., object], *args: Any, **given: Any) -> Any:  # type: ignore[override]
         handle = super().call_soon(callback, *args, **given)
@@ -176,7 +175,7 @@ class ShardLoop(VirtualLoop):
 
 
 class MovingWorld(World):
-    """A world whose slots change their shards, whoever dies meanwhile."""
+    """A simulation that starts `moves` slot migrations at random times."""
 
     def __init__(self, seed: int, options: Options, directory: Path, moves: int = 6) -> None:
         self.controls: dict[SimShard | SimWorker, Control] = {}
@@ -249,7 +248,7 @@ class MovingWorld(World):
     # Slots
 
     def some_slots(self) -> Sequence[int]:
-        """Those that move next."""
+        """Choose the slots for the next migration."""
         first = self.random.randrange(SLOTS)
         return range(first, min(SLOTS, first + self.random.randrange(1, SLOTS)))
 
@@ -263,7 +262,7 @@ class MovingWorld(World):
         self.wake(self.loop)
 
     def adopt_owners(self) -> None:
-        """The map of the slots has changed: everybody hears of it."""
+        """Take the new slot map from the SlotMover, and send it to all processes."""
         self.owners = self.moves.owners
         self.note(
             f"slots of the shards: {[self.owners.count(shard.index) for shard in self.shards]}"
@@ -271,7 +270,7 @@ class MovingWorld(World):
         self.announce()
 
     def announce(self) -> None:
-        """Everybody hears of it in the order of all control messages."""
+        """Send the topology to all processes, in order with their other control messages."""
         self.version += 1
         topology = self.topology()
         for worker in self.workers:
@@ -284,7 +283,10 @@ class MovingWorld(World):
         shard.wake()
 
     def shard_was_down(self, client: Any, request: Any) -> bool:
-        """Its keys may have been in any of them."""
+        """Return whether any shard was down while `request` was in flight.
+
+        All shards count, because the request's keys may have been on any of them.
+        """
         assert request.sent_us is not None
         return any(
             end is None or end >= request.sent_us

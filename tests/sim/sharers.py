@@ -1,4 +1,4 @@
-"""Clients of a simulation that share their keys, and what holds for all of them together."""
+"""Simulated clients that share their keys, and helpers to run them and check the final state."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ def keys_of_all_shards(count: int) -> list[bytes]:
 
 
 class Sharer:
-    """One connection and its driver: pipelines of what `choose` gives, heard by `heard`."""
+    """A client that sends `quota` commands in pipelines, and reconnects when it is disconnected.
+
+    `number` is its client ID. `choose` returns the next command, and `heard` is called with each
+    command and its raw reply. The object is also the driver of its server-side session.
+    """
 
     def __init__(
         self,
@@ -53,7 +57,7 @@ class Sharer:
     def go(self) -> None:
         if not self.worker.alive:
             successor = self.world.workers[self.worker.index]
-            if not all(successor.host.shard_client.epochs):  # it does not accept anybody yet
+            if not all(successor.host.shard_client.epochs):  # it is not ready for clients yet
                 self.world.clock.after(500, self.go)
                 return
             self.reconnect()
@@ -67,7 +71,7 @@ class Sharer:
         self.worker.wake()
 
     def pipeline(self) -> list[Call]:
-        """What is sent in one piece."""
+        """Return the commands of the next pipeline."""
         count = min(self.quota, self.world.random.randint(1, self.pipeline_max))
         return [self.choose() for _ in range(count)]
 
@@ -75,7 +79,7 @@ class Sharer:
         return encode(*call)
 
     def lost(self) -> None:
-        """The worker has died, with what was unanswered: whether that happened, nobody knows."""
+        """Handle a lost connection: mark the unanswered calls as unknown, and reconnect soon."""
         self.unknown += self.waiting
         self.waiting = []
         self.world.clock.after(self.world.random.randrange(200), self.go)
@@ -92,7 +96,7 @@ class Sharer:
             self.world.clock.after(self.world.random.randrange(200), self.go)
 
     def hang_up(self) -> None:
-        """Close the connection, whatever is under way, and come back."""
+        """Close the connection, even with commands in flight, and reconnect soon."""
         if self.worker.alive and not self.session.closed:
             self.session.closed_by_driver()
             self.worker.wake()
@@ -106,12 +110,15 @@ class Sharer:
 
 
 def calm_world(seed: int, options: Options) -> World:
-    """A world in which nothing happens of what the options name, until there is `trouble`."""
+    """Create a world without the faults in `options`. Call `trouble` to schedule them later."""
     return World(seed, replace(options, worker_deaths=0, deaths=0, stops=0, hang_ups=0))
 
 
 def trouble(world: World, options: Options, sharers: Sequence[Sharer]) -> None:
-    """Let that happen, at any time of the world's span; some of these clients hang up."""
+    """Schedule the faults in `options` at random times within the next `options.span_us`.
+
+    The clients that hang up are chosen from `sharers`.
+    """
     chance = world.random
     for count, event in (
         (options.worker_deaths, world.kill_worker),
@@ -124,7 +131,10 @@ def trouble(world: World, options: Options, sharers: Sequence[Sharer]) -> None:
 
 
 def each_seed(count: int, run: Callable[[int], object]) -> None:
-    """Run a simulation with so many seeds; which one has failed is told."""
+    """Call `run` once per seed, and name the seed if an assertion fails.
+
+    `make soak` uses `count` seeds. A normal test run uses a quarter of them, but at least three.
+    """
     for seed in seeds(scaled(min(count, max(3, count // 4)), count)):
         try:
             run(seed)
@@ -156,7 +166,7 @@ def live(world: World, sharers: list[Sharer]) -> None:
 
 
 class Lists:
-    """What was pushed, and what was given to clients."""
+    """A workload of list commands that counts the elements that were pushed and popped."""
 
     def __init__(self, world: World) -> None:
         self.world = world

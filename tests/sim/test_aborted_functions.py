@@ -27,7 +27,7 @@ def world(request):
 
 
 def await_speculation(world):
-    """Run until a shard has executed the function; return that shard."""
+    """Run until a shard has executed the function speculatively, and return that shard."""
     while True:
         assert world.clock.step()
         for shard in world.shards:
@@ -69,7 +69,7 @@ def test_a_watched_key_expires_after_the_locks_are_granted(world):
     rest(world)
     world.clock.after((int(direct(world, "PTTL", D)) - 20) * 1000, lambda: None)
     rest(world)
-    world.shards[1].stop(world.clock.now_us + 40_000)  # too briefly for the batch to start over
+    world.shards[1].stop(world.clock.now_us + 40_000)  # too short to make the batch retry
     client.send(("MULTI",), CALL, ("EXEC",))
     home = await_speculation(world)
     rest(world)

@@ -1,4 +1,4 @@
-"""A batch sends neither temporary values nor every source of a union, which changes no result."""
+"""A batch avoids sending temporary values and every source of a union, with the same results."""
 
 from random import Random
 
@@ -22,7 +22,7 @@ return replies"""
 
 
 class Pair:
-    """A server of three shards, and one shard that gets the same commands."""
+    """A server with three shards, and a single reference shard that gets the same commands."""
 
     def __init__(self):
         self.world, self.reference = MeteredWorld(), OneShard()
@@ -31,7 +31,11 @@ class Pair:
         return direct(self.world, *args), parse(self.reference.run(*args)).value
 
     def check(self, calls, keys, form="exec"):
-        """Compare the replies, the lookup counts and these keys' values."""
+        """Run `calls` on both, and compare the replies, the lookup counts and the values of `keys`.
+
+        `form` says how the server gets the calls: as a "pipeline", in an "exec", or else in a
+        script.
+        """
         ours, theirs = [one.keyspace for one in self.world.shards], self.reference.runner.keyspace
         for keyspace in (*ours, theirs):
             keyspace.lookups = 0, 0
@@ -155,7 +159,7 @@ def test_a_source_that_expires_while_the_batch_waits_is_not_counted(ttl_ms):
         direct(world, "PEXPIRE", key, ttl_ms)
         pair.reference.run("DEL", key)
     client, holder = Connection(world, 7), world.shards[1]
-    client.send(("PFCOUNT", *DAYS), ("PING",))  # alone, it would need no batch
+    client.send(("PFCOUNT", *DAYS), ("PING",))  # without the PING, PFCOUNT would not be batched
     while not holder.executor.locks.tickets:
         assert world.clock.step()
     world.workers[0].stop(world.clock.now_us + (ttl_ms + 1) * 1000)  # after the keys were copied

@@ -1,4 +1,4 @@
-"""Batched commands and EXECs on hot keys, while processes stop and die."""
+"""Tests for batches, which run the cross-shard requests of several clients as one transaction."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def direct(world, command, key, *args):
 
 
 class Connection:
-    """Sends what it is told, and keeps the raw replies."""
+    """A client that sends commands on demand, and collects the raw replies in `replies`."""
 
     def __init__(self, world, number, worker=0):
         self.worker = world.workers[worker]
@@ -50,7 +50,7 @@ class Connection:
 
 
 def together(world, *calls):
-    """Send each call on its own connection in one instant, and let the world come to rest."""
+    """Send all calls at once, each on a new connection. Run until idle; return the connections."""
     connections = [Connection(world, number).send(call) for number, call in enumerate(calls, 1)]
     rest(world)
     return connections
@@ -142,7 +142,7 @@ def test_large_values_are_not_copied():
         direct(world, "SADD", key, *(f"m{n}" for n in range(10_000)))
     found = together(world, ("SINTER", A, B), ("SINTERSTORE", D, A, C), ("SMOVE", B, A, "m2"))
     assert [one.replies for one in found[::2]] == [b"*1\r\n$2\r\nm1\r\n", b":1\r\n"]
-    assert found[1].replies == b":2\r\n"  # it needs another home, so it ran last
+    assert found[1].replies == b":2\r\n"  # it needs another shard, so it ran last
     assert (stats(world)["batches"], stats(world)["batched"]) == (2, 3)
 
 
@@ -181,7 +181,8 @@ def test_a_batch_on_a_hot_key_waits_for_its_clients_to_return():
     for client in clients:
         client.pipeline_max = 1
     live(world, clients)
-    assert stats(world)["batched"] > 13 * stats(world)["batches"]  # else they take turns, 10 and 10
+    # Otherwise two groups of 10 clients would alternate.
+    assert stats(world)["batched"] > 13 * stats(world)["batches"]
 
 
 class Counting(Sharer):
@@ -397,7 +398,10 @@ def test_a_client_that_leaves_while_its_watch_waits_leaves_no_watch_behind():
 
 
 def watched_msets(world, pairs, meanwhile=()):
-    """Each client watches two keys and then sets both to its number; whether each EXEC ran."""
+    """For each pair of keys, have a client WATCH both and then MSET them in a transaction.
+
+    The calls in `meanwhile` run after the WATCHes. Return whether each client's EXEC succeeded.
+    """
     clients = [Connection(world, 10 + n).send(("WATCH", *pair)) for n, pair in enumerate(pairs)]
     rest(world)
     together(world, *meanwhile)

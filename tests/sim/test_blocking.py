@@ -1,4 +1,4 @@
-"""Every strategy that can block on keys of several shards, step by step."""
+"""Step-by-step tests of each kind of command that can block on keys of several shards."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def push(wait, element):
 
 
 def blocked(world, wait, count):
-    """Clients that block one after the other."""
+    """Block `count` clients in the command `wait`, one after another, and return them."""
     if wait[0] == "XREADGROUP":
         together(world, *(("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in (A, B)))
     clients = []
@@ -103,7 +103,8 @@ def test_a_client_that_leaves_during_its_wake_up_holds_nobody_up(wait):
 @pytest.mark.parametrize("wait", [TAKERS[0], TAKERS[5]], ids=name)
 def test_a_client_that_begins_to_wait_holds_no_lock(wait):
     world = calm_world(1, ONE_WORKER)
-    together(world, (*wait[:-1], "0.001"))  # a shard's first move starts its record of uses
+    # Warm up: a shard starts to record key uses at its first blocking move.
+    together(world, (*wait[:-1], "0.001"))
     Connection(world, 9).send(wait)
     while world.clock.step():
         assert not any(shard.executor.locks.tickets for shard in world.shards)
@@ -131,7 +132,7 @@ def test_a_client_keeps_its_places_when_its_reserved_key_expires():
 
     def claimed_too_late(shard, id):
         worker.host.claimed = claimed
-        direct(world, "PEXPIREAT", A, 1)  # ignores the lock, as time does
+        direct(world, "PEXPIREAT", A, 1)  # bypasses the lock, as a real expiry would
         claimed(shard, id)
 
     worker.host.claimed = claimed_too_late

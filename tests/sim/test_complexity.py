@@ -46,7 +46,7 @@ LINEAR = {
     *("SUNION", "ZUNION", "LCS", "PFCOUNT", "PFMERGE", "SORT_RO", "MIGRATE"),
     *("CMS.MERGE", "TDIGEST.MERGE"),
 }
-"""Redis reads all operands in full, too."""
+"""Commands that may transfer whole values, because Redis also reads their operands in full."""
 CALL = "return redis.call(unpack(ARGV))"
 FORMS = {
     "alone": lambda args, keys: [args],
@@ -78,7 +78,7 @@ class MeteredWorld(World):
         super().__init__(1, replace(CALM, workers=1))
 
     def ask(self, *calls):
-        """The raw replies; the meter then shows what they cost."""
+        """Send a pipeline and return its raw replies. `network` counts its bytes and messages."""
         self.network.bytes = self.network.messages = 0
         client = Connection(self, 1).send(*calls)
         live(self, [])
@@ -86,7 +86,7 @@ class MeteredWorld(World):
 
 
 class OneShard:
-    """The reference: all keys in one keyspace."""
+    """A single shard that holds all keys, and provides the expected replies."""
 
     def __init__(self):
         self.runner = new_executor().runner
@@ -127,7 +127,10 @@ class OneShard:
 
 
 def cases(line):
-    """Each variant's arguments, and the type of each key with whether it is large."""
+    """Yield the variants of a line of CHEAP as (args, keys).
+
+    `keys` maps each key to its type letter and to whether its value is large.
+    """
     words = line.split()
     places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXTJE")]
     names = dict(zip(places, (A, B, C, b"{%b}2" % A), strict=False))

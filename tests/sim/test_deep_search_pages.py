@@ -1,4 +1,4 @@
-"""A deep page takes two rounds, and must be the same slice of the results as with one."""
+"""FT.SEARCH takes two round trips for a page at a large offset, with the same results as one."""
 
 from shards.modules.search.query.survey import SURVEYED_OFFSET_MIN
 from tests.sim.sharers import calm_world

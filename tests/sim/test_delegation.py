@@ -1,4 +1,7 @@
-"""The shard that has the element serves a client that is blocked on keys of several shards."""
+"""Tests for delegation, in which a shard itself serves a client blocked on several shards.
+
+Otherwise the shard reserves the keys, and the client's worker completes the command under locks.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +20,15 @@ POP = "BLPOP", B, A, 0
 MOVE = "BLMOVE", A, B, "LEFT", "LEFT", 0
 PUSH = "RPUSH", A, "job"
 LONG_US = 500_000
-SETTLE_US = 200_000  # ten hops at the network's longest delay; a stop outlasts two of these
+SETTLE_US = 200_000  # ten times the longest network delay; `stop` lasts over twice as long
 
 
 def volatile_world(seed, options=CALM):
-    """Its moves are delegated: it has no AOF, and each worker has made its first one."""
+    """Return a world that delegates blocking moves.
+
+    This requires that the AOF and keyspace events are off, and that each worker has run a move
+    before.
+    """
     world = calm_world(seed, replace(options, logged=False, may_order_events=False))
     for worker in range(len(world.workers)):
         for target in (B, C):
@@ -31,7 +38,7 @@ def volatile_world(seed, options=CALM):
 
 
 def count_reservations(world):
-    """A list that grows whenever a worker has to complete a command under locks."""
+    """Return a list that gets an entry whenever a worker must complete a command under locks."""
     reservations = []
     for worker in world.workers:
 
@@ -103,7 +110,7 @@ def test_writes_to_other_keys_of_that_shard_do_not_matter():
 
 
 def beside(world, other):
-    """A key in another slot of the same shard."""
+    """Return a key that is on the same shard as the key `other`, but in a different slot."""
     return next(
         key
         for key in map(b"k%d".__mod__, range(99))
@@ -167,7 +174,7 @@ def test_an_earlier_key_wins_although_a_move_within_its_shard_has_filled_it():
     first = Connection(world, 7, worker=1).send(("BLPOP", B, C, b"x" * 20_000, 0))
     rest(world)
     (second,) = together(world, POP)
-    stop(world, world.workers[1])  # so it keeps the reservation of its undelegated pop
+    stop(world, world.workers[1])  # so that its undelegated pop keeps its keys reserved
     pusher = Connection(world, 9).send(("RPUSH", source, "urgent0", "urgent1"))
     run_for(world, SETTLE_US)
     assert (pusher.replies, direct(world, "LLEN", B)) == (b":2\r\n", b"2")
@@ -374,7 +381,7 @@ def test_a_job_that_moves_in_a_ring_is_never_lost_or_seen_twice(options):
 
 
 class Model:
-    """Lists and their blocked clients, as one thread would serve them."""
+    """A model of lists and their blocked clients, as a single-threaded server would serve them."""
 
     def __init__(self, keys):
         self.lists = {key: [] for key in keys}

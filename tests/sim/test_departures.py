@@ -1,4 +1,4 @@
-"""Nothing is taken for a blocked client that has disconnected, although no shard was told yet."""
+"""Nothing is popped for a disconnected client, even before its worker has notified the shards."""
 
 from __future__ import annotations
 

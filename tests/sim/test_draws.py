@@ -1,4 +1,4 @@
-"""A seed names the same run as it would with the standard RNG."""
+"""Draws yields the same numbers as the standard RNG, so a seed gives the same run with either."""
 
 from random import Random
 

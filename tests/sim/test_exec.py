@@ -1,7 +1,7 @@
-"""EXECs over several shards that get in each other's way: each happens once, and none for nothing.
+"""Conflicting cross-shard EXECs each take effect exactly once, and none fails without a reason.
 
-Several workers ask for the same locks, so some are refused and ask again; and SORT BY finds out in
-the middle which keys it needs, so that the whole EXEC is put back and runs again.
+Several workers request the same locks, so some requests are refused and retried. SORT BY discovers
+its keys only while it runs, so the whole EXEC is rolled back and retried.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ KEYS = keys_of_all_shards(4)
 
 
 class Chains(Sharer):
-    """A client that sends a whole transaction in one piece."""
+    """A client that sends the transaction returned by `chain` as one pipeline."""
 
     chain: Callable[[], list[Call]]
 
@@ -33,7 +33,7 @@ class Chains(Sharer):
 def send_chains(
     world: World, chain: Callable[[], list[Call]], heard: Callable[[Call, bytes], None]
 ) -> None:
-    """Have eight clients send them until the end."""
+    """Run eight clients that send transactions from `chain`, until they have all finished."""
     clients = []
     for number in range(1, 9):
         client = Chains(world, world.random.choice(world.workers), number, int, heard)  # type: ignore[arg-type]
@@ -43,7 +43,7 @@ def send_chains(
 
 
 class Counters:
-    """Each EXEC counts on two shards, and sorts by keys of all shards that it does not name."""
+    """Generates EXECs that increment two counters, and SORT BY undeclared keys on all shards."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -90,7 +90,7 @@ def test_one_that_finds_out_what_it_needs_happens_once(options: Options) -> None
         world = world_of(seed, options)
         clients = []
         for number in range(1, 7):
-            # What one client hears is not mixed up with what others do.
+            # Each client has its own Counters, so that their queued INCRs are not mixed up.
             counters = Counters(world)
             client = Chains(world, world.random.choice(world.workers), number, int, counters.heard)  # type: ignore[arg-type]
             client.chain = counters.chain
@@ -105,7 +105,7 @@ def test_one_that_finds_out_what_it_needs_happens_once(options: Options) -> None
 
 
 def test_watches_end_with_the_exec_and_not_with_locks_that_were_refused() -> None:
-    """An EXEC that had to ask for its locks twice found its watches gone, and said nil."""
+    """Regression: an EXEC that had to retry its locks lost its watches, and replied nil."""
     nulls = 0
 
     def heard(call: Call, reply: bytes) -> None:
@@ -128,7 +128,10 @@ def test_watches_end_with_the_exec_and_not_with_locks_that_were_refused() -> Non
 def test_its_script_does_not_wait_for_those_that_wait_for_its_locks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A worker runs only so many scripts at once: they may all want what an EXEC has locked."""
+    """A script in an EXEC must not wait for a free Lua interpreter, because that could deadlock.
+
+    All of the worker's interpreters may be running scripts that wait for the EXEC's locks.
+    """
     monkeypatch.setattr("router.worker.scripts.scripts.INTERPRETERS_MAX", 1)
     by_chance = "redis.call('RANDOMKEY') return redis.call('INCR', KEYS[1])"
     done: Counter[bytes] = Counter()

@@ -1,4 +1,4 @@
-"""Cross-shard commands meet keys that have expired, or expire while they wait for a shard."""
+"""Cross-shard commands on keys that have expired, or expire while the command waits for a shard."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Primary]:
 
 
 def run_late(world: Primary, call: Call) -> bytes:
-    """A's shard grants its lock at once, and B's only after A has expired."""
+    """Run `call` with B's shard suspended until key A has expired, and return the reply."""
     world.call(("PEXPIRE", A, 50))
     world.shards[1].stop(world.clock.now_us + 80_000)
     (reply,) = world.call(call)

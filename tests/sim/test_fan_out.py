@@ -1,4 +1,4 @@
-"""Keyless commands run on all shards at one position, without locks and without a task."""
+"""Keyless commands run on all shards at one point in the global order, without locks or a task."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_script_cache_commands_do_not_overtake_each_other():
 
 
 def test_a_script_that_locks_late_is_not_seen_by_halves():
-    """The DBSIZE has passed one shard when the script finds that it needs a key there."""
+    """DBSIZE has already run on a shard when the script first uses an undeclared key there."""
     world = calm_world(1, CALM)
     script = "redis.call('SET', KEYS[1], 1) redis.call('SET', ARGV[1] .. ARGV[2], 1)"
     executor = world.shards[0].executor

@@ -1,4 +1,4 @@
-"""Many subscriptions or stream readers at once cost few round trips, and behave as one by one."""
+"""Bursts of subscriptions or stream readers share round trips, but behave as if run one by one."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Commands over several shards beside others on the same keys, decided by a seed.
+"""Random cross-shard commands from clients that contend for the same keys.
 
-Unlike in test_simulation, the clients share their keys. What holds for all of them together is
-checked: each element that was pushed is in one place in the end, or was given to one client; the
-commands are so many and so tangled that waiting for one another in a circle would not be missed.
+Unlike in test_simulation.py, no exact model predicts the replies. Instead, each pushed element must
+end up in exactly one list, or have been popped by exactly one client. The commands overlap so much
+that a possible deadlock would show up.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def test_a_shard_that_dies_leaves_nothing_held_in_the_others() -> None:
         lists = Lists(world)
 
         def heard(call: Call, reply: bytes) -> None:
-            """What a death takes is not counted here."""
+            """Accept any reply, because a crashed shard loses its elements."""
 
         sharers = [
             Sharer(world, world.random.choice(world.workers), number, lists.choose, heard)

@@ -64,7 +64,10 @@ class Synchronous(Server):
         self.run_until(lambda: not any(one.host.guard.is_fenced for one in self.workers[:2]))
 
     def held_write(self, replica, *calls):
-        """A client whose write has been executed, and which the replica does not receive."""
+        """Return a client whose write has run, but whose reply waits for `replica` to confirm it.
+
+        The replica stops reading, so it does not receive the write.
+        """
         replica.transport.pause_reading()
         before = self.data
         client = self.client(list(calls or [("INCR", A)]))
@@ -86,7 +89,7 @@ def replica(server) -> ModelReplica:
 
 
 class Witness(Script):
-    """Checks each counter that it is told, at that moment, against the replicas."""
+    """A client that records in `early` each reply with a counter value that no replica has yet."""
 
     def __init__(self, server, replicas, key, calls):
         self.replicas, self.key, self.early = replicas, key, []
@@ -201,7 +204,7 @@ def test_reads_end_with_the_lease_and_a_late_acknowledgement_does_not_renew_it(s
     assert server.call(("EXISTS", A)) == [b":0\r\n"]
     replica.transport.other.pause_reading()  # the replica's acknowledgements are delayed
     server.sleep(TIMEOUT_US // 2)
-    replica.transport.pause_reading()  # from here on it may follow another primary
+    replica.transport.pause_reading()  # from here on, it could have another primary
     server.sleep(TIMEOUT_US)
     assert replica.transport.unsent
     replica.transport.other.resume_reading()
@@ -221,7 +224,7 @@ def test_a_demoted_primary_releases_nothing(server, replica):
     server.run_until(lambda: writer.unknown)
     assert writer.replies == []
     assert sum(one.replies.timeouts for one in server.holdings) == 0
-    assert server.call(("EXISTS", B)) == [b":0\r\n"]  # reads of a replica are not held
+    assert server.call(("EXISTS", B)) == [b":0\r\n"]  # a replica does not delay replies
 
 
 def test_a_fenced_primary_releases_nothing(server, replica):
@@ -281,10 +284,11 @@ class AckedPrimary(ModelPrimary):
 
 
 def acknowledge_ahead(server):
-    """Have a replica acknowledge a write that its shard has not run. Returns the offset."""
+    """Make `server`, a replica, acknowledge a write before its shard runs it. Return the offset."""
     primary, history = AckedPrimary(server), server.replicator.history
     server.run_until(lambda: server.replication.is_link_up)
-    primary.transport.write(write := encode("INCR", A) + GETACK)  # a first use can roll back
+    # Warm up: a command's first use can be rolled back.
+    primary.transport.write(write := encode("INCR", A) + GETACK)
     server.run_until(lambda: history.offset == len(write))
     server.shards[0].stop(server.clock.now_us + BEAT_US)
     primary.transport.write(write)

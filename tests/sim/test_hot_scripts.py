@@ -1,4 +1,4 @@
-"""Scripts with undeclared keys keep their batches when many workers contend for them."""
+"""Scripts with undeclared keys are still batched when many workers contend for the keys."""
 
 import itertools
 from dataclasses import replace
@@ -38,7 +38,7 @@ def run(world, clients, quota, calls_of):
 
 @pytest.mark.parametrize(("seed", "stall_seconds"), [(1, 0.05), (2, 0.005), (3, 1000)])
 def test_a_job_queue_does_not_collapse(attempts, monkeypatch, seed, stall_seconds):
-    """Neither long waits for the queue's keys nor failed late locks may cause more of the same."""
+    """Long lock waits and conflicts on undeclared keys must not cause a storm of retries."""
     monkeypatch.setattr("router.worker.batching.batcher.STALL_SECONDS", stall_seconds)
     clients, quota = 256, 8
     world = calm_world(seed, replace(CALM, workers=18))

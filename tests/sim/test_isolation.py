@@ -1,8 +1,8 @@
-"""Nobody sees a part of a command over several shards without the rest, whoever dies meanwhile.
+"""No client sees a cross-shard command half applied, even when processes crash.
 
-Writers give all keys one value, or delete them all, by one command; others look at all of them by
-one command. What they see must be one value, or none. A shard that has died has lost its keys, so
-then a key may be missing; two values at once are never right.
+Writers set all keys to one value, or delete them all, in one command. Readers read all keys in one
+command, and must see a single value or none. A crashed shard loses its keys, so some may be missing
+after a crash, but two different values are always a failure.
 """
 
 from __future__ import annotations
@@ -31,16 +31,19 @@ CALM = Options(clients=0, deaths=0, hang_ups=0)
 ONE_WORKER = replace(CALM, workers=1)
 KEYS = 6
 STEPWISE = ("CLIENT", "NO-EVICT", "OFF")  # a block with this runs step by step
-LARGE = 40_000  # bytes of a value: two of them are more than a part
-PART_BYTES_MAX = 1 << 16  # so the host drives those, and sends them by the bulk link
+LARGE = 40_000  # bytes per value; two of them exceed PART_BYTES_MAX
+PART_BYTES_MAX = 1 << 16  # larger subtransactions take the slow path and the bulk link
 
 
 class Torn(AssertionError):
-    """Somebody has seen half a command."""
+    """A client has seen a command half applied."""
 
 
 class Row:
-    """Keys of all shards that only ever change together, and two databases to swap."""
+    """A workload on keys of all shards that only ever change together.
+
+    With `large`, some of the values are LARGE bytes long.
+    """
 
     def __init__(self, world: World, large: bool = False) -> None:
         self.world = world
@@ -84,7 +87,7 @@ class Row:
                 raise Torn(f"{call[0]} finds {count} of {KEYS} keys")
 
     def heard_transaction(self, call: Call, reply: bytes) -> None:
-        """Only what the tests with MULTI hear."""
+        """Check a reply that belongs to a MULTI block. Only subclasses send such blocks."""
         raise AssertionError(call)
 
     def check(self, values: list[bytes | None]) -> None:
@@ -96,7 +99,7 @@ class Row:
 
 
 class Whole(Row):
-    """The same beside commands on whole shards."""
+    """Adds DBSIZE, KEYS, FLUSHDB and FLUSHALL to the Row workload."""
 
     def choose(self) -> Call:
         chance = self.world.random
@@ -116,12 +119,12 @@ class Whole(Row):
 
 
 class Queues(Row):
-    """The same in MULTI and EXEC: each key by a command of its own."""
+    """A Row workload of MULTI blocks, most of which have a separate command for each key."""
 
-    first = 0  # of the replies that are looked at
+    first = 0  # index of the first reply in EXEC's array that is checked
 
     def chain(self) -> list[Call]:
-        """Commands that one client sends in one piece."""
+        """Return a MULTI block or an MGET, which one client must send as a whole."""
         chance = self.world.random
         self.number += 1
         if chance.random() < 0.2:
@@ -155,7 +158,7 @@ class Queues(Row):
 
 
 class Steps(Queues):
-    """The same, but one command runs after the other: no shard has its part beforehand."""
+    """A Queues workload whose blocks run one command at a time instead of being split by shard."""
 
     first = 1
 
@@ -165,7 +168,7 @@ class Steps(Queues):
 
 
 class Counted(Queues):
-    """Keys come and go together in two databases, and fan-outs count them without locks."""
+    """Creates and deletes all keys together. DBSIZE, KEYS and SCAN count them without locks."""
 
     def chain(self):
         chance, keys = self.world.random, self.shuffled()
@@ -174,7 +177,7 @@ class Counted(Queues):
             [
                 ("MSET", *(word for key in keys for word in (key, 1))),
                 ("DEL", *keys),
-                ("EVAL", each % ("SET", ", 1"), 1, keys[0], *keys),  # locks the others late
+                ("EVAL", each % ("SET", ", 1"), 1, keys[0], *keys),  # the other keys are undeclared
                 ("EVAL", each % ("DEL", ""), 1, keys[0], *keys),
             ]
         )
@@ -205,7 +208,7 @@ class Counted(Queues):
 
 
 class Sorted(Row):
-    """The same beside SORT, which finds the keys only when it runs."""
+    """Adds SORT ... GET to the Row workload. It discovers the keys only while it runs."""
 
     def __init__(self, world, batches):
         super().__init__(world)
@@ -225,7 +228,7 @@ class Sorted(Row):
 
 
 class Queuer(Sharer):
-    """A client that sends what belongs together in one piece."""
+    """A client that pipelines whole MULTI blocks from the workload `queues`."""
 
     queues: Queues
 
@@ -238,7 +241,7 @@ class Queuer(Sharer):
 
 
 class Swapped(Row):
-    """Two databases whose keys have two values, swapped all the time: each is whole."""
+    """Keeps swapping a full database with an empty one. Readers must see all keys or none."""
 
     def __init__(self, world: World, large: bool = False) -> None:
         super().__init__(world)
@@ -311,14 +314,14 @@ def test_nor_does_a_sort_with_patterns(options, batches):
 
 
 class ForgetfulWorld(World):
-    """Nobody knows what a dead worker has sent."""
+    """A world whose crash recovery ignores the intent log of a dead worker."""
 
     def adopt(self, shard: SimShard, sent: list[tuple[int, int, bytes]]) -> None:
         pass
 
 
 def test_without_the_journal_of_a_dead_worker_halves_stay(monkeypatch: Any) -> None:
-    """Else the tests above don't show that what is sent without locks is whole."""
+    """Negative control: without the intent log, a worker crash must tear some one-phase writes."""
     monkeypatch.setattr("tests.sim.sharers.World", ForgetfulWorld)
     torn = 0
     for seed in seeds(20):
@@ -336,9 +339,9 @@ def test_nor_of_one_with_large_values(options: Options) -> None:
 
 
 class Ladder:
-    """One client sets key after key, each when it has heard of the one before; others look at all.
+    """One client writes increasing numbers to the keys in turn, while others read all the keys.
 
-    What they see are its last steps, without a gap.
+    The writer waits for each reply, so a reader must see the latest numbers without a gap.
     """
 
     def __init__(self, world: World) -> None:
@@ -383,7 +386,7 @@ def test_what_one_client_does_is_seen_in_its_order(options: Options) -> None:
 
 
 def test_without_one_order_halves_are_seen(monkeypatch: Any) -> None:
-    """Else the tests above show nothing."""
+    """Negative control: if the shards ignore the global order, readers must see torn writes."""
     monkeypatch.setattr(SimShard, "join_order", lambda _: None)
     torn = 0
     for seed in seeds(10):
@@ -407,7 +410,7 @@ def test_nor_of_one_that_runs_step_by_step(options: Options) -> None:
 @pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues, Steps, Counted])
 @pytest.mark.parametrize("first", range(0, 1000, 50))
 def test_a_thousand_seeds(kind: type[Row], first: int) -> None:
-    """In blocks of seeds, so that parallel processes share the work evenly."""
+    """The seeds are split into blocks, so that parallel test processes share the work evenly."""
     for seed in range(first, first + 50):
         for options in (DEADLY, NARROW, STOPPING, MORTAL, replace(MORTAL, workers=1)):
             try:

@@ -21,7 +21,7 @@ VALUE = bytes(range(256)) * 4096
 
 
 class Aof(Logged):
-    """That of the shard of B."""
+    """Records in memory the AOF of the shard that owns key B, and the size of each record."""
 
     def __init__(self, world):
         super().__init__()
@@ -111,7 +111,7 @@ def test_replay_drops_a_copy_that_was_never_committed():
 
 
 def keys_left_in_redis(aof):
-    """Redis gives staging keys no special treatment."""
+    """Return how many keys Redis, which treats staging keys as ordinary, would load from `aof`."""
     aof.text = aof.text.replace(STAGING_PREFIX, b"x" * len(STAGING_PREFIX))
     return aof.replayed().keyspace.size(0)
 

@@ -54,7 +54,10 @@ def block(*calls):
 
 
 def behind_a_pin(world, calls):  # noqa: F811
-    """The replies to calls that keep their position, and run three seconds after its time."""
+    """Run `calls` three seconds late, and return their decoded replies.
+
+    Meanwhile a later MGET stops the expiry clock for them (see docs/decisions/one-clock.md).
+    """
     client, _ = behind_a_busy_shard(world, [*calls, ("GET", C)], ("MGET", B, C))
     return [parse(reply).value for reply in replies(client.replies)][:-1]
 
@@ -102,7 +105,11 @@ LAG_MS_MAX = 20
 
 
 class History:
-    """Pairs of keys expire together. Clients renew the first of a pair, and take new leases."""
+    """A random workload on pairs of keys that expire together, while shards stall.
+
+    Clients read the pairs, extend the TTL of a pair's first key, and create leases: new keys with a
+    TTL.
+    """
 
     def __init__(self, seed):
         self.world = calm_world(seed, CALM)
@@ -116,8 +123,8 @@ class History:
             ttl = draw.randrange(50, 1000)
             together(self.world, ("MSETEX", 2, first, 1, second, 1, "PX", ttl))
         self.busy_until_ms = dict.fromkeys((A, B, C), 0)
-        self.expired = set()  # as some client has been told
-        self.leases = []  # keys with one deadline, and the earliest that it may be
+        self.expired = set()  # keys that some client has seen as expired
+        self.leases = []  # (keys that must expire together, earliest valid expiry time)
 
     def new_keys(self, count):
         return [b"{%b}%d" % (tag, next(self.numbers)) for tag in self.draw.sample((A, B, C), count)]
@@ -189,7 +196,7 @@ class History:
 
 
 class Observer(Connection):
-    """Sends one pipeline, and checks what its replies show."""
+    """Sends one pipeline, and checks that no pair is half expired and no expired key reappears."""
 
     def __init__(self, history, requests):
         super().__init__(history.world, next(history.numbers), history.draw.randrange(2))

@@ -13,7 +13,7 @@ SCRIPT = ("EVAL", "return redis.call('SET', 'rows', #redis.call(unpack(ARGV)))",
 
 
 class Merges:
-    """A world in which each merge pauses at every checkpoint, after `make_long`."""
+    """A world with a search index. After `make_long`, each merge yields at every opportunity."""
 
     def __init__(self, monkeypatch):
         self.world = calm_world(1, CALM)

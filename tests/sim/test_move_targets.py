@@ -1,4 +1,4 @@
-"""Whatever follows a push finds the cross-shard move that it woke complete, as in Redis."""
+"""As in Redis, a command that follows a push sees the result of a BLMOVE that the push woke."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def commands_sent(worker):
 
 
 def cost_of_reads(world, count):
-    """The commands that a worker sends to the shards for a pipeline of reads of the target."""
+    """Pipeline `count` reads of the target list. Return how many commands the shards were sent."""
     before = commands_sent(world.workers[1])
     Connection(world, 9, worker=1).send(*[("LLEN", B)] * count)
     rest(world)
@@ -162,11 +162,12 @@ def test_the_target_stays_readable_while_the_source_shard_is_stuck():
 
 
 def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
-    """A batch would lock the target while it waits for the source."""
+    """If the new move ran in a batch, it would lock the target while waiting for the source."""
 
     def run(seed):
         world = calm_world(seed, replace(CALM, workers=2))
-        Connection(world, 3, worker=1).send((*MOVE[:-1], "0.001"))  # a first move takes both locks
+        # Warm up: a worker's first move locks both keys.
+        Connection(world, 3, worker=1).send((*MOVE[:-1], "0.001"))
         rest(world)
         (first,) = together(world, MOVE)
         world.workers[1].host.batcher.hints.found_data(A)
@@ -192,11 +193,11 @@ def test_moves_from_another_source_stay_batched_beside_a_blocked_one():
 
 @pytest.mark.parametrize("more", [[], [("LLEN", A)]], ids=["push", "push and read"])
 def test_a_new_move_does_not_overtake_the_later_ones_of_a_line(more):
-    """It waits behind their reservations, while the first of them writes the shared target."""
+    """The new move queues behind three woken ones, while the first writes their common target."""
 
     def run(seed):
         world = calm_world(seed, replace(CALM, workers=2))
-        for worker in (0, 1):  # a first move takes both locks
+        for worker in (0, 1):  # warm up: a worker's first move locks both keys
             Connection(world, 8, worker=worker).send((*MOVE[:-1], "0.001"))
             rest(world)
         line = []

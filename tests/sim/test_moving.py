@@ -1,4 +1,4 @@
-"""Slots change their shards while clients write, and processes die between any two messages."""
+"""Slots migrate while clients write, and processes may crash between any two messages."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_every_client_gets_what_the_model_says(deaths: int, tmp_path: Path) -> N
 def test_what_always_changes_moves_while_nobody_may_write(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)  # whatever is left is too much
+    monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)  # always pause writes first
     for seed in seeds(scaled(4, 10)):
         world = MovingWorld(seed, CALM, tmp_path)
         world.run()
@@ -47,7 +47,7 @@ def test_what_always_changes_moves_while_nobody_may_write(
 
 
 class Watched(MovingWorld):
-    """One that remembers what the moves ask for, and how commands were held."""
+    """A MovingWorld that records all of the router's control messages in `asked`."""
 
     def __init__(self, seed: int, directory: Path, moves: int = 1) -> None:
         self.asked: list[ToChild] = []
@@ -80,7 +80,7 @@ def test_few_slots_move_at_once_unless_a_shard_is_known_to_be_small(
 def test_writes_wait_on_while_something_takes_too_long(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """They went on once, and changed what had just been copied."""
+    """Regression: writes resumed during a retry, and changed keys that had just been copied."""
     copy_rest = copier.Copier.copy_rest
     monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)
     monkeypatch.setattr(Leaving, "left_slots", lambda leaving: leaving.slots[:1])
@@ -97,7 +97,7 @@ def test_writes_wait_on_while_something_takes_too_long(
         world.run()
         assert [job.state for job in world.jobs] == ["done"]
         left = world.of("slots-leave")
-        if not left:  # all these slots were there already
+        if not left:  # the target already owned all the slots
             continue
         held = [message["slots"] for message in world.of("hold-slots")][:: len(world.workers)]
         writes, everything = mask_of(left[0]["slots"][:1], WRITES_HELD), mask_of(left[0]["slots"])
@@ -106,10 +106,14 @@ def test_writes_wait_on_while_something_takes_too_long(
 
 
 class Busy(MovingWorld):
-    """One whose shards are busy for some seconds just when commands wait for them."""
+    """A MovingWorld in which a process stalls for three seconds, twice, while slots are paused.
+
+    `operation` is the control message that each stall delays. `pauses_us` collects the durations of
+    the pauses.
+    """
 
     def __init__(self, seed: int, directory: Path, operation: str) -> None:
-        self.operation = operation  # before this one
+        self.operation = operation
         self.times = 2
         self.held_us: int | None = None
         self.pauses_us: list[int] = []
@@ -134,18 +138,18 @@ class Busy(MovingWorld):
 
 @pytest.mark.parametrize("operation", ["heartbeat", "slots-read", "slots-put"])
 def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
-    """All moved slots, every EXEC and every script did once, for as long as it was busy."""
+    """Regression: moving slots, EXECs and scripts stayed paused for as long as a shard was busy."""
     for seed in seeds(5):
         world = Busy(seed, tmp_path, operation)
         world.run()
         assert [job.state for job in world.jobs] == ["done"]
-        if world.pauses_us:  # else all these slots were there already
+        if world.pauses_us:  # empty if the target already owned all the slots
             assert world.times == 0
             assert max(world.pauses_us) < 2 * slot_pauses.HELD_SECONDS_MAX * 1e6
 
 
 class Unasked(Busy):
-    """One whose move is optional, like those of auto-unite."""
+    """A Busy world whose migration is optional, like those that auto-unite starts."""
 
     def some_slots(self) -> list[int]:
         return [slot(key) for key in KEYS]
@@ -170,7 +174,7 @@ MANY = keys_of_all_shards(150)
 
 
 class Crowded(MovingWorld):
-    """One with a key in each slot that moves."""
+    """A MovingWorld in which every migrating slot has a key."""
 
     def __init__(self, seed: int, directory: Path) -> None:
         super().__init__(seed, Options(deaths=0, hang_ups=0, clients=0), directory, moves=4)
@@ -182,7 +186,7 @@ class Crowded(MovingWorld):
 
 
 class Flusher(Sharer):
-    """One that fills all shards, and empties them in an EXEC."""
+    """A client that fills all shards with keys, and empties them with FLUSHALL in a MULTI block."""
 
     def pipeline(self) -> list[Call]:
         if self.world.random.random() < 0.5:
@@ -193,7 +197,11 @@ class Flusher(Sharer):
 def test_keys_that_have_gone_are_deleted_though_a_flushall_is_undone(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """A shard found no more of them in its empty database, and then had that database back."""
+    """Regression: a shard kept keys that had migrated away.
+
+    It stopped deleting them when an uncommitted FLUSHALL emptied its database, and the rollback
+    then restored them.
+    """
     monkeypatch.setattr(moving, "STEP_SECONDS", 0)
     monkeypatch.setattr(moving, "KEYS_AT_ONCE", 1)
     options = Options(worker_deaths=4, deaths=0, stops=0)
@@ -257,7 +265,7 @@ def test_each_increment_happens_once_whichever_worker_dies(tmp_path: Path) -> No
 
 
 class TinyWorld(MovingWorld):
-    """One whose lists are large values, which are copied while they change."""
+    """A MovingWorld with limits so low that lists count as large, and are copied as they change."""
 
     def equip(self, shard: SimShard) -> None:
         shard.keyspace.tune(inline_bytes_max=64)

@@ -1,4 +1,4 @@
-"""Clients share batches although they track keys, or somebody runs MONITOR."""
+"""Requests are still batched when their clients use CLIENT TRACKING, or MONITOR is running."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def tracking(world, count, *options):
 
 
 def invalidated(client):
-    """The keys in its pushes, which must follow the reply."""
+    """Return the sorted keys in a client's invalidation messages, which must follow its reply."""
     reply, *pushes = replies(client.replies)
     assert not reply.startswith(b">")
     return sorted(key.value for push in pushes for key in parse(push).value[1].value)
@@ -83,7 +83,7 @@ def test_noloop_spares_only_the_member_that_wrote(options):
 
 
 class Scripted(Cacher):
-    """Sends its multi-key commands as scripts."""
+    """A caching client that sends its MGETs and MSETs as scripts."""
 
     def encode(self, call):
         if call[0] == "MGET":
@@ -111,7 +111,7 @@ def test_monitor_shows_each_batched_call_once_and_in_order():
     since_ns = time.monotonic_ns()
     late = "redis.call('incr', KEYS[1]) redis.call('incr', KEYS[2]) redis.call('get', ARGV[1])"
     Connection(world, 1).send(
-        ("EVAL", late, 2, A, B, C),  # runs twice, because it finds C only the first time
+        ("EVAL", late, 2, A, B, C),  # runs twice, because the first run discovers the key C
         ("GET", A),
         ("EVAL", COPY, 2, B, A),
         ("MULTI",),
@@ -129,7 +129,7 @@ def test_monitor_shows_each_batched_call_once_and_in_order():
 
 
 def monitored_world():
-    """A world under MONITOR, and a function that returns the commands shown so far."""
+    """Return a world with MONITOR on, and a function that returns the commands shown so far."""
     world = calm_world(0, CALM)
     feeds = [world.workers[0].host.dispatcher.feed]
     world.workers[0].host.dispatcher.set_feed(True)

@@ -1,4 +1,4 @@
-"""A request sees one instant on all shards, while keys expire at every hop."""
+"""A request sees the same time on all shards, even if keys expire between any two messages."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ from tests.support.resp_client import parse
 KEYS = [key.decode() for key in keys_of_all_shards(3)]
 CALM = Options(clients=0, deaths=0, hang_ups=0, may_order_events=False)
 MODES = ("lock-free", "logged", "stepwise", "shard ports", "replicated")
-CALLS = 30  # of each client; the search is exponential in the worst case
+CALLS = 30  # per client; checking a history takes exponential time in the worst case
 
-# A workload returns pipelines to choose from. In these a list is an EXEC, and a Lua a script.
+# A workload returns pipelines to choose from. In a pipeline, a list of commands stands for a MULTI
+# block, and a `Lua` for a script that runs its commands.
 
 
 class Lua(tuple):
@@ -90,7 +91,7 @@ class Recorder(Sharer):
         self.values = itertools.count(number * 100_000, 100)
         self.quota = CALLS
         self.history = []
-        self.sent = deque()  # for each call, the request that its reply ends
+        self.sent = deque()  # for each call, the request that its reply completes, or None
 
     def pipeline(self):
         draw, calls = self.world.random, []
@@ -183,7 +184,7 @@ def test_replicas_follow_a_move_whose_source_expires_at_any_reading_of_the_clock
 
 
 def history(*requests):
-    """One client's (commands, replies), all in flight during the same 20 ms."""
+    """Build a client's history from (commands, replies) pairs, all in flight in the same 20 ms."""
     return [[Request(tuple(one), replies, 0, 20_000, len(one) > 1) for one, replies in requests]]
 
 

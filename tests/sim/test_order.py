@@ -1,4 +1,4 @@
-"""A connection's commands take effect in order, whichever shards, workers and locks they meet."""
+"""A connection's commands take effect in order, whichever shards, workers and locks they use."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WORLDS = {
 
 
 def as_script(calls):
-    """Only the first key is declared."""
+    """Return an EVAL that runs `calls`, and declares only the first key."""
     return (
         "EVAL",
         "return {" + ", ".join(f"redis.call{call}" for call in calls) + "}",
@@ -38,7 +38,11 @@ def as_script(calls):
 
 
 class Appender(Sharer):
-    """Pipelines appends and reads, alone and in MULTI, and records them in a shared history."""
+    """Pipelines list appends and reads, and records them in the shared `history`.
+
+    `values` yields the values to append. `multi` is the share of requests that are two-key
+    transactions.
+    """
 
     scripted = 0.0  # the share of multi-key transactions that are scripts
 
@@ -46,7 +50,7 @@ class Appender(Sharer):
         super().__init__(world, world.random.choice(world.workers), number, None, self.note)
         self.number, self.history, self.values, self.multi = number, history, values, multi
         self.quota = 70
-        self.open = []  # for each call, the transaction that its reply ends
+        self.open = []  # for each call, the transaction that its reply completes, or None
 
     def pipeline(self):
         draw = self.world.random
@@ -145,7 +149,10 @@ def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, la
 
 
 def test_a_shard_that_takes_a_position_does_not_move_a_waiting_script_behind_later_writes():
-    """It does so for a dead worker, a slot migration or a client of its own port."""
+    """A shard takes a position in the global order for writes that no worker has ordered.
+
+    Examples are recovery from a worker crash, slot migration, and clients of the shard's own port.
+    """
     world = calm_world(1, CALM)
     script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1] .. ARGV[2])}"
     call = "EVAL", script, 2, A, C, B[:1], B[1:]

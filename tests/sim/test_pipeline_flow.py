@@ -27,7 +27,7 @@ def submitted(world):
 
 
 def leave_at_once(world, connection, *calls):
-    """Send a pipeline. Returns how many of its commands left before any reply came."""
+    """Send a pipeline, and return how many commands the worker forwards before the first reply."""
     before = submitted(world)
     connection.send(*calls)
     count = submitted(world) - before
@@ -88,7 +88,7 @@ def test_a_restricted_user_pipelines_scripts_up_to_a_denied_command():
 
 
 class Modelled(Sharer):
-    """Uses lists of its own in two databases, and so knows every reply."""
+    """A client that uses only its own lists, in two databases, and so can predict every reply."""
 
     def __init__(self, world, number):
         super().__init__(world, world.random.choice(world.workers), number, self.pick, self.check)
@@ -158,7 +158,7 @@ def test_publish_waits_only_for_events_and_invalidations(observer, flows):
 
 
 class Reader(Connection):
-    """Reads the key that each message names, on a second connection."""
+    """A subscriber that reads the key named in each message, on a second connection."""
 
     def __init__(self, world):
         super().__init__(world, 98, worker=1)

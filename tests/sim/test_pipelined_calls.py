@@ -1,4 +1,4 @@
-"""Scripts and blocks that run in a worker: round trips, locks, discarded runs and crashes."""
+"""Scripts and MULTI blocks that run in a worker: round trips, locks, discarded runs and crashes."""
 
 import hashlib
 import logging
@@ -39,7 +39,7 @@ def evaluate(world, text, *args):
 
 
 def messages(world):
-    """To the busiest shard."""
+    """Return how many messages worker 0 has sent to its busiest shard."""
     return max(one["messages"] for one in world.workers[0].host.dispatcher.statistics())
 
 
@@ -283,7 +283,7 @@ def test_a_kill_at_every_hop_leaves_all_or_nothing(seed, victim, monkeypatch):
             assert digests(world, lost) == after, hops
         elif client.replies.startswith(b"-LOADING"):
             assert digests(world, lost) == before, hops
-        elif client.replies:  # it has run on the emptied successor
+        elif client.replies:  # the script ran on the restarted, empty shard
             assert lost is not None, hops
         else:
             assert digests(world, lost) in (before, after), hops

@@ -23,7 +23,7 @@ def settle(world: World) -> None:
 
 
 class Client:
-    """Keeps its replies, and the last word of each message."""
+    """A client that collects its replies, and in `heard` the payloads of its pub/sub messages."""
 
     def __init__(self, worker: SimWorker, number: int) -> None:
         self.worker = worker

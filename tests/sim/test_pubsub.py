@@ -1,7 +1,7 @@
-"""Clients subscribe and unsubscribe while others publish, and the links are slow.
+"""Clients subscribe and unsubscribe while others publish, over slow links.
 
-As many clients receive a message as its PUBLISH is answered with, unless some go. Each hears a
-publisher's messages in their order.
+The reply to PUBLISH must equal the number of deliveries, unless subscribers disconnect. Each
+subscriber must receive a publisher's messages in order.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ MESSAGES = {b"message": 1, b"pmessage": 2, b"smessage": 1}
 
 
 class Papers:
-    """What was published, and who has heard it."""
+    """Generates pub/sub commands, and counts each message's reported and actual deliveries."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.keys = keys_of_all_shards(4)
         self.number = 0
-        self.receivers: dict[int, int] = {}  # by message, as it was answered
+        self.receivers: dict[int, int] = {}  # message -> the count in PUBLISH's reply
         self.heard = Counter[int]()
 
     def listen(self) -> Call:
@@ -61,7 +61,10 @@ class Papers:
         return ("PUBLISH", self.world.random.choice(CHANNELS), self.number)
 
     def mix(self) -> Call:
-        """Messages that come by all shards: nobody looks at the order of odd ones."""
+        """Return a SET, PUBLISH or SPUBLISH, so that messages travel through all shards.
+
+        These messages have odd numbers, which exempts them from the order check.
+        """
         chance = self.world.random
         self.number += 2
         if chance.random() < 0.4:

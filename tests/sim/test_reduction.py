@@ -1,4 +1,4 @@
-"""Shards reduce their own operands first, which changes no reply, result or lookup count."""
+"""Each shard combines its own source keys first, which changes no reply, result or lookup count."""
 
 from random import Random
 
@@ -13,7 +13,7 @@ from tests.support.soak import scaled
 
 
 class Pair:
-    """A server of three shards that batches nothing, and one shard with the same data."""
+    """A server with three shards and no batching, and one reference shard with the same data."""
 
     def __init__(self):
         self.world, self.reference = MeteredWorld(), OneShard()

@@ -1,4 +1,4 @@
-"""The key groups change under clients while one shard has all slots, which then spread again."""
+"""Key group rules change under load while one shard has all slots, which are then spread again."""
 
 from __future__ import annotations
 
@@ -54,7 +54,10 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 class RegroupingWorld(MovingWorld):
-    """The other shards stay, without slots, but the router sees only the first."""
+    """A MovingWorld that can change the key group rules.
+
+    Regrouping needs a single shard, so it is shown only the first. The others run on without slots.
+    """
 
     def __init__(self, seed: int, directory: Path) -> None:
         change_groups(NO_GROUPS, 0)
@@ -94,7 +97,7 @@ class RegroupingWorld(MovingWorld):
 
 
 class Workload:
-    """Counters, transactions that stay open, blocked pops and scans, each with its own check."""
+    """Clients that run INCRs, long MULTI blocks, blocking pops and scans, and check the replies."""
 
     def __init__(self, world: RegroupingWorld) -> None:
         self.world = world
@@ -204,7 +207,7 @@ def test_a_shard_that_dies_while_it_relinks_ends_the_change(tmp_path: Path) -> N
         await until(lambda: world.config["key-group"])
         while world.shards[0].alive:
             world.kill_shard()
-        end_relinking()  # that state dies with a real process
+        end_relinking()  # in a real shard, this global state would die with the process
         await task
         assert not world.scheduler.in_use(Resource.NEW_SHARDS)
 

@@ -1,4 +1,4 @@
-"""What readers and chained replicas see of a replica is always a prefix of the stream."""
+"""Readers and chained replicas of a replica always see a prefix of the replication stream."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ dependent = pytest.mark.parametrize("renames", [False, True], ids=["plain", "dep
 
 
 def stream_of(renames: bool) -> bytes:
-    """Each version writes DATA and COPY in a transaction, and READY after it."""
+    """Return a stream that, for each version, sets DATA and COPY atomically and increments READY.
+
+    With `renames`, COPY is written by a cross-shard RENAME instead of a SET.
+    """
     commands: list[Call] = []
     for version in range(1, VERSIONS + 1):
         copy: list[Call] = [("SET", COPY, version)]
@@ -71,7 +74,8 @@ def test_a_script_with_undeclared_keys_never_sees_half_a_round(logged: bool) -> 
 
     def run(seed: int) -> None:
         world = World(seed, replace(CALM, logged=logged, may_order_events=False))
-        texts = (f"{script} -- {number}" for number in count())  # a new one gets no hints
+        # Each script is new, so the worker cannot predict its keys.
+        texts = (f"{script} -- {number}" for number in count())
 
         def read() -> Call:
             return "EVAL_RO", next(texts), 1, DATA, COPY

@@ -44,7 +44,7 @@ COMMANDS = [
 
 @pytest.fixture
 def copied(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """The large keys that shards have serialized."""
+    """A list that records each large key that a shard serializes."""
     keys: list[bytes] = []
 
     def watching(copy):

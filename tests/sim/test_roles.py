@@ -1,4 +1,4 @@
-"""The schedules in which WAIT, a role change, a restart or a crash could lose a write."""
+"""Interleavings in which WAIT, a role change, a restart or a crash could lose a write."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_failover_waits_for_writes_in_flight_and_in_the_rings(
     assert server.call(*EACH, WAIT)[-1] == ONE
     replica.acknowledge_often()
     server.sleep(10_000)
-    server.shards[0].stop(server.clock.now_us + 50_000)  # it holds the stream back
+    server.shards[0].stop(server.clock.now_us + 50_000)  # this delays the stream
     writers = [server.client(*[EACH, TOGETHER] * 3) for _ in range(2)]
     server.run_until(lambda: server.data[B] > 1)
     stop_processes_at_random(server, 60_000)
@@ -96,7 +96,7 @@ def test_failover_waits_for_writes_in_flight_and_in_the_rings(
 def test_failover_and_its_abort_reply_only_when_every_worker_obeys(
     server: Server, replica: ModelReplica
 ) -> None:
-    """A worker that was slow to read the pause ran a write that was sent after the +OK."""
+    """Regression: a worker that was slow to learn of the pause ran a write sent after the +OK."""
     assert server.call(("INCR", A)) == [ONE]  # the replica never acknowledges it
     for command, count in ((("FAILOVER",), 1), (("FAILOVER", "ABORT"), 3)):
         resumes_us = server.clock.now_us + 50_000
@@ -111,7 +111,7 @@ def test_failover_and_its_abort_reply_only_when_every_worker_obeys(
 
 
 def test_a_demotion_waits_for_a_stuck_worker(server: Server, replica: ModelReplica) -> None:
-    """The write that the worker had admitted ran on the replica, outside the offset it offered."""
+    """Regression: a stuck worker's write ran after the demotion, beyond the offset in PSYNC."""
     primary = ModelPrimary(server)
     server.workers[0].stop(server.clock.now_us + SECOND_US)
     server.supervisor.workers[0].is_stuck = True
@@ -141,7 +141,7 @@ def test_a_promotion_inside_exec_drops_the_stream_that_arrives_during_the_block(
 def test_a_save_goes_without_a_position_if_a_round_waits_for_the_held_shards(
     following: tuple[Server, ModelPrimary],
 ) -> None:
-    """The save and the round waited for each other for ever."""
+    """Regression: a save deadlocked with replicated writes that waited for the paused shards."""
     server, primary = following
     server.shards[0].stop(server.clock.now_us + 10 * SECOND_US)
     primary.transport.write(write := encode("INCR", A))
@@ -223,7 +223,7 @@ def test_a_wait_fails_if_the_history_ends_while_it_drains_the_rings(
 
 
 def test_a_flush_waits_for_every_replica(server: Server, replica: ModelReplica) -> None:
-    """Sentinels may prefer the one that lags."""
+    """The sentinels may promote a lagging replica, so it needs the whole stream too."""
     lagging = ModelReplica().follow(server)
     lagging.transport.pause_reading()
     server.call(*EACH)
@@ -272,7 +272,7 @@ def test_a_shard_that_returns_empty_never_reaches_the_replica(seed: int, tmp_pat
 def test_a_write_that_waits_for_a_slot_move_does_not_outlive_a_demotion(
     server: Server, replica: ModelReplica, fence: Call
 ) -> None:
-    """The demotion does not wait for it, so it was acknowledged by a replica."""
+    """Regression: such a write succeeded on the new replica, as a demotion does not wait for it."""
     primary, clients = ModelPrimary(server), server.workers[0].host.clients
     replica.acknowledge_often()
     clients.hold(mask_of([0]))
@@ -289,7 +289,10 @@ def test_a_write_that_waits_for_a_slot_move_does_not_outlive_a_demotion(
 def test_the_end_of_an_admin_block_does_not_resume_the_stream_during_a_snapshot(
     following: tuple[Server, ModelPrimary],
 ) -> None:
-    """A round then waited for the held shards, and the snapshot for that round."""
+    """Regression: resuming the stream caused a deadlock.
+
+    Replicated writes waited for the paused shards, while the snapshot waited for those writes.
+    """
     server, primary = following
     barrier = Barrier(server.supervisor)
     barrier.client_pause = server.pause

@@ -1,4 +1,4 @@
-"""An EXEC with scripts runs on the shard of its keys, which returns it if a script needs more."""
+"""An EXEC with scripts runs on its keys' shard, or in the worker if a script needs other shards."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ UNDECLARED = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])"
 
 
 def run_block(world, *calls):
-    """The replies of EXEC, and of a GET behind it."""
+    """Run `calls` in a MULTI block, followed by GET A. Return the replies to EXEC and GET."""
     client = Connection(world, 1).send(("MULTI",), *calls, ("EXEC",), ("GET", A))
     live(world, [])
     return replies(client.replies)[-2:]

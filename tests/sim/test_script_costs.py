@@ -1,4 +1,4 @@
-"""Which cross-shard scripts leave the batches, and which repeat their first calls."""
+"""Tests which cross-shard scripts stop being batched, and which must repeat their first calls."""
 
 import pytest
 

@@ -37,7 +37,7 @@ class Pipeliner:
         self.client = Connection(self.world, 1)
 
     def send(self, *calls):
-        """The replies, and how many batches they took."""
+        """Send a pipeline. Return the lines of its replies, and the number of batches it took."""
         before, self.client.replies = stats(self.world)["batches"], b""
         self.client.send(*calls)
         rest(self.world)
@@ -82,7 +82,8 @@ def test_a_confined_digest_is_unknown_after_a_flush(is_pipelined):
 @pytest.mark.parametrize("is_pipelined", [False, True])
 def test_an_eval_in_one_shard_after_a_flush_loads_the_script_for_all(seed, is_pipelined):
     client, reload = Pipeliner(seed), [("SCRIPT", "FLUSH"), ("EVAL", CONFINED, 1, "other")]
-    client.send(reload[1], reload[1], reload[1], ("DEL", "other"))  # so that its text is confined
+    # Warm up, so that the worker has proved that the script uses only its declared keys.
+    client.send(reload[1], reload[1], reload[1], ("DEL", "other"))
     client.warm_up(BY_DIGEST)
     if is_pipelined:
         replies = client.send(*reload, *BY_DIGEST)[0]

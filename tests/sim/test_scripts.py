@@ -1,8 +1,8 @@
-"""Scripts over several shards, while workers and shards die: each is whole or absent afterwards.
+"""Cross-shard scripts take effect completely or not at all, even when workers and shards crash.
 
-They move elements between lists of all shards, which some have not declared, look at their own work
-in between, and fail now and then. Most are rehearsed (router/worker/batching); some can't be,
-and run in the worker.
+The scripts move elements between lists on all shards, read their own writes, and sometimes fail.
+Some use undeclared keys. Most run speculatively in a batch (router/worker/batching). The others
+cannot be batched, and run in the worker.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ COUNT = "local n = 0 for _, key in ipairs(KEYS) do n = n + redis.call('LLEN', ke
 
 
 class Scripts:
-    """Elements that scripts take from one list to another."""
+    """A workload of scripts that move elements between lists. None may be lost or duplicated."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -152,7 +152,7 @@ def test_a_script_is_whole_or_absent(options: Options, count: int) -> None:
 
 
 def test_scripts_are_rehearsed_together() -> None:
-    """Else the test above shows less than it says."""
+    """Check that the Scripts workload really exercises batches with several scripts."""
     seen = sum((stats(world_of(seed, replace(CALM, workers=1))) for seed in seeds(5)), Counter())
     assert seen["batched"] > max(100, seen["batches"])
 
@@ -177,7 +177,7 @@ def test_scripts_beyond_the_limits_run_all_the_same(
 
 
 class Ordered:
-    """A client with keys of its own, which knows what each command must answer in its order."""
+    """A workload on one client's own keys, which predicts each reply from the order of commands."""
 
     def __init__(self, world: World, number: int) -> None:
         self.random = world.random
@@ -223,7 +223,7 @@ class Ordered:
 
 
 def pipelining(world: World, clients: Sequence[Ordered]) -> list[Sharer]:
-    """The connections of these clients, each to any worker."""
+    """Connect each of `clients` to a random worker, and return the connections."""
     sharers = [
         Sharer(world, world.random.choice(world.workers), number, client.choose, client.heard)
         for number, client in enumerate(clients, 1)
@@ -236,7 +236,7 @@ def pipelining(world: World, clients: Sequence[Ordered]) -> list[Sharer]:
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.parametrize("narrow", [False, True])
 def test_a_pipeline_has_its_order_whatever_its_scripts_need(workers: int, narrow: bool) -> None:
-    """Scripts come back from their shard, with what was sent behind them."""
+    """A shard returns a script that needs other shards, along with the commands that follow it."""
     options = replace(NARROW, worker_deaths=0, hang_ups=0) if narrow else CALM
 
     def run(seed: int) -> None:
@@ -251,7 +251,7 @@ def test_a_pipeline_has_its_order_whatever_its_scripts_need(workers: int, narrow
 
 
 class Alternating(Ordered):
-    """The same with nothing but scripts, most of which need one shard, and seldom the same."""
+    """An Ordered workload of scripts only. Most need a single shard, which varies at random."""
 
     def choose(self) -> Call:
         chance = self.random
@@ -274,7 +274,7 @@ class Alternating(Ordered):
 
 @pytest.mark.parametrize("workers", [1, 2])
 def test_scripts_for_one_shard_after_another_keep_their_order(workers: int) -> None:
-    """They are rehearsed together, with those that need several; some can't be."""
+    """Single-shard scripts share batches with cross-shard ones, and a few cannot be batched."""
     totals = Counter()
 
     def run(seed: int) -> None:

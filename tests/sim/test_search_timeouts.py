@@ -1,4 +1,4 @@
-"""With search-on-timeout return, a timeout at any point gives some results."""
+"""With `search-on-timeout return`, a query that times out at any point gives partial results."""
 
 from itertools import count
 
@@ -12,7 +12,10 @@ from tests.support.resp_client import parse
 
 
 def replies(query, monkeypatch):
-    """The complete reply, and those for which the clock jumps at each of its readings."""
+    """Run `query` repeatedly, making it time out at a later reading of the clock each time.
+
+    Return the reply without a timeout, and the set of all other replies.
+    """
     world = calm_world(1, CALM)
     together(world, ("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC", "t", "TEXT"))
     for at in range(12):

@@ -112,7 +112,7 @@ end"""
 
 def test_times_increase_on_undeclared_keys_that_are_locked_one_after_another(world):
     text = UNBATCHABLE + LATE_STAMPS
-    for key in (A, C):  # a shard refuses the first late lock that it sees
+    for key in (A, C):  # warm up: a shard refuses its first lock on an undeclared key
         ask(world, ("EVAL", f"{text} -- {key}", 1, B, key))
     for number, (shard, key) in enumerate([(0, A), (2, C)], 1):
         world.shards[shard].stop(world.clock.now_us + number * 100_000)
@@ -133,7 +133,7 @@ return redis.call('RPUSH', ARGV[1] .. time, time)"""
 
 @pytest.mark.parametrize("where", ["shard", "worker"])
 def test_times_increase_on_undeclared_keys_that_differ_in_every_attempt(world, monkeypatch, where):
-    """Whenever the script has read TIME, an earlier request stamps the key that it uses next."""
+    """Each time the script reads TIME, an earlier request writes a timestamp to its next key."""
     prefix, keys, executor = b"{%b}" % C, [], world.shards[2].executor
     call = "EVAL", UNBATCHABLE + STAMP_NAMED_BY_TIME, 1, B, prefix
     text = "ARGV[1] = redis.call('GET', KEYS[1]) " + STAMP
@@ -221,7 +221,8 @@ def behind_a_busy_shard(world, calls, bystander):
 @pytest.mark.parametrize("lock", LOCKS)
 def test_a_ttl_starts_when_its_command_executes(world, lock, batches, held_ms, bystander):
     world.workers[0].host.batcher.is_enabled = batches
-    ask(world, *LOCKS[lock], ("DEL", A))  # a shard refuses the first late lock that it sees
+    # Warm up: a shard refuses its first lock on an undeclared key.
+    ask(world, *LOCKS[lock], ("DEL", A))
     if held_ms:
         together(world, ("SET", A, "theirs", "PX", held_ms))
     client, _ = behind_a_busy_shard(world, LOCKS[lock], BYSTANDERS[bystander])
@@ -266,7 +267,7 @@ LATE_WRITES = {
 
 @pytest.mark.parametrize("write", LATE_WRITES)
 def test_a_read_behind_a_delayed_write_sees_one_instant(world, write):
-    """The write finds A expired. A read that sees this must find its twin expired too."""
+    """The write finds A expired. A read that sees the write must find C expired too."""
     together(world, ("MSETEX", 2, A, 1, C, 1, "PX", 500))
     _, reader = behind_a_busy_shard(world, LATE_WRITES[write], ("MGET", A, C))
     assert reader.replies == encode(1, 1) or reader.replies.endswith(b"$-1\r\n")

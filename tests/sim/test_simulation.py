@@ -1,7 +1,7 @@
-"""Whole servers in one process, hundreds of times, each time decided by a seed.
+"""Runs a whole server in one process, once for each of many seeds.
 
-Every reply is checked against an exact model while the network delays and reorders, shards die and
-clients hang up. A failure prints its seed: `SIM_SEED=<seed> pytest tests/sim` repeats that run.
+Every reply is checked against an exact model while the network delays and reorders messages, shards
+crash and clients hang up. A failure prints its seed: `SIM_SEED=<seed> pytest tests/sim` repeats it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.support.soak import scaled
 CALM = Options(deaths=0, hang_ups=0)
 ROUGH = Options(deaths=5, hang_ups=3)
 NARROW = Options(unread_bytes_max=400, clients=10)
-"""Shards send little ahead of what the workers have read: runs are cut, and messages held."""
+"""Few unacknowledged replies are allowed, so shards often split replies and apply backpressure."""
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_every_client_gets_what_the_model_says_for_long(options: Options) -> Non
 
 
 def test_the_runs_reach_what_they_are_for() -> None:
-    """Otherwise they would prove little: deaths, disconnects, LOADING, large values all occur."""
+    """Check that the runs really include crashes, disconnects, LOADING errors and large values."""
     missing = {"dies", "lives again", "is disconnected", "hangs up", "-LOADING", "...", "+OK"}
     for seed in range(20):
         trace = "\n".join(World(seed, ROUGH).run().trace)
@@ -70,7 +70,7 @@ def test_a_seed_decides_the_whole_run() -> None:
 
 
 def detected(network: type[Network], options: Options, count: int = 30) -> tuple[int, int]:
-    """In how many runs a fault was planted, and in how many of these it was noticed."""
+    """Run `count` seeds on a faulty network. Return how many had a fault, and how many failed."""
     planted = found = 0
     for seed in range(count):
         world = world_with(network)(seed, options)
@@ -98,8 +98,10 @@ def test_a_shard_waits_for_its_replies_to_be_read() -> None:
 
 
 def test_a_network_that_swaps_messages_is_noticed() -> None:
-    """Few keys, as two swapped messages do no harm unless they concern the same one; and batches
-    that do not wait for one another, so that two are under way at once.
+    """Few keys are used, because swapping two messages only matters if they share a key.
+
+    Workers also send each message without waiting for the previous reply, so that two can be in
+    flight.
     """
     options = Options(deaths=0, hang_ups=0, tags=2, batch_bytes_kept_max=0)
     planted, found = detected(SwappingNetwork, options)
@@ -108,7 +110,7 @@ def test_a_network_that_swaps_messages_is_noticed() -> None:
 
 
 def test_the_epoch_keeps_old_messages_from_a_new_incarnation() -> None:
-    """The links do so already; this is what the epoch in each message is for."""
+    """A restarted shard has new links, but the epoch in each message is a second safeguard."""
     planted, found = detected(HauntedNetwork, ROUGH, 20)
     assert planted >= 10
     assert found == 0

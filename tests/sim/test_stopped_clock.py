@@ -1,4 +1,4 @@
-"""What time a request gets when it has to wait, and what others may expire meanwhile."""
+"""Tests which time a delayed request sees, and which keys other requests may expire meanwhile."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def wait(world, delay_ms):
 
 @pytest.fixture
 def world():
-    """A and B expire together in 500 ms."""
+    """A world in which the keys A and B expire together in 500 ms."""
     world = calm_world(1, CALM)
     together(world, ("MSETEX", 2, A, 1, B, 1, "PX", 500))
     return world

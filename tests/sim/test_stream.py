@@ -1,4 +1,4 @@
-"""The schedules that could make the replication stream differ from the primary's history."""
+"""Interleavings that could make the replication stream differ from the primary's history."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def add_random_clients(world: Primary, seed: int) -> None:
 
 
 def newer_commands(draw: Draw) -> list[Call]:
-    """Those that a Redis 7.2 replica would not know."""
+    """Return random commands that a Redis 7.2 replica would not know."""
     family = draw.choice([newer.hashes, newer.hashes, newer.strings, newer.streams])
     key, field = draw.choice(newer.KEYS), draw.choice(newer.FIELDS)
     return [tuple(family(draw)), ("HPEXPIRE", key, draw.randint(1, 5), "FIELDS", 1, field)]
@@ -237,7 +237,7 @@ def test_a_rollback_restores_the_function_libraries(world: Primary) -> None:
 
 
 def test_no_key_is_removed_under_a_prepared_global_command(world: Primary) -> None:
-    """The SWAPDB could overtake the DEL. Eviction asks the same question as active expiry."""
+    """The SWAPDB could overtake the key's DEL. Eviction uses the same check as active expiry."""
     world.call(("SET", A, 1, "PX", 50))
     world.wait(100_000)
     Script(world, [[("SWAPDB", 0, 1)]])

@@ -1,4 +1,4 @@
-"""A lone PFCOUNT of many keys takes no locks, and still behaves as it does on one shard."""
+"""An unbatched PFCOUNT of many keys takes no locks, and still behaves as it does on one shard."""
 
 from random import Random
 

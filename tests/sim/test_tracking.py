@@ -1,9 +1,8 @@
-"""A cache that CLIENT TRACKING keeps true: when all is quiet, it holds nothing that is not so.
+"""A client-side cache that uses CLIENT TRACKING holds no stale value once the server is idle.
 
-Clients keep whatever they read, until they are told to forget it. They read keys of all shards, in
-pipelines, by commands that are put together from several answers and in transactions, small values
-and large ones on their own link, while others write. Had a message ever come before the read that
-it is about, the old value would stay in the cache for good.
+Clients cache whatever they read until it is invalidated. While others write, they read small and
+large values on all shards, with pipelines, cross-shard MGETs and transactions. If an invalidation
+ever overtook the reply that it invalidates, the old value would stay in the cache forever.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class Cacher(Sharer):
         self.begin()
 
     def begin(self) -> None:
-        """A new connection: it is told nothing of what the old one has read."""
+        """Reset the cache for a new connection, which gets no invalidations for earlier reads."""
         self.session.resp = 3
         self.splitter = ReplySplitter()
         self.cache: dict[bytes, bytes | None] = {}
@@ -54,7 +53,8 @@ class Cacher(Sharer):
 
     def reconnect(self) -> None:
         super().reconnect()
-        self.session.id += KEYS  # as no id is used twice: the server may still forget the old one
+        # IDs are never reused, and the server may still be cleaning up the old one.
+        self.session.id += KEYS
         self.begin()
 
     def pipeline(self) -> list[Call]:
@@ -83,7 +83,7 @@ class Cacher(Sharer):
         return "GET", chance.choice(self.keys)
 
     def flush_session(self, session: Any) -> None:
-        self.splitter.feed(session.take_output())  # of a large reply, pieces may come
+        self.splitter.feed(session.take_output())  # a large reply can arrive in pieces
         while (reply := self.splitter.take()) is not None:
             if reply.startswith(b">"):
                 what, keys, *_ = parse(reply).value
@@ -95,7 +95,7 @@ class Cacher(Sharer):
             self.world.clock.after(self.world.random.randrange(200), self.go)
 
     def forget(self, keys: Any) -> None:
-        if not keys:  # null: all of them
+        if not keys:  # null invalidates all keys
             self.cache.clear()
             return
         for key in keys:
@@ -125,7 +125,10 @@ class Deaf(Cacher):
 
 
 class Locking(Cacher):
-    """It begins to track in an EXEC that has locked all shards, where others wait to be heard."""
+    """A Cacher that may turn tracking on in an EXEC that locks all shards.
+
+    Other clients' requests to turn it on then have to wait for those locks.
+    """
 
     def pipeline(self) -> list[Call]:
         calls = super().pipeline()
@@ -135,8 +138,9 @@ class Locking(Cacher):
 
 
 def stale(seed: int, options: Options, cacher: type[Cacher] = Cacher) -> list[str]:
-    """What caches hold in the end that is not so."""
-    world = World(seed, replace(options, hang_ups=0))  # those are for clients of its own
+    """Run a simulation, and return a description of each cache entry that is stale at the end."""
+    # World only hangs up the clients that it creates.
+    world = World(seed, replace(options, hang_ups=0))
     keys = keys_of_all_shards(KEYS)
     cachers = [
         cacher(world, world.workers[number % len(world.workers)], number + 1, keys)

@@ -1,10 +1,11 @@
-"""Workers die between the hops of their transactions: each is whole or absent afterwards.
+"""Transactions take effect completely or not at all, even if workers crash between their steps.
 
-Elements are pushed and acknowledged first; then clients only move them. However many workers die,
-and at whatever hop, each element is in one place in the end; where shards die, too, none is in two.
-Processes stop and go on, clients hang up. Limits are so small that every queue is full now and
-then: run against the code before transactions, this found that a value over a client's limit, or
-full queues, held keys for ever.
+All elements are pushed and acknowledged first, and then clients only move them. However many
+workers crash, each element must end up in exactly one place. If shards crash too, an element may be
+lost but never duplicated. Processes are also suspended, and clients hang up.
+
+The limits are so low that every queue fills up at times. Regression: a full queue, or a value over
+the size limit for client arguments, kept keys locked forever.
 """
 
 from __future__ import annotations
@@ -33,14 +34,14 @@ NARROW = replace(
     DEADLY, unread_bytes_max=200, shard_bytes_max=300, transactions_max=2, batch_bytes_kept_max=0
 )
 TIGHT = replace(NARROW, worker_deaths=0, bulk_bytes_max=90_010)
-"""A client may send the large value; its parcel is larger than what a client may send."""
+"""The large value just fits the size limit for arguments, but its serialized form does not."""
 STOPPING = replace(NARROW, worker_deaths=3, stops=12, hang_ups=6)
 MORTAL = replace(STOPPING, deaths=3)
 ELEMENTS = 30
 
 
 class Rings:
-    """Elements that go round between lists and sets of all shards, and values that are renamed."""
+    """A workload that moves elements between lists and sets on all shards, and renames strings."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -80,7 +81,7 @@ class Rings:
     def heard(self, call: Call, reply: bytes) -> None:
         if call[0] == "SUNION":
             found = parse(reply).value
-            # Moves are whole for whoever names all the keys: nothing is missing in between.
+            # Moves are atomic, so a command that reads all the sets sees every member.
             assert len(found) == ELEMENTS or self.world.deaths, (call, len(found))
         if reply.startswith(b"-LOADING") and self.world.deaths:
             return
@@ -145,7 +146,7 @@ def test_a_transaction_is_whole_or_absent(options: Options, count: int) -> None:
 
 
 def test_deaths_come_between_the_hops() -> None:
-    """The same for DEADLY, where some transactions must be dropped and others completed."""
+    """Check atomicity under worker crashes, and that recovery has both commits and aborts to do."""
     worlds = [world_of(seed, DEADLY) for seed in range(40)]
     assert sum(world.workers_lost for world in worlds) == 40 * DEADLY.worker_deaths
     completed = sum(world.completed for world in worlds)
@@ -181,7 +182,7 @@ def test_a_thousand_seeds() -> None:
 
 @pytest.mark.parametrize("broken", ["verdict", "journal"])
 def test_recovery_that_forgets_a_commit_is_noticed(broken: str, monkeypatch: Any) -> None:
-    """Halves of transactions stay when all is dropped that a dead worker has left."""
+    """Negative control: recovery that skips a dead worker's commits must tear transactions."""
 
     def drop_all(reports: list[dict[int, bool]]) -> tuple[list[int], list[int]]:
         return [], sorted({id for report in reports for id in report})

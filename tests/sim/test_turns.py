@@ -1,6 +1,7 @@
-"""Clients that wait for keys of both shards: who has a turn, and whom that holds up.
+"""Tests which clients that block on several shards get a turn, and whom their turns delay.
 
-Turns are counted, as each is a transaction over all shards.
+A turn is a wake-up for which a shard reserves the client's keys. The tests count turns, because
+each one costs a cross-shard transaction.
 """
 
 from __future__ import annotations
@@ -15,15 +16,15 @@ from tests.sim.test_waiting import CALM
 from tests.sim.world import World
 
 CLIENTS = 10
-LATER_US = 30_000  # when all of them wait
+LATER_US = 30_000  # by this time, all clients have blocked
 
 
 class Line:
-    """Clients that send their calls one after the other; `heard` is what they were answered."""
+    """A world whose clients send one call at a time. It records all replies and counts wake-ups."""
 
     def __init__(self, workers: int) -> None:
         self.world = World(1, replace(CALM, workers=workers))
-        self.heard: list[tuple[int, Call, bytes]] = []  # when, to what
+        self.heard: list[tuple[int, Call, bytes]] = []  # time, call, reply
         self.turns = 0
         for worker in self.world.workers:
             self.count_turns(worker.host)
@@ -49,7 +50,7 @@ class Line:
         return client
 
     def live(self, waiting: list[Sharer], *calls: Call) -> None:
-        """Let these wait, and then a client of the last worker send these calls."""
+        """Let the clients in `waiting` block, send `calls` to the last worker, and finish."""
         later: list[Sharer] = []
         last = len(self.world.workers) - 1
         self.world.clock.after(LATER_US, lambda: later.append(self.client(last, 99, *calls)))
@@ -60,7 +61,7 @@ class Line:
 
 @pytest.mark.parametrize("workers", [1, 2])
 def test_of_a_group_one_has_a_turn_for_each_entry(workers: int) -> None:
-    """All who waited had one, one after the other, and a writer waited for all of them."""
+    """Regression: each entry woke every blocked consumer, and a writer waited for all of them."""
     line = Line(workers)
     streams = keys_of_all_shards(2)
     groups: list[Call] = [("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in streams]
@@ -76,7 +77,7 @@ def test_of_a_group_one_has_a_turn_for_each_entry(workers: int) -> None:
 
 
 def test_nobody_waits_for_those_who_only_read() -> None:
-    """Their streams were locked until each had read; a worker that stopped stopped all writers."""
+    """Regression: woken XREADs kept their streams locked, so a stalled worker blocked writers."""
     line = Line(2)
     streams = keys_of_all_shards(2)
     read: Call = ("XREAD", "BLOCK", 0, "STREAMS", *streams, "$", "$")
@@ -91,7 +92,10 @@ def test_nobody_waits_for_those_who_only_read() -> None:
 
 
 def test_who_has_to_wait_for_locks_keeps_its_turn() -> None:
-    """It passed the turn on to the next one, who met the same locks, and so on."""
+    """Regression: a woken client that had to wait for locks passed its wake-up to the next one.
+
+    That client ran into the same locks, and so on down the queue.
+    """
     line = Line(1)
     lists = keys_of_all_shards(2)
     take: Call = ("BLPOP", *lists, 0)

@@ -1,4 +1,4 @@
-"""Clients wait for elements of lists, and processes die meanwhile: see queues.py."""
+"""Clients block on lists while processes crash. The workload is in queues.py."""
 
 from __future__ import annotations
 

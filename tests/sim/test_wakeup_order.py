@@ -20,7 +20,11 @@ def new_world(seed):
 
 
 def compare(world, waits, steps):
-    """Block each (keys, target), then run (action, key) steps against a single-threaded model."""
+    """Block some clients, run `steps`, and compare all replies with a single-threaded model.
+
+    `waits` has a (keys, target) pair per client, which runs BLMOVE if there is a target and
+    otherwise BLPOP. `steps` has (action, key) pairs, each of which pushes to a list or reads it.
+    """
     model, draws = Model(KEYS), world.random
     for number, (keys, target) in enumerate(waits, 10):
         call = ("BLMOVE", *keys, target, "LEFT", "RIGHT", 0) if target else ("BLPOP", *keys, 0)

@@ -16,9 +16,10 @@ from tests.sim.world import World
 
 
 class Loop(ShardLoop):
-    """`listeners` gives the loop and protocol factory for each path or port in the world.
+    """A simulated event loop whose connections lead to other loops of the same simulation.
 
-    `add_reader` takes real descriptors. Both ends are in this process, so a run is repeatable.
+    `listeners` maps each socket path or port to the listener's loop and protocol factory.
+    `add_reader` takes real file descriptors. Both ends are in this process, so a run is repeatable.
     """
 
     def __init__(self, world: World, listeners: dict[Any, Any], wake: Any = None) -> None:
@@ -63,7 +64,7 @@ class Loop(ShardLoop):
         await self.create_unix_connection(factory, port)
 
     def end(self) -> None:
-        """Cancel what is left."""
+        """Cancel all remaining tasks, and run the loop until they have finished."""
         self.abandoned = True
         self.run_ready()
         while [task.cancel() for task in self.tasks if not task.done()]:
@@ -84,7 +85,7 @@ class Wire:
 
 
 class Requests:
-    """One direction of a control link."""
+    """Sends control requests from the loop `source` to `target`, where `answer` handles them."""
 
     def __init__(self, source: Loop, target: Loop, answer: Callable[[ToChild], Any]) -> None:
         self.there = source.wires.setdefault(target, Wire(target))
@@ -111,7 +112,7 @@ class Requests:
 
 
 class Transport(asyncio.Transport):
-    """One end of a connection. Writes arrive in pieces, and count as buffered until then."""
+    """One end of a connection. Writes may arrive in pieces, and count as buffered until they do."""
 
     other: Transport
 

@@ -1,4 +1,4 @@
-"""Workers, shards and clients, the deaths among them, and what must hold in the end."""
+"""The simulated server: its workers, shards and clients, their crashes, and the final checks."""
 
 from __future__ import annotations
 
@@ -38,40 +38,40 @@ from tests.support.slots import SLOTS, slot
 SHARDS = 3
 STOP_US_MAX = 8000
 SCRIPT_BYTES_MAX = 16 << 20
-JOURNAL_BYTES = 1 << 13  # so small that it is full now and then
+JOURNAL_BYTES = 1 << 13  # so small that the intent log sometimes fills up
 TRACE_LINES_MAX = 400
 STEPS_MAX = 200_000
 
 
 class Violation(AssertionError):
-    """The simulated server broke a promise."""
+    """The simulated server violated one of its guarantees."""
 
 
 @dataclass(slots=True)
 class Options:
-    """The size of a world, and how rough it is there."""
+    """The size of a simulation, its limits and its faults. A limit of None keeps its default."""
 
     workers: int = 2
     clients: int = 6
-    commands: int = 50  # of each client
+    commands: int = 50  # per client
     deaths: int = 2
     hang_ups: int = 1
-    tags: int = 12  # slots that all keys are in
-    batch_bytes_kept_max: int | None = None  # None: the dispatcher's own
-    unread_bytes_max: int | None = None  # of replies on their way; None: the executor's own
-    shard_bytes_max: int | None = None  # under way from a worker to a shard; None: its own
-    transactions_max: int | None = None  # open at once in a worker; None: its own
-    bulk_bytes_max: int | None = None  # of a client's argument; None: the dispatcher's own
-    part_bytes_max: int | None = None  # of what the coordinator sends to one shard; likewise
-    logged: bool | None = None  # commit as with the AOF on; None: with every other seed
-    may_order_events: bool = True  # as with keyspace events on, with every fifth seed
-    worker_deaths: int = 0  # spread over `span_us`
-    stops: int = 0  # of processes, which go on later
-    span_us: int = 60_000  # in which deaths happen
+    tags: int = 12  # hash tags, and so slots, that the keys are spread over
+    batch_bytes_kept_max: int | None = None  # 0: a worker never delays a message to a shard
+    unread_bytes_max: int | None = None  # of replies that a worker has not acknowledged
+    shard_bytes_max: int | None = None  # of requests in flight from a worker to a shard
+    transactions_max: int | None = None  # open at once in a worker
+    bulk_bytes_max: int | None = None  # of one command argument
+    part_bytes_max: int | None = None  # of one shard's subtransaction on the fast path
+    logged: bool | None = None  # commit as if the AOF were on; None: for odd seeds only
+    may_order_events: bool = True  # every fifth seed acts as if keyspace events were on
+    worker_deaths: int = 0  # worker crashes; `deaths` counts shard crashes
+    stops: int = 0  # temporary suspensions of a process
+    span_us: int = 60_000  # all faults happen within this time
 
 
 def ranges_of(owners: list[int]) -> list[tuple[int, int, int]]:
-    """The first slot, last slot and owner of each run of slots."""
+    """Return (first slot, last slot, owner) for each range of slots that has a single owner."""
     ranges = []
     first = 0
     for owner, run in itertools.groupby(owners):
@@ -86,12 +86,12 @@ FIRST_RANGES = ranges_of(FIRST_OWNERS)
 
 
 def only(index: int) -> bytes:
-    """A translation table that turns the slots' owners into one shard's mask."""
+    """Return a `bytes.translate` table that turns slot owners into the slot mask of one shard."""
     return bytes(index) + b"\1" + bytes(255 - index)
 
 
 class SimShard:
-    """One incarnation of a shard."""
+    """A simulated shard process. A restart creates a new instance with the next epoch."""
 
     def __init__(self, world: World, index: int, epoch: int) -> None:
         self.world = world
@@ -121,11 +121,11 @@ class SimShard:
         self.executor.join(self.world.rounds, self.index)
 
     def stop(self, until_us: int) -> None:
-        """Do nothing until then, as a process that was sent SIGSTOP."""
+        """Suspend the shard until `until_us`, as SIGSTOP would."""
         self.stopped_until_us = until_us
 
     def wake(self) -> None:
-        """Something has come; the shard looks a little later, so that batches form."""
+        """Schedule `service` after a short delay, so that several messages can accumulate."""
         if not self.due and self.alive:
             self.due = True
             self.world.clock.after(self.world.random.randrange(1, 80), self.service)
@@ -146,7 +146,7 @@ class SimShard:
                 self.wake()
 
     def await_deadline(self) -> None:
-        """Look at commands that wait when the first of them has waited long enough."""
+        """Set a timer for the earliest timeout of the blocked commands."""
         due_ms = self.executor.serving.blocking.deadline_ms + 1 - START_MS
         self.world.clock.at(due_ms * 1000, self.expire)
 
@@ -159,7 +159,7 @@ class SimShard:
             self.await_deadline()
 
     def expire_keys(self) -> None:
-        """One cycle of active expiry, as in the shard's cron."""
+        """Run one cycle of active expiry, as the shard's cron does."""
         self.executor.advance_clock()
         self.executor.receive_deliveries()
         if not self.executor.locks.has_whole:
@@ -170,7 +170,7 @@ class SimShard:
         self.wake()
 
     def run(self, args: list[Any]) -> bytes:
-        """Run a command here and now, whoever waits for what; its raw reply."""
+        """Run a command directly on this shard, ignoring all locks, and return its raw reply."""
         reply = Reply(2)
         self.executor.runner.freeze_time(self.world.clock.now_ms())
         words = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
@@ -184,7 +184,7 @@ class SimShard:
 
 
 class SimHost(Host):
-    """A worker's host without sockets."""
+    """A worker's Host, which runs its sessions and transactions, on simulated links."""
 
     def __init__(self, worker: SimWorker) -> None:
         self.worker = worker
@@ -197,7 +197,7 @@ class SimHost(Host):
         is_odd = bool(worker.world.seed % 2)
         self.coordinator.logged = is_odd if options.logged is None else options.logged
         self.coordinator.orders_events = options.may_order_events and worker.world.seed % 5 == 4
-        # Without the page, a worker assumes that somebody subscribes to keyspace events.
+        # Without the shared page, a worker assumes that keyspace events have subscribers.
         if worker.world.seed % 5 != 4 and worker.index < worker.world.page.workers:
             self.dispatcher.set_client_limit(worker.world.page, False, worker.index, 0)
         if options.transactions_max is not None:
@@ -237,7 +237,7 @@ class SimHost(Host):
 
 
 class SimWorker:
-    """One incarnation of a worker."""
+    """A simulated worker process. A restart creates a new instance with the next epoch."""
 
     def __init__(self, world: World, index: int, epoch: int = 1) -> None:
         self.world = world
@@ -249,9 +249,10 @@ class SimWorker:
         self.connections = 0
         self.links: dict[tuple[int, int], tuple[MemoryLink, MemoryLink, int]] = {}
         self.heard = 0  # the version of the topology that it knows
-        self.fenced_us = 0  # when all shards have fenced its predecessors
+        self.fenced_us = 0  # when all shards have closed their links to its predecessors
         self.control_us = 0  # when its last control message arrives
-        self.commit_times: dict[int, int] = {}  # that shards report after its death
+        # Transaction ID -> commit time, as the shards report it after this worker dies.
+        self.commit_times: dict[int, int] = {}
         self.journal = Journal(JOURNAL_BYTES)
         self.host = SimHost(self)
 
@@ -261,7 +262,7 @@ class SimWorker:
             self.world.clock.after(self.world.random.randrange(1, 60), self.tick)
 
     def kill(self) -> None:
-        """As SIGKILL: nothing more is sent, what is on its way to shards may still arrive."""
+        """Kill the worker, as SIGKILL would. Messages that it has already sent may still arrive."""
         self.alive = False
         for main, bulk, _ in self.links.values():
             main.close()
@@ -275,7 +276,7 @@ class SimWorker:
                 session.driver.lost()
 
     def stop(self, until_us: int) -> None:
-        """Do nothing until then, but for what the control link brings."""
+        """Suspend the worker until `until_us`. It still receives topology updates meanwhile."""
         self.stopped_until_us = until_us
 
     def tick(self) -> None:
@@ -290,7 +291,7 @@ class SimWorker:
         self.host.loop.run_ready()  # type: ignore[attr-defined]
 
     def tell(self, topology: Topology) -> None:
-        """The topology of now reaches the worker later, in order."""
+        """Deliver `topology` to the worker after a random delay, and after all earlier ones."""
         delay = self.world.random.randrange(10, 5000)
         self.control_us = max(
             self.control_us + 1, self.fenced_us + 1, self.world.clock.now_us + delay
@@ -299,7 +300,7 @@ class SimWorker:
 
     def hear(self, topology: Topology) -> None:
         if not self.alive or topology.version < self.heard:
-            return  # a successor has started with the newest, and the link never goes back
+            return  # a restarted worker begins with the newest topology, so skip older ones
         if not self.heard:
             self.host.dispatcher.join(self.world.rounds, self.index, self.epoch)
         self.heard = topology.version
@@ -314,10 +315,10 @@ class SimWorker:
 
 
 class World:
-    """A run, decided by its seed and options."""
+    """One simulation of a server and its clients, fully determined by `seed` and `options`."""
 
     network_type: type[Network] = Network
-    babbling = False  # the network sends what no shard has sent
+    babbling = False  # the network corrupts replies on purpose
 
     def __init__(self, seed: int, options: Options | None = None) -> None:
         self.seed = seed
@@ -333,8 +334,8 @@ class World:
         self.page = SharedPage(self.options.workers, SHARDS)
         self.version = 1
         self.workers_lost = 0
-        self.settled = 0  # transactions that a dead worker had left
-        self.completed = 0  # and how many of them were committed
+        self.settled = 0  # transactions that were resolved after a worker crash
+        self.completed = 0  # how many of those were committed
         self.owners = list(FIRST_OWNERS)
         self.deaths: list[tuple[int, int, list[int]]] = []  # time, shard, slot owners
         self.outages: dict[tuple[int, int], list[list[int | None]]] = {}
@@ -360,7 +361,7 @@ class World:
     def at_random(self, event: Callable[[], object]) -> None:
         self.clock.at(self.random.randrange(self.span_us), event)
 
-    # What happened
+    # Trace
 
     def note(self, line: str) -> None:
         line = f"{self.clock.now_us:>9} {line}"
@@ -412,7 +413,7 @@ class World:
         for worker in self.workers:
             self.outages[worker.index, shard.index].append([self.clock.now_us, None])
         if self.random.random() < 0.7:
-            self.announce()  # else the workers hear of the death and the new life at once
+            self.announce()  # otherwise the workers only learn of the crash with the restart
         self.clock.after(self.random.randrange(1000, 15_000), lambda: self.revive(shard.index))
 
     def revive(self, index: int) -> None:
@@ -423,7 +424,7 @@ class World:
     # Workers
 
     def kill_worker(self) -> None:
-        """A worker dies; the shards are fenced, its transactions settled, and it is replaced."""
+        """Kill a random worker, then resolve its open transactions and start a replacement."""
         worker = self.random.choice(self.workers)
         self.note(f"worker{worker.index} dies")
         worker.kill()
@@ -443,12 +444,15 @@ class World:
         self.workers[worker.index] = successor
         for shard in self.shards:
             self.outages[worker.index, shard.index] = [[0, None]]
-        # No shard has links to it before it is told what the dead one has left.
+        # The replacement connects only after every shard has closed its links to the dead worker.
         later = fenced_us + self.random.randrange(1, 5000)
         self.clock.after(later, lambda: successor.hear(self.topology()))
 
     def link_broken(self, worker: SimWorker, index: int) -> None:
-        """A worker has left a shard because of what that has sent."""
+        """Handle a worker dropping its links to shard `index` because of an invalid message.
+
+        This fails the run, unless the network corrupts messages on purpose.
+        """
         if not self.babbling:
             self.fail(f"shard{index} sends worker{worker.index} what can't be right")
         shard = self.shards[index]
@@ -472,7 +476,11 @@ class World:
         shards: list[SimShard],
         sent: list[tuple[int, int, bytes]],
     ) -> None:
-        """As the shard process does it when the router asks (router/control/supervisor/fence)."""
+        """Close a shard's links to a dead worker, and add its open transactions to `reports`.
+
+        Once all `shards` have reported, commit or abort those transactions. `sent` holds the
+        entries of the worker's intent log. This mirrors router/control/supervisor/fence.py.
+        """
         report: Report = {}
         if shard.alive:
             known = worker.links.get((shard.index, shard.epoch))
@@ -510,21 +518,24 @@ class World:
             self.clock.after(self.random.randrange(10, 3000), partial(complete, one))
 
     def adopt(self, shard: SimShard, sent: list[tuple[int, int, bytes]]) -> None:
-        """Tell a shard what a dead worker may have sent it without locks."""
+        """Give `shard` its entries from `sent`, the intent log of a dead worker."""
         shard.executor.adopt([entry[1:] for entry in sent if entry[0] == shard.index])
 
     def stop_one(self) -> None:
-        """A process stops for a while, between any two of its steps."""
+        """Suspend a random worker or shard for a random time."""
         process = self.random.choice([*self.workers, *self.shards])
         process.stop(self.clock.now_us + self.random.randrange(STOP_US_MAX))
 
     def deaths_of(self, name: bytes) -> list[int]:
-        """The times at which the contents of this key's slot were lost."""
+        """Return the times at which a shard crashed while it owned the slot of the key `name`."""
         number = slot(name)
         return [time_us for time_us, index, owners in self.deaths if owners[number] == index]
 
     def shard_was_down(self, client: Client, request: Request) -> bool:
-        """Whether a shard that the request needs was down for its worker while it was under way."""
+        """Return whether a shard that `request` needs was down while the request was in flight.
+
+        A shard counts as down until the client's worker learns of its restart.
+        """
         assert request.sent_us is not None
         needed = {self.owners[slot(name)] for _, name in request.keys}
         return any(
@@ -549,7 +560,7 @@ class World:
     # The run
 
     def run(self) -> World:
-        """Live until nothing happens any more. Raises Violation."""
+        """Run until no event is left, then check the final state. Raise Violation on a failure."""
         try:
             self.live()
         except BaseException:
@@ -558,7 +569,7 @@ class World:
         return self
 
     def abandon(self) -> None:
-        """End in the middle: what is under way is no news."""
+        """Abort the run: discard the workers' pending tasks, and ignore their exceptions."""
         for worker in self.workers:
             worker.host.loop.abandoned = True  # type: ignore[attr-defined]
             worker.host.loop.ready.clear()  # type: ignore[attr-defined]
@@ -583,7 +594,7 @@ class World:
         self.check_idle()
 
     def check_contents(self) -> None:
-        """The keyspaces hold what the models say, and nothing else."""
+        """Check that the shards hold exactly the keys and values that the clients' models allow."""
         actual: dict[tuple[int, bytes], bytes | None] = {}
         for shard in self.shards:
             shard.keyspace.check()
@@ -607,7 +618,7 @@ class World:
             self.fail(f"keys that nobody has written: {sorted(actual)[:5]}")
 
     def check_idle(self) -> None:
-        """Nothing is left over of all that was under way."""
+        """Check that no session, task, transaction or request is left over."""
         self.rounds.check()
         for worker in self.workers:
             left = [one for one in worker.host.dispatcher.sessions if one is not None]
@@ -625,7 +636,7 @@ class World:
 
 
 def seeds(count: int) -> range:
-    """The seeds to run: SIM_SEED names one, to look at a failure again."""
+    """Return the first `count` seeds, or only the one in $SIM_SEED, to reproduce a failure."""
     chosen = os.environ.get("SIM_SEED")
     if chosen is not None:
         return range(int(chosen), int(chosen) + 1)
