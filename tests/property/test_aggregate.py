@@ -1,4 +1,4 @@
-"""FT.AGGREGATE without a server: against plain Python, on one shard and on several."""
+"""Compares FT.AGGREGATE with a Python model, on one shard and on several, without a server."""
 
 import math
 import os
@@ -29,7 +29,10 @@ class Server(Shards):
         super().__init__(count, SCHEMA, documents)
 
     def __call__(self, query, pipeline, *more):
-        """`~` stands for a space inside an argument."""
+        """Run FT.AGGREGATE and return (total, rows).
+
+        In `pipeline`, `~` stands for a space inside an argument.
+        """
         words = [word.replace("~", " ") for word in pipeline.split()]
         total, *rows = self.call("FT.AGGREGATE", "index", query, *words, *more)
         return total, named(rows)

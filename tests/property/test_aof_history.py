@@ -1,4 +1,4 @@
-"""Random histories with several faults in a row, judged only by the clients' own records."""
+"""Tests AOF recovery after several faults in a row, judged only by what the clients observed."""
 
 import contextlib
 import itertools
@@ -21,7 +21,7 @@ from tests.support.soak import scaled
 @dataclass
 class Write:
     shards: list[int]
-    seen: float = math.inf  # when a client first saw it; its id is when it began
+    seen: float = math.inf  # when a client first saw it; its ID is its start time
     is_confirmed: bool = False  # by WAITAOF
 
 
@@ -59,7 +59,7 @@ class History:
                 (survivor,) = set(shards) - {debtor}
                 debt = Debt(debtor, id << 12 | 2, NOW_MS, 0, encode("RPUSH", "ids", id))
                 files.histories[survivor].log_debts(release_command([debt]))
-                files.writers[survivor].flush()  # for the reply to whoever reads the key
+                files.writers[survivor].flush()  # as before any reply that shows the write
             write.seen = next(self.clock)
             if rng.random() < 0.04:
                 for shard in rng.sample(range(files.count), files.count):
@@ -102,7 +102,7 @@ class History:
         for shard, ids in enumerate(lists):
             assert sorted(ids) == sorted(id for id in present if shard in self.writes[id].shards)
         for write in self.writes.values():
-            write.is_confirmed = True  # a start makes durable what it has loaded
+            write.is_confirmed = True  # a restart makes the loaded data durable
 
 
 @pytest.mark.parametrize("seed", range(scaled(25, 1000)))

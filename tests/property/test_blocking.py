@@ -1,7 +1,7 @@
-"""The table of those who wait for keys, against lists and dictionaries.
+"""Compares a shard's table of blocked clients with a model made of lists and dicts.
 
-The model's queues are lists of owners; what is noted is a list of keys; the effects are those of a
-real keyspace, on which the rules work.
+The model has a queue of owners (client IDs) for each key, and the list of ready keys in `noted`.
+The rules change a real keyspace, whose hooks update the table.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Waiting(RuleBasedStateMachine):
     def take(self) -> None:
         taken = self.blocking.take_ready()
         expected = [(*place, self.queues.get(place, [])) for place in self.noted]
-        # Flushes and swaps note in the table's own order.
+        # Flushes and swaps mark keys as ready in hash table order, so ignore the order.
         assert sorted(taken) == sorted(expected)
         self.noted.clear()
 

@@ -1,4 +1,4 @@
-"""Who hears what, held against a plain model: counts are exact, and each member is told once."""
+"""Compares pub/sub with a model: counts are exact, and each process gets a message only once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cursors without a server, while documents change and move between shards."""
+"""Tests FT.CURSOR without a server, while documents change and move between shards."""
 
 import random
 
@@ -111,7 +111,7 @@ def test_concurrent_readers_get_different_pages(order):
 
 
 def reading_ahead(shards, pipeline):
-    """A cursor that has returned six rows, and has the next ones ready."""
+    """Return (server, cursor) for a cursor that has returned six rows and prefetched the next."""
     server = create(shards)
     _, cursor = start(server, f"LOAD 2 __key z {pipeline}", 2)
     for _ in range(2):

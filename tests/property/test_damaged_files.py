@@ -1,11 +1,11 @@
-"""Damaged files give an error or sound data: no crash, no endless work, no unbounded memory.
+"""Loading a corrupt file gives an error or valid data, never a crash, a hang or unbounded memory.
 
-Each kind of file has a process that loads thousands of them (tests/support/damaged_files), which
-ends at the first one that breaks this. `make soak` tries a million.
+For each kind of file, a subprocess (tests/support/damaged_files.py) loads many corrupt ones, and
+exits at the first violation. `make soak` tries a million files.
 
 Environment:
-  SHARDIS_DAMAGED_FILES  how many of each kind
-  SHARDIS_DAMAGED_FIRST  the number of the first one; each number stands for a file
+  SHARDIS_DAMAGED_FILES  the number of files of each kind
+  SHARDIS_DAMAGED_FIRST  the seed of the first file; each seed determines one file
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import pytest
 COUNT = int(os.environ.get("SHARDIS_DAMAGED_FILES", "1000"))
 SOAK_COUNT = int(os.environ.get("SHARDIS_DAMAGED_FILES", "250000"))
 FIRST = int(os.environ.get("SHARDIS_DAMAGED_FIRST", "0"))
-CHUNK = 50_000  # files of one process
+CHUNK = 50_000  # files per subprocess
 
 
 @pytest.mark.parametrize("kind", ["rdb", "dump", "log", "manifest"])

@@ -1,4 +1,4 @@
-"""What a shard sends a worker may be damaged anyhow: it costs the links to that shard, at most."""
+"""A corrupt message from a shard at worst makes the worker close its links to that shard."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ INVALIDATION = struct.Struct("=QQIIB7x")  # changed by, transaction, key length,
 CLAIM = struct.Struct("=B3xIQ")  # kind, epoch, id
 MESSAGE_CLAIM = 5
 CLOCK = b":1700000000000\r\n"
-BYTES = st.lists(st.tuples(st.integers(0, 400), st.integers(0, 255)), max_size=4)  # put at places
-LOST = st.just(0) | st.integers(0, 60)  # bytes at the end
+# Corruptions, as (offset, new byte) pairs.
+BYTES = st.lists(st.tuples(st.integers(0, 400), st.integers(0, 255)), max_size=4)
+LOST = st.just(0) | st.integers(0, 60)  # bytes cut off the end
 
 
 class Host(Rig):
-    """One that hears of everything that a shard may say."""
+    """A Rig with no-op callbacks for the other events that a shard's message can trigger."""
 
     def claimed(self, shard: int, transaction: int) -> None:
         pass
@@ -31,7 +32,7 @@ class Host(Rig):
 
 
 def messages_of(rig: Rig) -> list[bytes]:
-    """Answers to all runs that a shard has, and what else it may send."""
+    """Return valid messages from shard 0: replies to its pending requests, and the other kinds."""
     runs = rig.shards[0].runs()
     answers = (b"$1\r\nx\r\n", CLOCK, CLOCK + b"*1\r\n$1\r\nx\r\n")  # to a GET, MSET and MGET
     parts = [reply_to(run, data) for run in runs for data in answers]

@@ -1,4 +1,7 @@
-"""What shards owe, against a model; a worker may die in the middle of any note."""
+"""Compares the log of pending transaction outcomes (redo, abort, in doubt) with a model.
+
+The worker that writes the log may crash in the middle of any record.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ class DebtsMachine(RuleBasedStateMachine):
 
     @rule(shard=SHARD, raw=RAW, written=st.floats(0, 0.999))
     def die(self, shard: int, raw: bytes, written: float) -> None:
-        """Then all is read, and the next worker begins with nothing."""
+        """Write part of a record, as a crashing worker would. Then read the log and clear it."""
         note = msgpack.packb([shard, OWED, [1, 2, 3, raw]])
         os.write(self.debts.fileno(), note[: int(len(note) * written)])
         assert self.debts.read() == self.model

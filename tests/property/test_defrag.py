@@ -1,4 +1,4 @@
-"""A shard that is defragmented between commands against one that is not."""
+"""Compares a shard that is defragmented between commands with one that is not."""
 
 from __future__ import annotations
 

@@ -1,14 +1,14 @@
-"""Broken dumps give an error, never a crash, and leave nothing behind.
+"""A corrupt DUMP payload gives an error or a valid value, never a crash or a memory leak.
 
-Dumps of all types and encodings, old ones included, are damaged by chance (bits, bytes, lengths,
-cuts, parts of others), with a checksum that is right again. What is accepted all the same has to be
-sound: the whole keyspace is checked, and the value is dumped and restored once more.
+Payloads of all types and encodings, including old ones, are corrupted at random (changed bits,
+bytes and lengths, truncation, splicing) and get a correct checksum. If one is still accepted, the
+whole keyspace is checked, and the value is dumped and restored again.
 
-`make soak` tries 400,000 of them so, and sends 200,000 to a server: two minutes.
+`make soak` tries 400,000 payloads this way, and sends 200,000 to a server, in about two minutes.
 
 Environment:
-  SHARDIS_DUMP_CORRUPTIONS       how many with every test
-  SHARDIS_SOAK_DUMP_CORRUPTIONS  how many in the soak; half as many go to the server
+  SHARDIS_DUMP_CORRUPTIONS       the number of payloads in a normal test run
+  SHARDIS_SOAK_DUMP_CORRUPTIONS  the number in the soak test; half as many go to the server
   SHARDIS_DUMP_SEED              the seed
 """
 
@@ -39,21 +39,21 @@ from tests.support.shard import call_in, new_executor
 CORRUPTIONS = int(os.environ.get("SHARDIS_DUMP_CORRUPTIONS", "5000"))
 SOAK_CORRUPTIONS = int(os.environ.get("SHARDIS_SOAK_DUMP_CORRUPTIONS", "400000"))
 SEED = os.environ.get("SHARDIS_DUMP_SEED", "1")
-GROWTH_MAX = 1 << 20  # bytes left behind by all of them
+GROWTH_MAX = 1 << 20  # allowed memory growth in bytes, over all payloads
 BATCH = 500  # payloads in one pipeline
-# Numbers of elements and bytes that are not there, or that overflow when they are multiplied.
+# Element and byte counts that exceed the actual data, or overflow when they are multiplied.
 LENGTHS = [1, 2, 63, 64, 255, 16383, 16384, 65535, 1 << 20, (1 << 31) - 1, 1 << 31, (1 << 32) - 1]
 LENGTHS += [1 << 32, (1 << 60) + 1, 1 << 61, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]
 
 
 def sealed(body: bytes, version: int = 11) -> bytes:
-    """A type and value with the footer of a dump."""
+    """Append the DUMP footer (RDB version and checksum) to `body`, a type byte and a value."""
     body += pack("<H", version)
     return body + pack("<Q", checksum(body))
 
 
 def short(data: bytes) -> bytes:
-    """A string of less than 64 bytes as RDB writes it, or one of less than 16384."""
+    """Encode `data`, which must be shorter than 16384 bytes, as an RDB string."""
     if len(data) < 64:
         return bytes([len(data)]) + data
     return bytes([0x40 | len(data) >> 8, len(data) & 255]) + data
@@ -139,7 +139,7 @@ def test_old_encodings_are_understood(name: str) -> None:
 
 
 def test_a_ziplist_whose_tail_is_elsewhere_is_refused() -> None:
-    """Nobody needs it here; redis-server refuses it all the same."""
+    """We do not use the tail offset, but reject a wrong one because redis-server does."""
     whole = ziplist(b"a", b"bc")
     ctx = fresh()
     assert restore(ctx, b"k", sealed(b"\x0a" + short(whole), 6)) is not None
@@ -152,7 +152,7 @@ def test_the_checksum_is_jones() -> None:
 
 
 def samples() -> list[bytes]:
-    """The bodies of dumps, type and value."""
+    """Return valid DUMP payloads of many types and encodings, without their footers."""
     ctx = fresh()
     commands = new_executor(keyspace=ctx.keyspace).runner.context
     names = []
@@ -188,7 +188,7 @@ def samples() -> list[bytes]:
 
 
 def crafted_length(draw: random.Random) -> bytes:
-    """A length as RDB writes it, in one of the forms that it fits; it belongs to no data."""
+    """Return a bogus length from LENGTHS, in a random RDB encoding that can hold it."""
     length = draw.choice(LENGTHS)
     if length < 1 << 6 and draw.random() < 0.5:
         return bytes([length])

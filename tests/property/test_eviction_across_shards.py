@@ -1,6 +1,6 @@
-"""Several shards under one limit evict the keys that a single keyspace with that limit would.
+"""Several shards under one memory limit evict the keys that a single keyspace would.
 
-The shards share a page and a board inside this process, and take turns in a seeded order.
+The shards and their shared memory are all in this process, and they run in a seeded order.
 """
 
 import random

@@ -1,4 +1,4 @@
-"""The lines of MONITOR in one process, against a list of them."""
+"""Compares a process's buffer of MONITOR lines with a list."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ESCAPES = {34: '\\"', 92: "\\\\", 10: "\\n", 13: "\\r", 9: "\\t", 7: "\\a", 8: "
 
 
 def line(word: bytes) -> bytes:
-    """What is shown of ECHO, without the time."""
+    """Return the MONITOR line for `ECHO word`, without the timestamp."""
     shown = "".join(
         ESCAPES.get(byte, chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}") for byte in word
     )
@@ -28,7 +28,10 @@ def line(word: bytes) -> bytes:
 
 
 class FeedMachine(RuleBasedStateMachine):
-    """Lines count once they are settled; those after these belong to the command under way."""
+    """Models committed lines in `settled`, and the running command's lines in `fresh`.
+
+    Only committed lines can be read. Fresh ones can still be retracted.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -79,7 +82,7 @@ class FeedMachine(RuleBasedStateMachine):
 
     @rule(bytes_max=st.integers(1, 600))
     def take(self, bytes_max: int) -> None:
-        """Whole lines, as many as are needed for so many bytes."""
+        """Check that `take` returns just enough whole lines to reach `bytes_max`."""
         lines, until_ns, lost = self.feed.take(bytes_max)
         count = len(self.settled)
         if self.size(self.settled) > bytes_max:

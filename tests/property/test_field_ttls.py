@@ -45,7 +45,7 @@ def alive(fields: Fields, now_ms: int) -> Fields:
 
 
 def write(rng: Random, now_ms: int, model: dict[bytes, Fields] | None = None) -> list[Word]:
-    """A random write, which is also applied to the model."""
+    """Return a random write command, and apply it to `model` if one is given."""
     model = model or {key: {} for key in KEYS}
     key, other = rng.sample(KEYS, 2)
     fields, name = model[key], b"%d" % rng.randrange(60)
@@ -180,7 +180,7 @@ def test_a_writable_replica_expires_only_the_hashes_written_to_it(listpack_max: 
 
 @encodings
 def test_a_late_replay_of_hpersist_keeps_the_fields(listpack_max: int) -> None:
-    """As in Valkey 9. Redis 8.8 compares with its own clock here, and loses them."""
+    """This matches Valkey 9. Redis 8.8 uses the time of the replay here, and loses the fields."""
     shard, log = limited(listpack_max), Logged()
     shard.context.effects.attach(log)
     shard.call("HSETEX", "a", "PX", 10, "FIELDS", 1, "expired", 1)

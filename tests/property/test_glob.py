@@ -1,4 +1,4 @@
-"""The glob kernel against a model that shares nothing with it: a cached recursive definition."""
+"""Compares the native glob matcher with an independent model: a memoized recursive definition."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def signed(byte: int) -> int:
 
 
 def parsed(pattern: bytes) -> list[tuple[str, Any]]:
-    """The pattern as elements: ("star", None), ("any", None), ("byte", b), ("class", ...)."""
+    """Parse a pattern into ("star", None), ("any", None), ("byte", b) and ("class", ...) items."""
     elements: list[tuple[str, Any]] = []
     at = 0
     while at < len(pattern):

@@ -1,7 +1,7 @@
-"""Hashes of a keyspace, through commands and their view, against a dict of Python.
+"""Compares hashes with Python dicts, through commands and HashView.
 
-The limits of the listpack are tiny, and change, so that a hash converts after a few steps. Every
-invariant, the count of bytes included, is checked after each of them.
+The listpack limits are tiny and keep changing, so that a hash converts after a few steps. Every
+invariant, including the memory accounting, is checked after each step.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ pairs = st.lists(st.tuples(fields, values), min_size=1, max_size=6)
 
 @dataclass
 class Model:
-    """A hash by what Redis promises: order and encoding as well."""
+    """A model of a hash, including the field order and the encoding that Redis would give it."""
 
     content: dict[bytes, bytes] = field(default_factory=dict)
     listpack: bool = True
@@ -89,7 +89,7 @@ class HashMachine(RuleBasedStateMachine):
 
     @rule(key=keys, one=fields, value=values)
     def set_one(self, key: bytes, one: bytes, value: bytes) -> None:
-        """As HINCRBY does: that there is one pair is no reason to convert by itself."""
+        """Set one field as HINCRBY does, which checks the entry limit only after the write."""
         model = self.models.setdefault(key, Model())
         added = model.put([(one, value)], max(self.entries, 1), self.longest)
         model.listpack = model.listpack and len(model.content) <= self.entries

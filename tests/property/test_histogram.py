@@ -1,4 +1,4 @@
-"""Histograms: a counter's bound is the value to two digits, and nothing is lost."""
+"""Latency histograms keep each value to two significant digits, and count every sample."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The sketch of hot keys against exact counts, which lose weight with time as it does."""
+"""Compares the hot key sketch with exact counts that decay over time at the same rate."""
 
 from __future__ import annotations
 
@@ -13,23 +13,24 @@ from shards.inspect.hot_keys import HotKeys
 from tests.probes import methods
 from tests.support.soak import scaled
 
-Key = tuple[int, bytes]  # with its database
+Key = tuple[int, bytes]  # database, name
 KEYS = st.tuples(
     st.integers(0, 1), st.sampled_from([b"", b"\0", b"a", b"a\0", b"\r\n", b"\xff" * 512])
 )
-SECONDS = 10.0  # over which operations are averaged
-ERROR = 1e-9  # of a sum of floats
+SECONDS = 10.0  # the time constant of the decay
+ERROR = 1e-9  # tolerance for sums of floats
 
 
 class HotKeysMachine(RuleBasedStateMachine):
-    """`counts` has what each key would weigh with room for all."""
+    """Models in `counts` the weight that each key would have in a sketch of unlimited size."""
 
     @initialize(room=st.integers(1, 5))
     def create(self, room: int) -> None:
         self.room = room
         self.hot = HotKeys(room)
         self.counts: dict[Key, float] = {}
-        self.hashes: dict[Key, int] = {}  # neighbours, as those of a key in several databases are
+        # Consecutive, like the hashes of one key name in several databases.
+        self.hashes: dict[Key, int] = {}
         self.stands_for = 1.0
 
     @rule(key=KEYS, times=st.integers(1, 3))

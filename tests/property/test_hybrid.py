@@ -1,4 +1,4 @@
-"""FT.HYBRID without a server, against a fusion of separate queries."""
+"""Compares FT.HYBRID with a fusion of separate queries, without a server."""
 
 import random
 import struct

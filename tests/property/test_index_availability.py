@@ -13,7 +13,8 @@ from tests.support.search import SearchShard
 
 @pytest.fixture
 def shard(monkeypatch):
-    monkeypatch.setattr(follower, "monotonic", count().__next__)  # a slice is a few steps
+    # So that a time slice ends after a few steps.
+    monkeypatch.setattr(follower, "monotonic", count().__next__)
     shard = SearchShard()
     shard.ask("FT.CREATE i SCHEMA t TEXT g TAG")
     for n in range(200):

@@ -1,4 +1,4 @@
-"""A shard's indexes against a brute-force reading of its keys, whatever changes them."""
+"""Compares a shard's search indexes with a brute-force read of its keys, however they change."""
 
 import gc
 import json
@@ -59,7 +59,7 @@ def random_write(rng, keys):
 
 
 def expected(shard, name, keys):
-    """Each document's n, read with ordinary commands."""
+    """Map each key that the index `name` should contain to its field n, using ordinary commands."""
     found = {}
     for key in keys:
         if not key.startswith(PREFIXES[name]):
@@ -85,7 +85,7 @@ def indexed(shard, name):
 
 
 def roll_back_everything(shard, rng, keys, name):
-    """Undo a transaction that has changed definitions, and whose writes were indexed."""
+    """Run and roll back a transaction whose writes get indexed, and which may change indexes."""
     before = shard.context.search.commands()
     undo = Undo(shard.keyspace)
     undo.begin()
@@ -100,7 +100,10 @@ def roll_back_everything(shard, rng, keys, name):
 
 
 def move_slot(shard, rng, key, keys):
-    """As in a migration, a key that is away changes without effects."""
+    """Move the slot of `key` off the shard or back onto it, and update the owned `keys`.
+
+    As in a migration, the key may be deleted while it is away without the index being notified.
+    """
     if key not in keys:
         keys.append(key)
         if rng.random() < 0.5:
@@ -118,7 +121,8 @@ def move_slot(shard, rng, key, keys):
 def test_indexes_match_the_keys(seed, monkeypatch):
     rng, shard, keys = Random(seed), new_shard(), list(KEYS)
     clock = iter(range(1 << 60))
-    monkeypatch.setattr(follower, "monotonic", lambda: next(clock))  # a slice is a few steps
+    # So that a time slice ends after a few steps.
+    monkeypatch.setattr(follower, "monotonic", lambda: next(clock))
     monkeypatch.setattr(scan, "PAGE_KEYS", 2)
     if seed % 2:
         monkeypatch.setattr(scan, "PREFIXES_COMPARED_MAX", 1)
@@ -196,7 +200,11 @@ def test_the_parser_refuses_or_round_trips_any_arguments(seed):
 
 @pytest.fixture
 def start_counting():
-    """sys.getallocatedblocks is much faster, but is 0 with PYTHONMALLOC=malloc, as under ASAN."""
+    """A function that starts counting allocated memory blocks, and returns a getter for the count.
+
+    It prefers the much faster sys.getallocatedblocks, but that is 0 with PYTHONMALLOC=malloc, as
+    under ASAN.
+    """
 
     def start():
         gc.collect()  # or the garbage of earlier tests could count as freed
@@ -212,7 +220,8 @@ def start_counting():
 @pytest.mark.parametrize("command", ["FT.DROPINDEX words", "FLUSHALL", "SWAPDB 0 1"])
 def test_a_discarded_index_is_freed_in_steps(command, monkeypatch, start_counting):
     shard = new_shard()
-    monkeypatch.setattr(catalog, "monotonic", count().__next__)  # a slice is a step or two
+    # So that a time slice ends after a step or two.
+    monkeypatch.setattr(catalog, "monotonic", count().__next__)
     for number in range(9000):
         shard.call("HSET", f"a:{number}", "t", f"w{number}")
     count_blocks = start_counting()

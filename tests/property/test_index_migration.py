@@ -1,4 +1,4 @@
-"""Indexes while slots move: each document is found on one shard, and nothing has to be built."""
+"""While slots migrate, each document is found on exactly one shard, and no index is rebuilt."""
 
 import asyncio
 from random import Random

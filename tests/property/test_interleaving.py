@@ -1,4 +1,4 @@
-"""Files that grow by arbitrary pieces merge into one that holds all their keys."""
+"""RDB files that grow in arbitrary pieces are merged into one file with all their keys."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from tests.support.snapshots import digest, load, save
 def merged(
     folder: Path, files: list[bytes], draw: Random | None, patch: pytest.MonkeyPatch
 ) -> bytes:
-    """With `draw`, the files start empty and grow whenever the merge waits."""
+    """Write `files` to `folder`, merge them, and return the result.
+
+    If the RNG `draw` is given, the files start empty, and grow whenever the merge waits for data.
+    """
     paths = [folder / str(index) for index in range(len(files))]
     for path, data in zip(paths, files, strict=True):
         path.write_bytes(b"" if draw else data)

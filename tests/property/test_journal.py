@@ -1,4 +1,4 @@
-"""A journal against a list of what was noted and not forgotten."""
+"""Compares a worker's intent log (Journal) with a dict of its open entries."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SIZE = 1024
 
 
 class JournalMachine(RuleBasedStateMachine):
-    """`open` has the entries by their places, in their order."""
+    """Models the log in `open`, which maps offsets to (shard, position, data), oldest first."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -34,7 +34,7 @@ def assert_selects(shard, model, steps):
 
 
 def assert_matches(shard, model):
-    """Comparing text also compares member order and number types."""
+    """Compare the document with the model as text, which covers member order and number types."""
     document = find_document(shard.keyspace, 0, b"k")
     assert dumps(document.values(ROOT) if document else []) == dumps(model.top)
     if document is not None:
@@ -43,7 +43,7 @@ def assert_matches(shard, model):
 
 
 def random_write(rng, model):
-    """Apply a write to the model. Returns the command, and whether it was refused."""
+    """Apply a random write to the model. Return the command, and whether the model refused it."""
     name = rng.choice(WRITES) if model.top or rng.random() < 0.1 else "SET"
     steps = random_steps(rng, model.top[0] if model.top else None)
     if not steps and name in ("SET", "MERGE", "DEL", "CLEAR") and rng.random() < 0.7:
@@ -112,6 +112,6 @@ def test_doubles_are_written_with_the_fewest_digits():
     numbers = [number for number in numbers if math.isfinite(number)]
     texts = Document.parse(dumps(numbers).encode()).texts(compile_path(b"$[*]"))
     for number, text in zip(numbers, texts, strict=True):
-        if not 1e-5 <= abs(number) < 1e-4:  # where only Python has an exponent
+        if not 1e-5 <= abs(number) < 1e-4:  # in this range, only Python uses an exponent
             assert text.decode() == repr(number).replace("e+", "e").replace("e-0", "e-")
         assert float(text) == number

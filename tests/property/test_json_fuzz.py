@@ -27,7 +27,7 @@ PIECES += [b"..", b"=~", b"\\ud800", b"9" * 30, b"1e999", b"\xd8\x1c", b"\xd8\x5
 
 
 def payload(version, data):
-    """DUMP's form of a module value with one string."""
+    """Return a DUMP payload for a JSON module value that consists of the string `data`."""
     value = b"\x07\x81" + struct.pack(">Q", MODULE_ID | version)
     value += b"\x05\x80" + struct.pack(">I", len(data)) + data + b"\0"
     return sealed(value + struct.pack("<H", 11))
@@ -46,7 +46,7 @@ def restore(shard, version, data):
 
 
 def stored(shard):
-    """The checked document's text, in a list."""
+    """Check the document at key k. Return a list with its text, or [] if there is no document."""
     document = find_document(shard.keyspace, 0, b"k")
     if document is None:
         return []

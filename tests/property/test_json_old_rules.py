@@ -24,7 +24,7 @@ from tests.support.snapshots import digest
 UNRECOGNIZED = b"-ERR Unrecognized REPLCONF option: version"
 HELLO = b"*2", b"$7", b"modules", b"*0"
 OLD_AOF = (Path(__file__).parents[1] / "data" / "json-paths-0.2.0.aof").read_bytes()
-# The document after its commands
+# The document that version 0.2.0 had after running the logged commands.
 IN_0_2_0 = b'{"a":[{"id":2,"done":true,"t":[1,2]},{"id":2,"t":0},{"id":13,"done":false,"m":1}]}'
 IN_REDIS = b'{"a":[{"id":3,"done":true,"t":[1,2,2]},{"id":12,"m":1},{"id":13,"done":false,"m":1}]}'
 

@@ -1,8 +1,8 @@
-"""The keyspace against a model of dicts, with a clock that the test moves.
+"""Compares the keyspace with a model made of dicts, using a clock that the test advances.
 
-Thresholds are tiny, so that a handful of keys reaches what needs millions otherwise: incremental
-resizes, blobs, several buckets a slot. Keys share a few hash tags, so that slots fill up. Every
-invariant is checked after every step.
+The thresholds are tiny, so that a few keys trigger what otherwise takes millions: incremental
+resizes, separately allocated values, and many buckets per slot. Keys share a few hash tags, so that
+slots fill up. Every invariant is checked after every step.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def is_canonical_int64(data: bytes) -> bool:
 
 
 class Removals:
-    """A consumer that notes which keys go."""
+    """A keyspace hook that records which keys are removed."""
 
     def __init__(self) -> None:
         self.keys: list[tuple[int, bytes]] = []
@@ -85,7 +85,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
         self.keyspace.now_ms = self.now_ms
 
     def live(self, database: int, key: bytes) -> Value | None:
-        """The model's value; what has expired is gone once somebody asks for it."""
+        """Return the model's value for `key`, or None. An expired key is deleted on access."""
         value = self.model[database].get(key)
         if value is not None and value.expire_ms != -1 and value.expire_ms < self.now_ms:
             del self.model[database][key]
@@ -182,7 +182,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     def rename(self, database: int, source: bytes, destination: bytes) -> None:
         value = self.live(database, source)
         if value is None:
-            self.keyspace.exists(database, source)  # what has expired is gone, as in the model
+            self.keyspace.exists(database, source)  # trigger lazy expiry, as in the model
             return
         self.live(database, destination)
         self.keyspace.rename(database, source, destination)
@@ -193,7 +193,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     def copy(self, database: int, source: bytes, destination: bytes, other: int) -> None:
         value = self.live(database, source)
         if value is None:
-            self.keyspace.exists(database, source)  # what has expired is gone, as in the model
+            self.keyspace.exists(database, source)  # trigger lazy expiry, as in the model
             return
         self.live(other, destination)
         self.keyspace.copy(database, source, destination, other)
@@ -203,7 +203,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     def move(self, database: int, key: bytes, other: int) -> None:
         value = self.live(database, key)
         if value is None or database == other:
-            self.keyspace.exists(database, key)  # what has expired is gone, as in the model
+            self.keyspace.exists(database, key)  # trigger lazy expiry, as in the model
             return  # MOVE refuses both
         self.live(other, key)
         self.keyspace.move(database, key, other)

@@ -1,4 +1,4 @@
-"""Large values take their own paths through a replica, and absurd sizes are refused at once."""
+"""A replica applies large values correctly, and rejects absurd sizes before the data arrives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fixed-size table of last uses, against a dict."""
+"""Compares LastUse, the fixed-size table of when each key was last used, with a dict."""
 
 from __future__ import annotations
 

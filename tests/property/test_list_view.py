@@ -1,6 +1,6 @@
-"""List commands and ListView against a Python list, over both encodings and their conversions.
+"""Compares list commands and ListView with a Python list, in both encodings and across conversions.
 
-The limits are those of a handful of elements, and change in the middle, as CONFIG SET lets them.
+The limits allow only a few elements per node, and change during the test, as with CONFIG SET.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ indexes = st.integers(-12, 12)
 
 
 def between(length: int, start: int, stop: int) -> slice:
-    """What LRANGE means by two indexes."""
+    """Return the slice that LRANGE's `start` and `stop` select from a list of this length."""
     first = max(start + length, 0) if start < 0 else start
     last = stop + length if stop < 0 else stop
     return slice(first, max(last + 1, first))
@@ -144,7 +144,7 @@ class ListMachine(RuleBasedStateMachine):
 
     @rule()
     def copy(self) -> None:
-        """A copy has its own structure, which the next changes of the list must not reach."""
+        """Copy the list to another key, and check that the copy has the same elements."""
         if self.model:
             self.keyspace.copy(0, KEY, b"copy", 0)
             self.copied = list(self.model)

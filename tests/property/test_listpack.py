@@ -22,7 +22,7 @@ positions = st.integers(0, 1 << 16)
 
 
 def stored(value: Value) -> Value:
-    """How a listpack keeps a value: as an integer if it is a canonical one."""
+    """Return `value` as a listpack stores it: as an int if it is a canonical 64-bit integer."""
     if isinstance(value, bytes) and 0 < len(value) <= 20:
         try:
             number = int(value)

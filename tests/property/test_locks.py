@@ -1,4 +1,4 @@
-"""Locks against a model in plain words: who has come earlier and disagrees is who one waits for."""
+"""Compares a shard's locks with a model in which a request waits for earlier conflicting ones."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ AGREE = {
 
 
 class LockMachine(RuleBasedStateMachine):
-    """All tickets there are, in the order in which they were requested."""
+    """Models the lock requests in `tickets`, oldest first, as (ticket, keys, shard-wide mode).
+
+    The keys map to whether they are locked exclusively.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -29,7 +32,11 @@ class LockMachine(RuleBasedStateMachine):
         self.tickets: list[tuple[Ticket, dict[bytes, bool], int]] = []
 
     def granted(self, position: int) -> bool:
-        """Whether nobody before it wants what it can't share, nor waits for the whole shard."""
+        """Return whether request number `position` should have been granted.
+
+        It must not conflict with an earlier request, or queue behind one that waits for the whole
+        shard.
+        """
         _, wants, _ = self.tickets[position]
         for _, others, _ in self.tickets[:position]:
             if any(key in others and (alone or others[key]) for key, alone in wants.items()):
@@ -62,7 +69,7 @@ class LockMachine(RuleBasedStateMachine):
 
     @rule(chance=st.randoms(use_true_random=False), keys=st.sets(KEYS, max_size=6))
     def extend(self, chance: Random, keys: set[bytes]) -> None:
-        """It is never waited for: more is only granted if nobody else is concerned."""
+        """Add keys to a granted request. This never waits, but fails if there is any conflict."""
         granted = [at for at in range(len(self.tickets)) if self.granted(at)]
         if not granted:
             return

@@ -1,4 +1,4 @@
-"""Scripts decode what clients send: if it is whole, as Python does; if not, it does no harm."""
+"""The Lua decoders agree with Python's on valid input, and survive corrupt input."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ TEXTS = st.text('ab"\\/\n\t\x01é€', max_size=40) | st.integers(30, 300).map(l
 VALUES = st.recursive(INTEGERS | TEXTS, lambda some: st.lists(some, min_size=1, max_size=17))
 DAMAGE = st.lists(st.tuples(st.integers(0, 500), st.integers(0, 255)), max_size=4)
 ELEMENTS = {"b": "b", "B": "B", "h": "h", "H": "H", "i": "i", "I": "I", "x": "x", "c3": "3s"}
-"""Of struct's layouts: ours, and Python's."""
+"""Maps format codes of Lua's struct library to those of Python's struct module."""
 OTHERS = ["!2", "!8", "l", "L", "T", "f", "d", "s", "i3", "I8", "I33", "c0", "Bc0", "c99", " "]
 
 
 def new_shard() -> Shard:
-    """One for each test, not for each example."""
+    """Return a shard that can run scripts. All Hypothesis examples of a test share one."""
     shard = Shard()
     ShardScripts(shard.executor.runner, LIMIT_BYTES).join(shard.executor)
     return shard
 
 
 def plain(node: Node) -> Any:
-    """What a reply means."""
+    """Convert a parsed reply into Python lists, ints and strings."""
     if node.kind == "*":
         return [plain(one) for one in node.value]
     return int(node.value) if node.kind == ":" else node.value.decode()

@@ -1,4 +1,4 @@
-"""A manifest of append-only files that is damaged is refused, or read; nothing else can happen."""
+"""A corrupt AOF manifest either raises ManifestError or parses into a consistent manifest."""
 
 from __future__ import annotations
 

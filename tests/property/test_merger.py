@@ -1,4 +1,4 @@
-"""Rings, producers and the merger against a model: the history in the order it was made."""
+"""The shards' replication streams, once merged, match the order in which the writes happened."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ def publish(producer: Producer, stamp: int, number: int, commands: list[Logged])
 
 
 def normal(commands: list[Logged]) -> list[Logged]:
-    """Between global commands, only the order within a shard matters. Keys name their shard."""
+    """Return `commands` in a canonical order, by sorting those between global commands by key.
+
+    Only the order within each shard matters there, and a command's key identifies its shard.
+    """
     groups = itertools.groupby(commands, lambda one: one[1] in GLOBALS)
     return [
         command

@@ -1,8 +1,8 @@
-"""What moves to another shard while clients use it is there in the end as it would be here.
+"""Values that are written during a slot migration arrive intact on the target shard.
 
-Random commands of all families run in a shard whose slots leave it, between any two messages. The
-limits are small, so that most values are large ones, which are copied while they change. The log
-of the shard that they come to has the same.
+Random commands of all families run on the source shard between any two migration messages. The
+limits are low, so that most values count as large and are copied while they change. Replaying the
+target's AOF must give the same data.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ SHOWN_OF_GROUPS = (b"name", b"pending", b"last-delivered-id", b"entries-read")
 
 
 def shown_of_stream(context: Context, key: bytes) -> bytes:
-    """What a digest has not."""
+    """Return the stream's metadata and consumer group state, which its digest leaves out."""
     found = []
     database = context.database
     for what, names in ((b"STREAM", SHOWN), (b"GROUPS", SHOWN_OF_GROUPS)):
         reply = Reply(2)
         context.runner.run_arguments([b"XINFO", what, key], reply)
-        context.database = database  # it has forgotten that
+        context.database = database  # running a command resets it
         texts = reply.take().split(b"\r\n")
         found += [texts[at + 1 : at + 3] for at, text in enumerate(texts) if text in names]
     view = StreamView.open(context, key)
@@ -57,13 +57,13 @@ def shown_of_stream(context: Context, key: bytes) -> bytes:
 
 
 def digests(side: Side) -> dict[tuple[int, bytes], bytes]:
-    """Of all keys."""
+    """Map (database, key) to a digest of the value, for all keys of a shard."""
     context = side.shard.context
     before, found = context.database, {}
     with unseen(context):
         for database in range(16):
             for key in list(side.shard.keyspace.keys(database)):
-                context.database = database  # a command may have left another one
+                context.database = database  # a command may have changed it
                 found[database, key] = of_value(context, key)
                 if context.type(key, counted=False) == b"stream":
                     found[database, key] += shown_of_stream(context, key)
@@ -72,7 +72,7 @@ def digests(side: Side) -> dict[tuple[int, bytes], bytes]:
 
 
 class Logged:
-    """A consumer of effects that has the log of a shard."""
+    """A propagation hook that collects a shard's AOF records in `text`."""
 
     def __init__(self) -> None:
         self.text = b""
@@ -82,7 +82,7 @@ class Logged:
         self.text += b"*2\r\n$6\r\nSELECT\r\n$%d\r\n%b\r\n%b" % (len(select), select, data)
 
     def loaded(self, like: Side, limits: dict[str, int]) -> Side:
-        """A shard that has begun with it."""
+        """Return a new shard that has replayed this AOF, with the same clock as `like`."""
         side = Side(b"\1" * SLOTS, like.passage)
         side.shard.keyspace.set_limits(limits)
         side.shard.now_ms = like.shard.now_ms
@@ -110,7 +110,7 @@ def test_a_value_that_changes_while_it_is_copied_arrives_as_it_is(
         target.shard.context.effects.attach(log)
         if copied(pair, given, chance):
             wanted = digests(pair.source)
-            pair.copy()  # lists are opened as if to be changed for their digest
+            pair.copy()  # computing a list's digest marks it as changed
             pair.flip()
             target.shard.context.effects.detach(log)
             assert digests(target) == wanted
@@ -126,7 +126,10 @@ def test_a_value_that_changes_while_it_is_copied_arrives_as_it_is(
 
 
 def copied(pair: Pair, given: Iterator[Sequence[bytes]], chance: Random) -> bool:
-    """Copy all keys while they change; False: a database was emptied."""
+    """Copy all keys to the target while the source runs commands from `given`.
+
+    Return False if the copy has to start over, as after a database was emptied.
+    """
     pair.begin()
     for _ in range(20):
         if not pair.copy_some(chance.randrange(1, 4)):

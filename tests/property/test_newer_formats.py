@@ -87,7 +87,7 @@ def test_damaged_payloads(version: int, rounds: int) -> None:
 @ROUNDS
 @pytest.mark.parametrize("version", SIGNATURES)
 def test_a_file_that_loads_can_also_be_skipped(version: int, rounds: int) -> None:
-    """Each shard skips the keys of the others, so both must end at the same byte."""
+    """Each shard skips the keys of the others, so skipping must end at the same byte as loading."""
     draw, keyspace, accepted = Random(version), fresh().keyspace, 0
     seeds = [*map(record, bodies(version)), KEY_METADATA + b"\x00\x01k\x01v"]
     for _ in range(rounds):

@@ -1,4 +1,4 @@
-"""Compiled permissions decide as the definition in tests/model/acl.py."""
+"""Compiled ACL permissions make the same decisions as the model in tests/model/acl.py."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ def test_integers_are_read_as_the_model_reads_them(text: bytes) -> None:
 
 
 def digits(text: bytes) -> bytes:
-    """Those that count."""
+    """Return the significant digits of a formatted number."""
     return re.sub(rb"e.*|[-.]", b"", text).strip(b"0")
 
 
@@ -77,7 +77,7 @@ def test_doubles_are_read_as_python_reads_them(text: bytes) -> None:
     try:
         expected = float(text)
     except ValueError:
-        # Python knows no hexadecimal floats here; nothing else may be read that it refuses.
+        # Hexadecimal floats are the only input that we may accept although float() does not.
         assert value is None or b"x" in text.lower()
         return
     lenient = text != text.strip() or b"_" in text or expected != expected

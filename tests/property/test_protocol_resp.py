@@ -1,4 +1,4 @@
-"""The scanner fed in pieces against the scanner fed whole, and against a model in plain Python."""
+"""The RESP scanner gives the same result for split and whole input, and matches a Python model."""
 
 from itertools import pairwise
 
@@ -19,7 +19,7 @@ def encode(args: list[bytes]) -> bytes:
 
 
 def run(pieces: list[bytes], unauthenticated: bool = False) -> Outcome:
-    """All commands, the error text if there was one, and how many bytes were left."""
+    """Feed `pieces` to a scanner. Return (commands, error text or None, unparsed byte count)."""
     scanner = Scanner(
         bulk_bytes_max=BULK_BYTES_MAX,
         inline_bytes_max=INLINE_BYTES_MAX,
@@ -101,14 +101,18 @@ def test_any_split_of_rubbish_gives_the_same_outcome(
 
 
 class Model:
-    """Reads a whole input, one command after the other, with no state between bytes."""
+    """A reference parser that gets the whole input at once, and so needs no incremental state."""
 
     def __init__(self, data: bytes, unauthenticated: bool) -> None:
         self.data = data
         self.unauthenticated = unauthenticated
 
     def line(self, start: int, end: bytes, tail: int, error: bytes) -> int | None:
-        """Where the line ends; None: not here yet."""
+        """Return the index of the terminator `end` of the line at `start`, or None if incomplete.
+
+        `tail` is the length of the whole line ending, and `error` is the message for a line that is
+        too long.
+        """
         found = self.data.find(end, start)
         nul = self.data.find(b"\x00", start)
         if found < 0 or 0 <= nul < found:
@@ -177,7 +181,7 @@ class Model:
 
 
 def split(line: bytes) -> list[bytes]:
-    """Words without backslashes only: the escapes have their own tests."""
+    """Split an inline command into args, without backslash escapes, which have their own tests."""
     words = []
     rest = line.lstrip(b" \t\n\v\f\r")
     while rest:

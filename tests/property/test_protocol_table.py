@@ -28,7 +28,7 @@ def declare(name: str, keys: tuple[Keys, ...] = (), flags: F = NO_FLAGS) -> Comm
     )
 
 
-# A range that ends before it begins is no declaration.
+# A key range that ends before it begins is not a valid key spec.
 ranges = st.builds(
     Keys, st.integers(1, 4), st.sampled_from([None, -1, -2, 1, 2, 3, 4, 5]), st.integers(1, 3)
 ).filter(lambda spec: not 0 < spec.last_index < spec.first)
@@ -93,7 +93,7 @@ def keys_of_spec(spec: Keys, args: list[bytes], none_is_fine: bool) -> list[int]
 
 
 def joined(specs: tuple[Keys, ...]) -> bool:
-    """Whether these specs make up one range without gap, which is then judged as a whole."""
+    """Return whether these key specs form one contiguous range, which is validated as a whole."""
     plain = all(not (s.keyword or s.count_at) and s.step == 1 for s in specs)
     return (
         len(specs) > 1

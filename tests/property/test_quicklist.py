@@ -1,7 +1,7 @@
-"""A quicklist against a Python list.
+"""Compares a quicklist with a Python list.
 
-Nodes hold two or three elements, plain ones begin at a few bytes, and elements compress well, so
-that a handful of elements makes nodes that are split, merged, compressed and opened again.
+Nodes hold two or three elements, an element of a few bytes already gets a plain node, and elements
+compress well. A few elements thus suffice to split, merge, compress and decompress nodes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What was published a moment ago, held against a list."""
+"""Compares the buffer of recently published pub/sub messages with a list."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ STEPS = st.lists(
     ),
     max_size=60,
 )
-OVERHEAD = 40  # bytes of an entry that are not the channel's or the message's, at most
+OVERHEAD = 40  # maximum bytes per entry besides the channel and the message
 
 
 def meant(names: dict[int, list[bytes]], kind: int, channel: bytes) -> bool:
@@ -66,7 +66,7 @@ def test_what_is_found_is_the_end_of_what_was_published(
                 if time >= since and meant(names, kind, channel)
             ]
             assert found == wanted[len(wanted) - len(found) :]
-            # What is missing is older than as many bytes as are kept at least.
+            # A message may only be missing if it and the later ones exceed `bytes_max`.
             if len(found) < len(wanted):
                 oldest = wanted[len(wanted) - len(found) - 1][0]
                 later = [one for one in published if one[0] >= oldest]

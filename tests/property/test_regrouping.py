@@ -1,4 +1,4 @@
-"""Changing the key groups under a keyspace that is in use, against a model."""
+"""Compares a keyspace with a model while the key group rules change and keys are being written."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def no_rules_afterwards():
 
 
 class Regrouped:
-    """Random operations between the steps of one change after another."""
+    """Keeps changing the key group rules, with random operations between the steps of a change."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)

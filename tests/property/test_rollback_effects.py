@@ -1,4 +1,4 @@
-"""No consumer of effects can tell that a rollback or a slot migration has happened.
+"""Rollbacks and slot migrations are invisible to the hooks that observe a shard's writes.
 
 A random history runs on a shard, and its committed part on a reference shard without any undo log.
 tests/differential/test_effects.py compares the effects of such a reference with Redis's.

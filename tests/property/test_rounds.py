@@ -1,4 +1,7 @@
-"""Shards execute rounds in the order that workers flushed them, however messages are delayed."""
+"""Shards execute rounds in the order that workers flushed them, however messages are delayed.
+
+A round is the set of messages that a worker sends to the shards in one flush.
+"""
 
 from __future__ import annotations
 
@@ -104,7 +107,7 @@ class Killed(Exception):
 
 
 def interrupted_rig(padding=b""):
-    """Worker 0 has sent its round to shard 0, and never sends it to shard 1."""
+    """Return a Rig whose worker 0 has died after sending a round to shard 0, but not to shard 1."""
     rig = Rig(2)
 
     def kill(worker, shard):

@@ -1,7 +1,7 @@
-"""SCAN's promise: what is there from the first call to the last is returned at least once.
+"""SCAN returns every key that exists from its first call to its last at least once.
 
-Between the calls keys come and go, enough to make tables grow and shrink; thresholds are tiny, so
-that tables are nearly always half-way through a resize while they are scanned.
+Enough keys are added and removed between the calls to make tables grow and shrink. The thresholds
+are tiny, so that tables are nearly always in the middle of a resize while they are scanned.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def test_a_key_that_stays_is_returned_whatever_happens_to_others(
         assert cursor < 2**53
         assert calls < 10_000
         for what, tag, n in batches[calls % len(batches)] if batches else []:
-            # Removing runs through many keys, so that tables shrink while they are scanned.
+            # Each change affects many keys, so that tables are resized during the scan.
             if what == "add":
                 for m in range(n, n + 20):
                     keyspace.set_string(0, name(tag, 2000 + m), b"")
@@ -80,7 +80,7 @@ def test_a_key_that_stays_is_returned_whatever_happens_to_others(
 @given(numbers=st.sets(st.integers(0, 3000), max_size=200), count=st.integers(1, 50))
 @settings(max_examples=50, deadline=None)
 def test_an_undisturbed_scan_returns_each_key_once(numbers: set[int], count: int) -> None:
-    """Even half-way through a resize, which a scan doesn't carry on."""
+    """This holds even in the middle of a resize, because a scan does not advance the resize."""
     keyspace = Keyspace(1)
     keyspace.tune(incremental_min=4, step=1)
     names = [name(n % 2, n) if n % 3 else b"%d" % n for n in numbers]
@@ -89,7 +89,7 @@ def test_an_undisturbed_scan_returns_each_key_once(numbers: set[int], count: int
     cursor, found = keyspace.scan(0, 0, count)
     while cursor:
         cursor, more = keyspace.scan(0, cursor, count)
-        # A call gives about `count`: the last homes may add a few. It may also give none.
+        # A call may return no keys, or a few more than `count` to finish the last buckets.
         assert len(more) <= count + 40
         found += more
     assert sorted(found) == sorted(names)

@@ -13,7 +13,7 @@ from tests.support.resp_client import encode, parse
 
 
 def page(keys, cursor, count):
-    """A shard that visits whole slots, and filters out the keys that end in 0."""
+    """Return a model shard's raw SCAN page. It visits whole slots, and omits keys that end in 0."""
     later = [key for key in keys if key_slot(key) >= cursor]
     visited = [key for key in later if key_slot(key) <= key_slot(later[:count][-1])]
     following = key_slot(later[len(visited)]) if len(visited) < len(later) else 0

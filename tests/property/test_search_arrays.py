@@ -1,4 +1,4 @@
-"""The native column kernels, the key order and the sort columns against plain Python."""
+"""Compares search's native column operations, key order and sort columns with plain Python."""
 
 import math
 import random

@@ -28,7 +28,10 @@ def create(kind, name, **options):
 
 
 def churn(index, rng, make_values):
-    """Yields the model and some of the ids after each round of writes; ends with none left."""
+    """Write to `index` at random, and yield (model, random document IDs) after each phase.
+
+    Finally remove all documents, and check that this frees memory.
+    """
     model = {}
     for chance in (0.9, 0.9, 0.5, 0.1, 0.8):
         for doc_id in rng.choices(range(IDS), k=IDS):

@@ -1,4 +1,4 @@
-"""FT.SEARCH without a server: against a brute-force model, on one shard and on several."""
+"""Compares FT.SEARCH with a brute-force model, on one shard and on several, without a server."""
 
 import random
 import struct
@@ -26,7 +26,7 @@ def words(*args):
 
 
 class Shards:
-    """Indexes that each have some of the hashes of one keyspace."""
+    """Imitates `count` shards by spreading the hashes of one keyspace over that many indexes."""
 
     def __init__(self, count, documents):
         self.shard = Shard()

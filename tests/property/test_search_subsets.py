@@ -1,4 +1,4 @@
-"""The cached sets of documents that ACL tenants may read."""
+"""Tests the cached sets of documents that an ACL user with restricted keys may read."""
 
 import random
 

@@ -20,7 +20,7 @@ def create(kind="TEXT", counts_repeats=True, suffix_trie=False):
 
 
 def random_word(rng):
-    """Around the length that is stored inline, with long characters and invalid UTF-8."""
+    """Return a word near the inline length limit, with multibyte characters and invalid UTF-8."""
     letters = [b"a", b"a", b"b", b"\0", b"\xff", b"\xe2", *map(str.encode, "é€😀")]
     return b"".join(rng.choices(letters, k=rng.randrange(7)))
 
@@ -40,7 +40,7 @@ def edit_distance(word, other):
 
 @pytest.mark.parametrize("seed", range(2))
 def test_postings_and_stems_match_the_model(seed):
-    """Frequent words split their blocks, get a bitmap, and lose both again."""
+    """Frequent words make their posting lists split into blocks and get a bitmap, then shrink."""
     rng, vocabulary, model = random.Random(seed), create("TEXT", bool(seed), not seed), {}
     common = [b"running", b"runs", b"run", b"the", b"kinder"]
     for chance in (0.95, 0.2, 0.6, 0):
@@ -73,7 +73,7 @@ def test_postings_and_stems_match_the_model(seed):
 
 @pytest.fixture(params=[False, True], ids=["plain", "suffix trie"])
 def thinned(request):
-    """A vocabulary with free numbers and merged pages, and its non-empty words."""
+    """A vocabulary with free term IDs and merged pages after deletions, and its non-empty words."""
     rng, vocabulary = random.Random(0), create(suffix_trie=request.param)
     words = [random_word(rng) for _ in range(1500)]
     for doc_id, word in enumerate(words):
@@ -111,7 +111,8 @@ def test_pattern_matches_are_those_of_a_regular_expression(thinned):
 
 def test_a_suffix_trie_tests_only_the_terms_that_share_a_trigram():
     rng, vocabulary, checks = random.Random(3), create("TAG", suffix_trie=True), []
-    words = [b"abxbcxcd" * 9 + b"%d" % n for n in range(2000)]  # no signature rules them out
+    # The prefilter on character pairs cannot rule these out.
+    words = [b"abxbcxcd" * 9 + b"%d" % n for n in range(2000)]
     words += [b"abcd", b"xabcd", b"abc", b"z" * 1020 + b"abcd", b"z" * 1021 + b"abcd", b"z" * 2000]
     for doc_id in rng.sample(range(len(words)), len(words)):
         vocabulary.add(doc_id, [[words[doc_id]]])
@@ -127,7 +128,7 @@ def test_a_large_vocabulary_is_scanned_and_freed_in_steps(suffix_trie):
     vocabulary, checks = create("TAG", suffix_trie=suffix_trie), []
     for doc_id in range(700):
         vocabulary.add(doc_id, [[b"%012d" % (100 * doc_id + at) for at in range(100)]])
-    vocabulary.remove(699)  # its numbers need three bytes
+    vocabulary.remove(699)  # its term IDs need three bytes
     found = vocabulary.matching([[b""], [b""]], NO_LIMIT, lambda: checks.append(None))
     assert len(found) == len(vocabulary) == 69_900
     assert len(checks) > 10

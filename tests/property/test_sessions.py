@@ -1,8 +1,9 @@
-"""Sessions against a model: clients get all replies, whole and in the order of their commands.
+"""Compares sessions with a model: clients get all replies, complete and in command order.
 
-The test plays the shards (tests/support/rig.py). They answer runs in any order and in any pieces,
-some of which come by the bulk link, before or after their place is known. Clients send in pieces,
-too, and leave when they like.
+The test plays the shards (tests/support/rig.py). They answer runs, which are consecutive commands
+of one client, in any order and in any pieces. Some pieces use the bulk link for large values, and
+arrive before or after the message that announces them. Clients also send in pieces, and leave at
+any time.
 """
 
 from __future__ import annotations
@@ -21,32 +22,32 @@ from tests.support.soak import scaled
 
 SHARDS = 2
 CLIENTS_MAX = 3
-SIZES = st.sampled_from([0, 1, 300, 20_000, 70_000])  # the last is one for the bulk link
+SIZES = st.sampled_from([0, 1, 300, 20_000, 70_000])  # the last is large enough for the bulk link
 STEPS = st.tuples(st.sampled_from(["echo", "set", "exec"]), SIZES, st.integers(0, SHARDS - 1))
 CUTS = st.floats(0, 1)
 
 
 @dataclass
 class Answer:
-    """The reply to a command, or to all of a run: that is with its first command."""
+    """The expected reply to a command. A run's first command holds the replies of the whole run."""
 
-    pieces: list[bytes | None] = field(default_factory=list)  # None: it is still on its way
-    rest: bytes = b""  # that the shard has not sent yet
+    pieces: list[bytes | None] = field(default_factory=list)  # None: still in flight
+    rest: bytes = b""  # what the shard has not sent yet
     is_done: bool = False
 
 
 @dataclass
 class Talk:
-    """All that a client has said, and what it gets."""
+    """The model of one client: the commands it has sent, and the replies it should get."""
 
     client: Client
     answers: list[Answer] = field(default_factory=list)
     calls: list[deque[tuple[bytes, Answer]]] = field(
         default_factory=lambda: [deque() for _ in range(SHARDS)]
-    )  # by shard: what its next runs must consist of
+    )  # for each shard, the commands that it should receive next
 
     def expected(self) -> bytes:
-        """What it can have by now."""
+        """Return the bytes that the client should have received by now."""
         found = b""
         for answer in self.answers:
             for piece in answer.pieces:
@@ -63,8 +64,8 @@ class SessionMachine(RuleBasedStateMachine):
         super().__init__()
         self.rig = Rig(SHARDS)
         self.keys = [self.rig.key(shard) for shard in range(SHARDS)]
-        self.talks: dict[int, Talk] = {}  # by the client's slot, which is its own to the end
-        self.runs: list[tuple[int, Run, Answer]] = []  # those that a shard has not answered
+        self.talks: dict[int, Talk] = {}  # by session slot; slots are not reused in this test
+        self.runs: list[tuple[int, Run, Answer]] = []  # not yet fully answered by their shard
         self.large: list[deque[tuple[bytes, Answer, int]]] = [deque() for _ in range(SHARDS)]
         self.large_sent = [0] * SHARDS
         self.texts = 0
@@ -74,12 +75,12 @@ class SessionMachine(RuleBasedStateMachine):
         return [talk for talk in self.talks.values() if not talk.client.session.closed]
 
     def text(self, size: int) -> bytes:
-        """Another one each time."""
+        """Return a new value of `size` bytes, built from a counter so that values differ."""
         self.texts += 1
         return (b"%d." % self.texts * size)[:size]
 
     def tick(self) -> None:
-        """Let the worker work, and compare what the shards get."""
+        """Run the worker once, and check the commands that the shards receive against the model."""
         self.rig.tick()
         for number, shard in enumerate(self.rig.shards):
             for run in shard.runs():
@@ -111,7 +112,7 @@ class SessionMachine(RuleBasedStateMachine):
             self.tick()
 
     def say(self, talk: Talk, kind: str, size: int, shard: int) -> bytes:
-        """The bytes of a step; the model knows of it."""
+        """Add an ECHO, a SET or a MULTI block to the client's model, and return its bytes."""
         text = self.text(size)
         reply = b"$%d\r\n%b\r\n" % (size, text)
         if kind == "echo":
@@ -130,7 +131,11 @@ class SessionMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.runs)
     @rule(which=st.integers(0, 50), cut=CUTS, is_large=st.booleans(), early=st.booleans())
     def answer(self, which: int, cut: float, is_large: bool, early: bool) -> None:
-        """Some of what a run is owed, or the rest."""
+        """Have a shard send the fraction `cut` of the remaining reply to a pending run.
+
+        With `is_large`, the data uses the bulk link. With `early`, it arrives before its
+        announcement.
+        """
         shard, run, answer = self.runs[which % len(self.runs)]
         size = round(len(answer.rest) * cut)
         data, answer.rest = answer.rest[:size], answer.rest[size:]
@@ -152,7 +157,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.tick()
 
     def bring(self, shard: int) -> None:
-        """The next message of a bulk link."""
+        """Deliver the next message on a shard's bulk link."""
         data, answer, place = self.large[shard].popleft()
         self.rig.shards[shard].bulk.post(data)
         answer.pieces[place] = data
@@ -171,7 +176,7 @@ class SessionMachine(RuleBasedStateMachine):
 
     @rule()
     def trim(self) -> None:
-        """Idle sessions give memory back."""
+        """Make idle sessions free their spare memory."""
         for _ in range(5):
             self.rig.dispatcher.trim_idle()
 

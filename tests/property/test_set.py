@@ -1,7 +1,7 @@
-"""Sets of a keyspace, through commands and their view, against sets of Python.
+"""Compares sets with Python's sets, through commands and SetView.
 
-The limits are tiny, and change, so that a set converts after a few steps. Every invariant, the
-count of bytes included, is checked after each of them. Encodings are those that Redis's rules give.
+The limits are tiny and keep changing, so that a set converts after a few steps. Every invariant,
+including the memory accounting, is checked after each step. Encodings must follow Redis's rules.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Limits:
 
 @dataclass
 class Model:
-    """A set by what Redis promises: its order and its encoding as well."""
+    """A model of a set, including the encoding that Redis would give it."""
 
     content: dict[bytes, None] = field(default_factory=dict)
     encoding: bytes = b""
@@ -117,7 +117,7 @@ class SetMachine(RuleBasedStateMachine):
         return set(self.models[key].content) if key in self.models else set()
 
     def took(self, key: bytes, gone: set[bytes]) -> None:
-        """Members have been removed, and what is left is not there without any."""
+        """Remove the members in `gone` from the model, and delete the key if none are left."""
         for member in gone:
             del self.models[key].content[member]
         if not self.models[key].content:
@@ -147,7 +147,7 @@ class SetMachine(RuleBasedStateMachine):
             return
         stays = size - count
         if stays and stays * 5 <= count:
-            # What is left is built anew.
+            # SPOP rebuilds the set from the remaining members.
             encoding = self.models[key].encoding
             self.took(key, set(popped))
             model = Model(encoding=INTSET if encoding == INTSET else LISTPACK)
@@ -193,7 +193,7 @@ class SetMachine(RuleBasedStateMachine):
         assert self.keyspace.changes - changes == bool(wanted or existed)
         self.models.pop(key, None)
         if wanted:
-            # In which order members came is the structure's own matter, and the encoding with it.
+            # The encoding depends on the insertion order, which is unspecified, so copy it.
             encoding = self.keyspace.encoding(0, key)
             assert encoding is not None
             members = self.view(key).members()

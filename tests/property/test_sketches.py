@@ -20,7 +20,7 @@ from tests.support.snapshots import digest, load
 from tests.support.soak import scaled
 from tests.support.type_samples import SAMPLES
 
-# What RedisBloom and RediSearch dumped after these commands
+# The DUMP payloads that RedisBloom and RediSearch returned after these commands.
 DUMPS = {
     "CF.RESERVE key 4 EXPANSION 2; CF.INSERT key ITEMS 1 2 3 4 5 6 7; CF.DEL key 3": (
         "07813016e5a289821404020202020206020002020214020202020504dd8165e302040508000a0000d4000000"
@@ -58,7 +58,7 @@ def built_by(commands):
 def test_a_dump_of_redis_holds_what_the_same_commands_build_here(commands):
     built, restored = built_by(commands), Shard()
     ask(restored, "RESTORE", "key", 0, bytes.fromhex(DUMPS[commands]))
-    if commands.startswith("TOPK"):  # ours also holds the state of its random numbers
+    if commands.startswith("TOPK"):  # our digest also covers the RNG state
         for read in ("TOPK.LIST", "key", "WITHCOUNT"), ("TOPK.COUNT", "key", "a", "bc"):
             assert ask(restored, *read) == ask(built, *read)
     else:

@@ -1,7 +1,7 @@
-"""A snapshot is the keyspace at its cut, whatever is written while it is taken.
+"""A snapshot holds the keyspace as it was at its start, whatever is written while it is taken.
 
-Random commands of all families run between steps of random length. Tables are made tiny, so that
-they are resized under the walker; some keys share one slot.
+Random commands of all families run between the snapshot's steps. Tables are made tiny, so that they
+are resized during the iteration. Some keys share one slot.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from tests.support.envelopes import RUN_MULTI
 from tests.support.shard import TABLE, Shard, run
 from tests.support.snapshots import digest, load, save
 
-TINY = 16  # buckets from which on a table is resized in steps
-LARGE_SOON = {  # so that random collections are made of many parts
+TINY = 16  # tables with at least this many buckets are resized incrementally
+LARGE_SOON = {  # so that small collections already use the large encodings
     "hash-max-listpack-entries": 2,
     "set-max-listpack-entries": 2,
     "set-max-intset-entries": 2,
@@ -41,7 +41,7 @@ LARGE_SOON = {  # so that random collections are made of many parts
 
 
 def is_for_a_shard(args: tuple[bytes, ...]) -> bool:
-    """Whether a command runs in the shard of its keys, and never waits."""
+    """Return whether `args` is a non-blocking command of valid arity that a shard executes."""
     number = TABLE.lookup(list(args)) if args and not is_unfit(args) else -1
     if number < 0:
         return False
@@ -55,7 +55,7 @@ def is_for_a_shard(args: tuple[bytes, ...]) -> bool:
 
 
 def random_commands(draw: Draw, count: int) -> Iterator[tuple[bytes, ...]]:
-    """Commands of all families that a shard can run alone."""
+    """Yield `count` random commands, of all families, that a shard can run by itself."""
     done = 0
     while done < count:
         for args in draw.choices(FAMILIES, WEIGHTS)[0].draw(draw):
@@ -65,14 +65,14 @@ def random_commands(draw: Draw, count: int) -> Iterator[tuple[bytes, ...]]:
 
 
 def write_something(shard: Shard, draw: Draw, count: int) -> None:
-    """Random commands of all families, in two databases."""
+    """Run `count` random commands of all families, in two databases."""
     for args in random_commands(draw, count):
         shard.send(run([args], flags=RUN_MULTI, database=draw.randrange(2)))
         shard.parts()
 
 
 def fill(shard: Shard, draw: Draw) -> None:
-    """Strings in one slot and in many; some expire."""
+    """Add random strings, most of them in a single slot, and give some of them a TTL."""
     for number in range(draw.randrange(300)):
         key = b"{one}%d" % number if draw.chance(0.7) else b"many%d" % number
         shard.call("SET", key, number, database=draw.randrange(2))
@@ -81,7 +81,11 @@ def fill(shard: Shard, draw: Draw) -> None:
 
 
 def without_minus_zero(shard: Shard) -> None:
-    """A score of -0 is 0 in a listpack, so it may be another one after loading; as in Redis."""
+    """Replace all scores of -0 with 0.
+
+    As in Redis, a listpack stores -0 as 0, so such a score could change when the snapshot is
+    loaded.
+    """
     for database in range(2):
         for key in bulks(shard.call("KEYS", "*", database=database)):
             if shard.call("TYPE", key, database=database) != b"+zset\r\n":
@@ -173,7 +177,7 @@ def test_a_long_string_is_written_in_pieces_as_it_was(change: list[str], steps: 
     for _ in range(steps):
         assert not snapshot.step(1)
     shard.call(*change)
-    for number in range(10):  # more than may wait
+    for number in range(10):  # together they exceed pending_bytes_max
         shard.call("DEL", f"long{number}")
     assert snapshot.pending_bytes < 1_000_000
     assert snapshot.step(0)
@@ -183,7 +187,7 @@ def test_a_long_string_is_written_in_pieces_as_it_was(change: list[str], steps: 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_long_string_may_change_anywhere_while_it_is_written(seed: int) -> None:
-    """Two snapshots look at it, and it may be shared with a copy or go altogether."""
+    """Two snapshots read the string at once, while it is changed, copied or deleted."""
     draw = Random(seed)
     shard = Shard()
     length = 1_000_000
@@ -255,7 +259,11 @@ def test_a_change_of_a_long_string_copies_what_it_changes(change: list[Any]) -> 
 
 @pytest.mark.parametrize("kind", ["hash", "zset", "list"])
 def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) -> None:
-    """What had been copied counted until the end, and then each change wrote all that was left."""
+    """Regression: one command wrote all the rest of a large collection to the snapshot.
+
+    Copy-on-write data kept counting towards `pending_bytes_max` until the whole collection was
+    written.
+    """
     shard, draw = Shard(), Random(1)
     count = 15_000
     for first in range(0, count, 1000):
@@ -288,7 +296,7 @@ def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) ->
 @pytest.mark.parametrize("is_undone", [False, True])
 @pytest.mark.parametrize("steps", [0, 2, 6])
 def test_a_database_that_is_emptied_is_written_later(steps: int, is_undone: bool) -> None:
-    """FLUSHALL ASYNC wrote all keys that were left, which took seconds."""
+    """Regression: FLUSHALL ASYNC wrote all remaining keys to the snapshot, which took seconds."""
     shard = Shard()
     for database in range(3):
         for number in range(1000):
@@ -380,7 +388,7 @@ def test_a_problem_with_the_file_ends_the_snapshot(tmp_path: Path, call: str) ->
         (tmp_path / "trace" / "faults").write_text(f"{call} {errno.ENOSPC} dump\n")
         file = SnapshotFile(tmp_path / "dump.rdb", checked=True, flushes=False)
         snapshot = Snapshot(shard.keyspace, file)
-        assert snapshot.step(0)  # before the thread finds out
+        assert snapshot.step(0)  # the writer thread has not reported the error yet
         file.close()
         with pytest.raises(OSError, match="No space"):
             file.raise_if_failed()

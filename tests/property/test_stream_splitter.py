@@ -1,4 +1,4 @@
-"""The replica's parsers against a model, which is one unsharded keyspace, and against damage."""
+"""Tests a replica's parsers against a single unsharded keyspace, and with corrupt input."""
 
 from __future__ import annotations
 

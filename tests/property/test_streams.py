@@ -1,7 +1,7 @@
-"""Streams of a keyspace, through commands and their view, against lists and dicts.
+"""Compares streams with a model made of lists and dicts, through commands and StreamView.
 
-Nodes hold a few entries or a few bytes, and the limits change, so that nodes split and go all the
-time. Every invariant, the count of bytes included, is checked after each step.
+Nodes hold only a few entries or bytes, and the limits keep changing, so that nodes are created and
+freed all the time. Every invariant, including the memory accounting, is checked after each step.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class StreamModel:
 
 
 def entries_of(raw: bytes) -> list[tuple[StreamId, list[bytes] | None]]:
-    """The entries in a reply."""
+    """Parse a reply into (ID, fields and values) pairs, with None for a deleted entry's fields."""
     found = []
     for node in parse(raw).value:
         ms, _, sequence = node.value[0].value.partition(b"-")
@@ -206,7 +206,7 @@ class StreamMachine(RuleBasedStateMachine):
 
     @rule()
     def copy(self) -> None:
-        """Go on with a copy; the memory of the original is counted off."""
+        """Replace the stream with a copy, and so check that the original's memory is released."""
         self.keyspace.copy(0, b"s", b"t", 0)
         self.keyspace.rename(0, b"t", b"s")
 

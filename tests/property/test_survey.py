@@ -1,4 +1,4 @@
-"""The big keys that a walk finds against all keys, sorted."""
+"""Compares the biggest keys that the background scan finds with a sorted list of all keys."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tests.support.shard import Shard
 
 SHOWN = 20
 WHOLE_ROUND_US = 10_000_000
-"""More than a walk over these keys can take; it ends with its round."""
+"""A time budget that suffices to scan all keys. `walk` returns early at the end of a pass."""
 
 
 @settings(max_examples=40)
 @given(seed=st.integers(0, 1 << 32), count=st.integers(0, 400), sizes=st.integers(1, 60))
 def test_the_biggest_keys_are_found(seed: int, count: int, sizes: int) -> None:
-    """With few different sizes many keys are as big as the last one that is shown."""
+    """A small value of `sizes` makes many keys tie with the last one that is reported."""
     chance = random.Random(seed)
     shard = Shard()
     survey = Survey(shard.keyspace)
@@ -31,7 +31,7 @@ def test_the_biggest_keys_are_found(seed: int, count: int, sizes: int) -> None:
         else:
             shard.call("RPUSH", key, *range(size), database=database)
             lengths[database, key] = size
-        if chance.random() < 0.02:  # a round may have begun before
+        if chance.random() < 0.02:  # start a pass while keys are still being added
             survey.walk(1)
             survey.check()
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""t-digests against exact statistics, and through rollbacks, the log and damaged input."""
+"""Tests t-digests against exact statistics, and with rollbacks, AOF replay and corrupt input."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.support.sketch_calls import calls, t_digest_calls
 from tests.support.snapshots import digest, load
 from tests.support.soak import scaled
 
-# What RedisBloom dumped after TDIGEST.ADD key 5 7 6
+# The DUMP payload that RedisBloom returned after TDIGEST.ADD key 5 7 6.
 DUMP = bytes.fromhex(
     "07814c3212f9360f1000040000000000005940040000000000001440040000000000001c4002426202030200020104"
     "0000000000000840040000000000000000040000000000001440040000000000001840040000000000001c40040000"

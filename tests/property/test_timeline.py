@@ -1,4 +1,7 @@
-"""The shared timeline against a list of pins, and under real concurrency."""
+"""Tests the shared timeline against a list of pins, and with concurrent processes.
+
+A pin assigns a time to a position in the global order (see docs/decisions/one-clock.md).
+"""
 
 import bisect
 import mmap

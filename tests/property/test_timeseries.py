@@ -57,7 +57,10 @@ DUMPED = bytes.fromhex(
 
 @pytest.fixture(autouse=True)
 def forget_marks():
-    """Simulated servers in this process would treat these tests' key names as linked."""
+    """Reset the global record of keys that compaction rules link, after each test.
+
+    Otherwise simulated servers in this process would treat these tests' key names as linked.
+    """
     yield
     renew_marks()
 
@@ -84,7 +87,7 @@ def any_double(draw):
 
 
 def random_write(draw, model):
-    """A command on `key`, which is applied to the model."""
+    """Apply a random TS.ADD or TS.DEL to `model`, and return the command."""
     last = max(model, default=0)
     if draw.random() < 0.06:
         start = draw.randrange(last + 2)

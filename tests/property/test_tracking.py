@@ -1,4 +1,4 @@
-"""Tracked keys against a model: who has read a key hears once that it has changed, nobody else."""
+"""Compares CLIENT TRACKING with a model: a change notifies only the key's readers, once each."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Entry = tuple[int, int, int, bytes, list[int]]  # kind, changed by, transaction,
 KEY, BROADCAST, ALL = range(3)  # envelope.InvalidKind
 PORT = 0xFFFFFFFF
 LINKS = (0, 1, PORT)
-CLIENTS = st.integers(1, 12)  # a client is of the link that its id gives
+CLIENTS = st.integers(1, 12)  # a client's ID determines its link (see link_of)
 KEYS = st.one_of(
     st.sampled_from([b"", b"a", b"ab", b"b", b"abc"]), st.integers(0, 300).map(b"k%d".__mod__)
 )
@@ -42,7 +42,7 @@ class TrackingMachine(RuleBasedStateMachine):
         self.prefixes: dict[int, set[bytes]] = {}
 
     def told(self) -> dict[int, list[Entry]]:
-        """Without the clients that have gone, whom a process ignores."""
+        """Take each link's pending invalidations. Omit departed clients, as a worker would."""
         told: dict[int, list[Entry]] = {link: [] for link in LINKS}
         for link in LINKS:
             for kind, by, transaction, key, ids in entries(take_invalidations(self.tracking, link)):
@@ -54,7 +54,11 @@ class TrackingMachine(RuleBasedStateMachine):
         return [client for client in clients if client not in self.gone]
 
     def expected(self, key: bytes, by: int, cause: int) -> dict[int, list[Entry]]:
-        """What each process is told of a change by a client, which has caused it or only met it."""
+        """Return the invalidations that each link should get for a change of `key`.
+
+        `by` is the client whose command was running. `cause` is the same client, or 0 if the key
+        expired.
+        """
         readers = [client for client in self.read.pop(key, []) if client not in self.gone]
         found: dict[int, list[Entry]] = {}
         for link in LINKS:
@@ -151,7 +155,8 @@ TestTracking.settings = settings(max_examples=scaled(20, 60), stateful_step_coun
 
 
 def test_little_memory_is_taken_for_each_key_and_client() -> None:
-    context = Context(Keyspace(1, bytes(16), 1), Settings({}), None, 1)  # which the effects are of
+    # The context owns the keyspace's hooks.
+    context = Context(Keyspace(1, bytes(16), 1), Settings({}), None, 1)
     tracking = Tracking(context.keyspace)
     tracking.add_link(0)
     for client in range(1, 101):
@@ -168,7 +173,7 @@ def test_little_memory_is_taken_for_each_key_and_client() -> None:
 
 @pytest.mark.parametrize("flushes", [False, True])
 def test_memory_is_given_back_as_fast_as_clients_come_and_go(flushes: bool) -> None:
-    """Each first reader once left a table behind, which counted towards maxmemory for ever."""
+    """Regression: each first reader leaked a table, which counted towards maxmemory forever."""
     context = Context(Keyspace(1, bytes(16), 1), Settings({}), None, 1)
     tracking = Tracking(context.keyspace)
     tracking.add_link(0)
@@ -178,7 +183,7 @@ def test_memory_is_given_back_as_fast_as_clients_come_and_go(flushes: bool) -> N
         if flushes:
             tracking.flushed()
         else:
-            tracking.leave_slots(b"\1" * SLOTS)  # it is told of the key, which is forgotten
+            tracking.leave_slots(b"\1" * SLOTS)  # this invalidates and untracks the key
         tracking.forget(client)
         tracking.sweep()
         sizes.append(tracking.figures[3])

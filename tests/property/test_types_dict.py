@@ -1,8 +1,8 @@
-"""The dict of big hashes and sets against a dict of Python.
+"""Compares the hash table behind large hashes and sets with a Python dict.
 
-Buckets are split above two members and joined below one, so that a handful of members reaches what
-needs thousands otherwise; inline_max is so low that values go out of the block and come back.
-Every invariant, the count of bytes included, is checked after every step.
+Buckets are split above two members and merged below one, so that a few members trigger what
+otherwise takes thousands. `inline_max` is so low that values keep moving between inline and
+separate storage. Every invariant, including the memory accounting, is checked after every step.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class DictMachine(RuleBasedStateMachine):
 
     @rule()
     def scan(self) -> None:
-        """One step of a scan that goes on while the dict changes."""
+        """Run one step of a scan that continues while the dict changes."""
         if self.cursor == 0:
             self.stable = set(self.model)
             self.scanned = set()

@@ -1,6 +1,6 @@
-"""The tree of stream ids against a sorted dict, with nodes of four to eight ids.
+"""Compares the tree of stream IDs with a sorted dict, mostly with nodes of four to eight IDs.
 
-Ids come in order, as streams have them, and in no order, as pending entries may be claimed. Every
+IDs are inserted in order, as by XADD, and out of order, as when pending entries are claimed. Every
 invariant is checked after every step.
 """
 
@@ -22,7 +22,7 @@ ids = st.one_of(
     st.tuples(st.integers(0, 30), st.integers(0, 5)),
     st.sampled_from([(0, 0), (LARGEST, LARGEST), (LARGEST, 0), (0, LARGEST), (2**63, 2**63)]),
 )
-FROM = {  # the place in the order where a seek begins
+FROM = {  # for each seek operator, the index in the sorted dict where the seek begins
     "<": lambda order, id: order.bisect_left(id) - 1,
     "<=": lambda order, id: order.bisect_right(id) - 1,
     ">=": lambda order, id: order.bisect_left(id),
@@ -120,7 +120,7 @@ def test_appended_ids_fill_their_nodes() -> None:
 
 
 def test_ids_that_fall_towards_a_full_node_share_nodes() -> None:
-    """As when pending entries are claimed, the newest first."""
+    """IDs arrive in descending order when pending entries are claimed newest first."""
     tree = IdTreeProbe()
     for n in [*range(640), *range(20_000, 640, -1)]:
         tree.insert((n, 0), n)
@@ -129,7 +129,7 @@ def test_ids_that_fall_towards_a_full_node_share_nodes() -> None:
 
 
 def test_a_queue_of_ids_keeps_its_memory_bounded() -> None:
-    """As pending entries do: added at one end, acknowledged at the other, some of them late."""
+    """Like pending entries, IDs are added at one end and removed at the other, some late."""
     tree = IdTreeProbe()
     late = []
     for n in range(50_000):

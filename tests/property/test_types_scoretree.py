@@ -1,8 +1,8 @@
-"""The tree of big sorted sets against a sorted list of Python.
+"""Compares the tree behind large sorted sets with a sorted Python list.
 
-Few scores, so that many members share one; some members are long or empty; the index of members
-splits its buckets above two, and pages have four entries or a few more, so that they are split and
-joined on several levels. Every invariant is checked after every step.
+There are few scores, so that many members share one. Some members are long or empty. The member
+index splits a bucket above two members. Most pages hold only four to eight entries, so that they
+are split and merged on several levels. Every invariant is checked after every step.
 """
 
 from __future__ import annotations
@@ -211,9 +211,10 @@ def test_the_height_grows_with_the_logarithm() -> None:
 @pytest.mark.parametrize("capacity", [4, 7, 62])
 @pytest.mark.parametrize("distinct", [40, 1_000_000])
 def test_random_changes_of_a_tree_of_many_pages(capacity: int, distinct: int) -> None:
-    """Few scores, and practically only different ones; growing, then shrinking to a few members.
+    """Grow a tree and shrink it again, with scores that are mostly either shared or distinct.
 
-    A search for the place of a new score once took the node's own old entry for that place.
+    Regression: when a member's score changed, the search for its new position stopped at its old
+    entry.
     """
     chance = Random(capacity * distinct)
     zset = ZsetProbe(capacity=capacity)
@@ -241,7 +242,10 @@ def test_scores_in_order_leave_full_pages(step: int) -> None:
 
 
 def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
-    """Each had one of its own: a snapshot's order, when a part of it was copied first."""
+    """Regression: when scores were inserted in descending order, each got a page of its own.
+
+    A snapshot can have that order if a part of the sorted set was copied before the rest.
+    """
     falling, mixed = ZsetProbe(), ZsetProbe()
     scores = [*range(620), *range(20_000, 620, -1)]
     for n in scores:
@@ -252,7 +256,7 @@ def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
 
 
 def test_removals_give_memory_back() -> None:
-    """Of 20000 members one in 50 is left, all over the tree: its pages must have been joined."""
+    """Only every 50th of 20,000 members is left, so the tree's pages must have been merged."""
     zset = ZsetProbe()
     for n in range(20_000):
         zset.set(b"%d" % n, float(n))

@@ -1,7 +1,7 @@
-"""Sorted sets of both encodings against a dictionary of Python, through commands and ZsetView.
+"""Compares sorted sets in both encodings with a Python dict, through commands and ZsetView.
 
-Limits are tiny, so that listpacks become trees; two keys, one of which holds but one score and
-is asked for ranges of members. Every invariant of the keyspace is checked after every step.
+The limits are tiny, so that listpacks become trees. In one of the two keys all scores are equal,
+for lexicographic ranges. Every invariant of the keyspace is checked after every step.
 """
 
 from __future__ import annotations

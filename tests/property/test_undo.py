@@ -1,7 +1,7 @@
-"""What a transaction has changed in undo mode can be put back, whatever its commands were.
+"""Everything that a transaction changes in undo mode can be rolled back, whatever its commands.
 
-Random commands of all families run in a shard, some of them in transactions that end without a
-COMMIT: afterwards each key is what it was, with its encoding, expiry and usage.
+Random commands of all families run on a shard, some of them in transactions that end without a
+COMMIT. Afterwards each key must have its old value, encoding, expiry time and LRU or LFU data.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Words = Sequence[bytes]
 
 
 class Rehearsal:
-    """A shard with one client, who can run commands for nothing."""
+    """A shard with one client, whose transactions can be committed or rolled back."""
 
     def __init__(self) -> None:
         self.shard = Shard()
@@ -51,7 +51,7 @@ class Rehearsal:
         return parts
 
     def begin(self) -> None:
-        """Lock all there is."""
+        """Begin a transaction that locks the whole shard."""
         lock = [b"SHARDIS.LOCK", b"try", b"alone"]
         (part,) = self.send([lock], RUN_TRANSACTION | RUN_LOCKS)
         assert part.data.startswith(b":")

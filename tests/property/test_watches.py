@@ -1,4 +1,4 @@
-"""Watches against a model: who has watched a key is told when it changes, and nobody else."""
+"""Compares WATCH with a model: a change to a key aborts the EXEC of its watchers, and no other."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ START_MS = 1_000_000
 
 
 class WatchMachine(RuleBasedStateMachine):
-    """Keys are (expiry or None) by database; a watch is the state of its key when it began."""
+    """Models the keys of two databases, and the clients that watch them.
+
+    `keys` maps each database's keys to their expiry time or None. `watched` records whether each
+    key had already expired when its client began to watch it.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -40,7 +44,7 @@ class WatchMachine(RuleBasedStateMachine):
                 self.dirty.add(client)
 
     def forget_expiry(self, database: int, key: bytes) -> None:
-        """An expired key is removed: a change for those for whom it had not expired."""
+        """Remove an expired key. Only clients that watched it before it expired see a change."""
         for client, watched in self.watched.items():
             if watched.get((database, key)):
                 watched[database, key] = False
@@ -69,7 +73,7 @@ class WatchMachine(RuleBasedStateMachine):
         expiry = None if lives is None else self.keyspace.now_ms + lives
         self.keyspace.set_string(database, key, b"value", -1 if expiry is None else expiry)
         self.context.database = database
-        self.context.changed(key, b"set")  # the keyspace alone tells of new keys only
+        self.context.changed(key, b"set")  # the keyspace itself only reports new keys
         self.keys[database][key] = expiry
         self.touch(database, key)
 
@@ -144,7 +148,7 @@ TestWatches.settings = settings(max_examples=scaled(15, 40), stateful_step_count
 
 def test_a_worker_that_goes_takes_its_clients_watches_along() -> None:
     keyspace = Keyspace(1, bytes(16), 1)
-    context = Context(keyspace, Settings({}), None, 1)  # has the effects
+    context = Context(keyspace, Settings({}), None, 1)  # it owns the keyspace's hooks
     watches = Watches(keyspace)
     for link in (0, 1):
         watches.link = link
