@@ -1,11 +1,13 @@
-"""A server whose workers and shards do nothing but what the supervisor asks; run as a script.
+"""A server with fake workers and shards that only answer the supervisor. Run it as a script:
 
     python fakes.py COMMAND-LINE-OF-SHARDIS-SERVER...
 
-A worker accepts connections and answers a RESP command, or the line `admin WORD...`, with the
-reply of that ADMIN command, `topology` with the newest topology, `config NAME` with the value it
-knows, and anything else with its own index and pid. After `last WORD...` it dies in the middle of
-that ADMIN command, which has to be one that lets the workers settle.
+A fake worker accepts connections. It passes a RESP command, or the line `admin ARG...`, to the
+router as an admin command and returns the reply. It answers `topology` with the latest topology,
+`config NAME` with its copy of that setting, and any other line with its own index and pid.
+
+`last ARG...` is like `admin`, but the worker exits in the middle of the command. The command must
+be one that sends the workers a `settle` request.
 """
 
 from __future__ import annotations

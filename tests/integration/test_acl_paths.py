@@ -1,4 +1,4 @@
-"""No path serves a command that its user may not run: every command of the table, each way in."""
+"""ACL rules apply to every command in the table, on every path by which it can arrive."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ AT_ONCE = ("MULTI", "EXEC", "DISCARD", "WATCH")
 
 
 def call_of(command: Command) -> list[str]:
-    """The command with as many arguments as it needs."""
+    """Return a call of `command` with the minimum number of arguments."""
     words = command.name.split("|")
     if command.name in ("REPLICAOF", "SLAVEOF"):
         return [*words, "NO", "ONE"]
@@ -39,7 +39,7 @@ QUEUED = {
 
 @pytest.fixture(scope="module", params=["tcp", "tls", "unix", "node"])
 def server(request: pytest.FixtureRequest) -> Iterator[Shardis]:
-    """With the user `nobody`, who may do nothing; `node`: as seen at a shard's own port."""
+    """A server with a user `nobody` who has no permissions. `node` yields a shard's own port."""
     if request.param == "tls" and not HAS_OPENSSL:
         pytest.skip("no openssl command to make certificates with")
     at_node = request.param == "node"
@@ -58,14 +58,14 @@ def server(request: pytest.FixtureRequest) -> Iterator[Shardis]:
 
 
 def send_all(client: RespClient, calls: list[list[str]]) -> list[bytes]:
-    """The replies; that of an EXEC which was refused without what it says before the reason."""
+    """Pipeline `calls` and return the replies, with the EXECABORT prefix removed from errors."""
     client.send(b"".join(encode(*call) for call in calls))
     aborted = b"EXECABORT Transaction discarded because of: "
     return [client.read_reply(10.0).replace(aborted, b"") for _ in calls]
 
 
 def test_nothing_is_served_behind_auth(server: Shardis) -> None:
-    """In one pipeline with the AUTH that has taken all rights."""
+    """The commands are pipelined right after an AUTH as a user without permissions."""
     with server.client() as client:
         replies = send_all(client, [["AUTH", "nobody", "x"], *CALLS.values()])[1:]
     refused = b"-NOPERM User nobody has no permissions to run the '"
@@ -97,7 +97,7 @@ def test_nothing_is_served_by_exec_once_the_rights_are_lost(server: Shardis) -> 
         replies = send_all(client, list(QUEUED.values()))
         answers = zip(QUEUED, replies, strict=True)
         refused = [name for name, reply in answers if reply != b"+QUEUED\r\n"]
-        if refused:  # a node: keys of other slots
+        if refused:  # a shard's own port refuses keys of other slots
             client.call("DISCARD")
             client.call("MULTI")
             send_all(client, [call for name, call in QUEUED.items() if name not in refused])

@@ -42,7 +42,8 @@ def test_a_conversion_replays_commands_across_the_new_shards(tmp_path: Path) -> 
         assert digest(server) == expected
         call(server, "FUNCTION", "LOAD", LIBRARY)
         call(server, "FT.CREATE", "index", "PREFIX", 1, "h_", "SCHEMA", "f", "TAG")
-    with started(ours(tmp_path, *LOGGED, shards=2)) as server:  # one shard replays both twice
+    # Each old shard's AOF has the function and the index, so one new shard replays them twice.
+    with started(ours(tmp_path, *LOGGED, shards=2)) as server:
         assert digest(server) == expected
         assert call(server, "FCALL", "one", 0) == b":1\r\n"
         assert call(server, "FT.SEARCH", "index", "*", "LIMIT", 0, 0) == b"*1\r\n:2\r\n"

@@ -14,7 +14,7 @@ from tests.support.replicas import OK, await_info, call, follow, running
 from tests.support.resp_client import bulk, encode
 
 pytestmark = [pytest.mark.distributed, pytest.mark.usefixtures("ours_only")]
-B, A = range(2)  # the shards of these keys
+B, A = range(2)  # the shards of the keys b and a
 SLOTS_AROUND_B = "3000-3500"
 ALWAYS = "--appendfsync", "always"
 
@@ -40,7 +40,10 @@ def values(server, *keys):
 
 
 def commit_without_redo(client, data):
-    """Return once a's shard has logged its part, which is random and so cannot be run again."""
+    """Start a cross-shard transaction, and return once its writes are in the AOF of shard A.
+
+    SPOP is random, so recovery cannot redo that shard's part of the transaction.
+    """
     writes = "SET b committed", "SADD {a}set x y", "SPOP {a}set", "SET a committed"
     commands = "MULTI", *writes, "CONFIG GET port", "DBSIZE"  # these rule out the fast paths
     client.pipeline([command.split() for command in commands])

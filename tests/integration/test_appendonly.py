@@ -1,4 +1,4 @@
-"""Append-only files: what was answered survives a kill, and redis-server reads the same files."""
+"""AOFs: acknowledged writes survive a kill, and redis-server can read the same files."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from tests.support.servers import ServerError, Shardis, oracle_predates
 from tests.support.shardctl import shardctl
 
 OLD = oracle_predates(7, 2)
-# Redis 7.0 can't read RDB files of 7.2, also if they are empty.
+# Redis 7.0 cannot read the RDB files of 7.2, even empty ones.
 READABLE = (*LOGGED, "--aof-use-rdb-preamble", "no" if OLD else "yes")
 
 
 def write_something(client: RespClient, seed: int, count: int = 400) -> None:
-    """Random data of all types, in two databases."""
+    """Run `count` random commands on all data types, in two databases."""
     draw = Draw(seed)
     for args in random_commands(draw, count):
         client.call("SELECT", str(draw.randrange(2)))
@@ -37,7 +37,7 @@ def write_something(client: RespClient, seed: int, count: int = 400) -> None:
 
 
 def drop_new(client: RespClient) -> None:
-    """Delete keys that Redis 7.0 has another digest of, if that is the oracle."""
+    """If the oracle is Redis 7.0, delete the keys for which it computes a different digest."""
     for database in ("0", "1") if OLD else ():
         client.call("SELECT", database)
         keys = [item.split(b"\r\n", 1)[1][:-2] for item in elements(client.call("KEYS", "*")) or []]
@@ -146,7 +146,7 @@ def test_a_log_that_is_cut_short_is_loaded_up_to_there(tmp_path: Path, cut: int)
         assert digest(server) == wanted
         with server.client() as client:
             assert client.call("EXISTS", "a", "b") == b":0\r\n"
-    # Redis leaves a MULTI without its EXEC in the file, and all that follows in doubt.
+    # Redis would leave the MULTI without an EXEC in the file, which puts later writes at risk.
     assert path.read_bytes() == whole[: whole.index(b"*1\r\n$5\r\nMULTI")]
 
 
@@ -287,7 +287,7 @@ def test_logs_are_written_anew_for_another_number_of_shards(tmp_path: Path) -> N
 
 
 def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
-    """Until then a shard that dies has its last snapshot, and nobody is told of durability."""
+    """Before the first base is complete, a crashed shard loads its snapshot and WAITAOF gives 0."""
     with started(ours(tmp_path, shards=2)) as server, server.client() as client:
         for number in range(100):
             client.call("SET", f"key{number}", number)
@@ -304,7 +304,7 @@ def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
         assert client.call("WAITAOF", 1, 0, 0) == b"*2\r\n:1\r\n:0\r\n"
         client.call("SET", "new", "key")
         before = digest(server)
-        # Now there is a log to come back with, though there was none at the start.
+        # This time the shard recovers from the AOF, although the server started without one.
         subprocess.run(["kill", "-9", str(server.shard_pids()[1])], check=True)
         server.wait_until_loaded()
         assert digest(server) == before
@@ -314,7 +314,7 @@ def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_server_that_ends_before_the_first_base_begins_again(tmp_path: Path, shards: int) -> None:
-    """With appendonly in its file by then, it loaded a log of long ago, or nothing at all."""
+    """Regression: a restart with `appendonly yes` loaded a stale AOF, or nothing at all."""
     with started(ours(tmp_path, *LOGGED, shards=shards)) as server, server.client() as client:
         client.pipeline([("SET", name, "old") for name in "abcd"])
         assert client.call("CONFIG", "SET", "appendonly", "no") == b"+OK\r\n"
@@ -356,7 +356,7 @@ def test_a_backup_is_of_one_moment_and_any_server_restores_it(tmp_path: Path) ->
 
 
 def test_slots_go_back_with_the_logs_to_an_earlier_moment(tmp_path: Path) -> None:
-    """Their keys were in the log of another shard then."""
+    """At the restored time, the keys of the moved slots were in another shard's AOF."""
     data, backup = tmp_path / "data", tmp_path / "backup"
     data.mkdir()
     with started(ours(data, *LOGGED, "--aof-timestamp-enabled", "yes", shards=3)) as server:
@@ -379,9 +379,10 @@ def test_slots_go_back_with_the_logs_to_an_earlier_moment(tmp_path: Path) -> Non
 
 
 def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
-    """A shard that died after CONFIG SET dir looked in the new one, and had lost everything.
+    """Regression: after CONFIG SET dir, a restarted shard looked for its AOF in the new directory.
 
-    So had a server that started in it before the rewrite, or in the old one after that.
+    It lost all its data. So did a server that started in the new directory before the next rewrite,
+    or in the old directory after it.
     """
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
@@ -407,7 +408,7 @@ def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
         server.wait_until_loaded()
         after = digest(server)
         assert after != before
-    for directory in (old, new):  # the log is in the other one each time, and moves
+    for directory in (old, new):  # the AOF starts in the other directory, and moves here
         with started(ours(directory, *options, shards=2)) as server, server.client() as client:
             assert digest(server) == after
             assert client.call("BGREWRITEAOF").startswith(b"+Background")
@@ -418,7 +419,7 @@ def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("begins", [False, True])
 def test_slots_that_moved_without_the_log_lose_nothing_of_it(tmp_path: Path, begins: bool) -> None:
-    """Their keys were in the log of a shard that did not own them any more, and were dropped."""
+    """Regression: moved keys were dropped on load, because they were in the old owner's AOF."""
     with started(ours(tmp_path, *LOGGED, shards=2)) as server, server.client() as client:
         write_something(client, 1)
         before = digest(server)
@@ -435,14 +436,14 @@ def test_a_start_that_leaves_a_snapshot_unread_says_so(tmp_path: Path) -> None:
     with started(ours(tmp_path, shards=2)) as server, server.client() as client:
         client.call("SET", "k", "v")
         assert client.call("SAVE") == b"+OK\r\n"
-    for is_told in (True, False):  # then there is a log
+    for is_told in (True, False):  # the second start finds an AOF
         with started(ours(tmp_path, *LOGGED, shards=2)) as server:
             assert ("not loaded because appendonly is yes" in server.log()) == is_told
 
 
 @pytest.fixture
 def faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A file whose lines say which file calls fail (tests/probes/disk_trace)."""
+    """The path of a file that lists the file calls to fail (see tests/probes/disk_trace.pyx)."""
     trace = tmp_path / "trace"
     trace.mkdir()
     monkeypatch.setenv("SHARDIS_DISK_TRACE", str(trace))
@@ -460,7 +461,7 @@ def test_slow_writes_are_told_by_latency(tmp_path: Path) -> None:
 
 
 def kill_shard(server: Shardis) -> None:
-    """The only one."""
+    """Kill the server's only shard."""
     (pid,) = server.shard_pids().values()
     os.kill(pid, signal.SIGKILL)
 
@@ -474,7 +475,7 @@ def test_a_full_disk_refuses_writes_until_there_is_room(
         if rewritten:
             assert client.call("BGREWRITEAOF").startswith(b"+Background")
             wait_for_rewrite(client)
-        faults.write_text("write 0 incr\n")  # a part of the command is written
+        faults.write_text("write 0 incr\n")  # a partial write
         client.call("SET", "b", 2)
         assert b"aof_last_write_status:err" in client.call("INFO", "persistence")
         faults.unlink()
@@ -492,7 +493,7 @@ def test_a_full_disk_refuses_writes_until_there_is_room(
 def test_a_disk_that_fills_up_costs_nothing_that_was_answered(
     tmp_path: Path, faults: Path, policy: str
 ) -> None:
-    """Writes are refused while there is still room for those that have run."""
+    """New writes are refused while the AOF still has room for the ones that already ran."""
     options = (*LOGGED, "--appendfsync", policy)
     value = "v" * 100_000
     with started(ours(tmp_path, *options)) as server:
@@ -505,7 +506,7 @@ def test_a_disk_that_fills_up_costs_nothing_that_was_answered(
             assert reply == b"-MISCONF Errors writing to the AOF file: No space left on device\r\n"
             assert client.call("STRLEN", "k0") == b":100000\r\n"
             assert b"aof_last_write_status:err" in client.call("INFO", "persistence")
-            # Now nothing can be written at all, and the only shard dies: it comes back to be read.
+            # Fail all file writes and kill the only shard. It must restart and serve reads.
             with faults.open("a") as file:
                 file.write(f"write {errno.ENOSPC} appendonlydir\n")
             kill_shard(server)
@@ -523,7 +524,7 @@ def test_a_disk_that_fills_up_costs_nothing_that_was_answered(
 def test_writes_are_taken_again_when_a_shard_has_died_of_a_disk_that_works(
     tmp_path: Path, faults: Path
 ) -> None:
-    """What its last life has complained of is over."""
+    """A restarted shard does not inherit the AOF write error of the process that it replaces."""
     with started(ours(tmp_path, *LOGGED)) as server:
         with server.client() as client:
             faults.write_text(f"write {errno.EIO} incr\n")
@@ -600,7 +601,7 @@ def test_a_full_disk_during_a_rewrite_leaves_the_old_files(tmp_path: Path, fault
 def test_what_could_not_be_written_before_a_rewrite_counts_once(
     tmp_path: Path, faults: Path
 ) -> None:
-    """It was in the new base, and in the file that follows."""
+    """Regression: the unwritten command ended up in both the new base and the new incr file."""
     with started(ours(tmp_path, *LOGGED)) as server, server.client() as client:
         faults.write_text(f"write {errno.ENOSPC} incr\n")
         assert client.call("INCR", "n") == b":1\r\n"
@@ -632,7 +633,7 @@ def test_a_directory_that_cannot_be_written_is_no_place_for_a_log(
 
 
 def test_after_a_sync_has_failed_only_a_new_base_is_durable(tmp_path: Path, faults: Path) -> None:
-    """The kernel may have dropped what it could not write, and the next sync says nothing of it."""
+    """After a failed fsync the kernel may drop the dirty pages, and the next fsync succeeds."""
     with started(ours(tmp_path, *LOGGED)) as server:
         with server.client() as client:
             assert client.call("SET", "a", 1) == b"+OK\r\n"
@@ -656,9 +657,10 @@ def test_a_disk_that_fails_ends_a_shard_that_promises_always(tmp_path: Path, fau
         faults.unlink()
         server.wait_until_loaded()
         with server.client() as again:
-            # It was not acknowledged, so either may be there.
+            # The second SET was not acknowledged, so either value is valid.
             assert again.call("GET", "a") in (b"$1\r\n1\r\n", b"$1\r\n2\r\n")
             assert again.call("SET", "a", 3) == b"+OK\r\n"
-        # What was written before may be missing on the disk, though that shard could read it.
+        # The restarted shard could read the earlier writes, but they may not be on disk. So the AOF
+        # must be rewritten.
         first = tmp_path / "appendonlydir" / "appendonly.aof.1.base.rdb"
         until(lambda: not first.exists(), 10)

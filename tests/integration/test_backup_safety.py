@@ -1,4 +1,4 @@
-"""What a follower admits, reports and keeps when servers restart and stores fail."""
+"""Continuous backup across restarts and storage failures, and which servers it accepts."""
 
 from __future__ import annotations
 
@@ -60,7 +60,8 @@ def assert_refused(server, archive, spool, reason):
 def test_a_clean_restart_loses_no_write_and_costs_no_snapshot(
     archive, keys_at, tmp_path, options, monkeypatch
 ):
-    monkeypatch.setattr(follower, "RETRY_SECONDS", 0.005)  # to meet the server while it starts
+    # Reconnect while the server is still starting.
+    monkeypatch.setattr(follower, "RETRY_SECONDS", 0.005)
     (directory := tmp_path / "data").mkdir()
     servers = [ours(directory, *QUICK, *options, shards=2, workers=1) for _ in range(3)]
     port, keys = servers[0].port, set()
@@ -89,7 +90,7 @@ def test_a_copy_is_refused_and_a_promoted_replica_is_admitted(
     with following(production.port, archive, tmp_path):
         until(lambda: list(archive.glob("snapshot-*")))
         call(production, "SET", "a", 1)
-    assert keys_at(None) == {"a"}  # a follower that stops stores the last write too
+    assert keys_at(None) == {"a"}  # on exit, the backup process stores the last write
     call(production, "SAVE")
     shutil.copy(production.directory / "dump.rdb", copied)
     staging = start("--dir", copied)

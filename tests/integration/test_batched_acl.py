@@ -14,7 +14,10 @@ SCRIPT = (
 
 
 def run_together(server, keys_read):
-    """The replies to one script per client, which all reach the worker at once."""
+    """Send one script per client, so that all reach the worker at once.
+
+    Each client's script reads its key in `keys_read`. Return the replies and the ACL LOG.
+    """
     (worker,) = server.worker_pids().values()
     with ExitStack() as stack:
         admin = stack.enter_context(server.client())

@@ -1,4 +1,4 @@
-"""Bloom filters answer as RedisBloom does, and hold the same bits."""
+"""Bloom filters give the same replies as RedisBloom, and contain the same bits."""
 
 from __future__ import annotations
 

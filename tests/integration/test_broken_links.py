@@ -1,7 +1,7 @@
-"""A worker that has left a shard, as what came from it could not be right, gets new links to it.
+"""A worker that disconnects from a shard after a protocol error is reconnected to it.
 
-Nothing sends such bytes, so a worker is made to believe it: the server is started by a program of
-this test's, in which DEBUG PAUSE-CRON has each worker leave shard 0.
+No real shard sends invalid bytes, so the error is simulated. The tests start a patched server in
+which DEBUG PAUSE-CRON makes every worker disconnect from shard 0.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ HERE, THERE = (
 
 
 class Leaving(Shardis):
-    """A server whose workers leave shard 0 when they are told to."""
+    """A server whose workers disconnect from shard 0 on DEBUG PAUSE-CRON."""
 
     def command(self) -> list[str]:
         python, *words = super().command()
@@ -65,19 +65,19 @@ def test_the_shard_answers_again_and_neither_process_was_replaced(server: Leavin
         for turn in range(3):
             assert client.call("SET", HERE, turn) == b"+OK\r\n"
             client.call("DEBUG", "PAUSE-CRON", "1")
-            assert client.call("SET", THERE, turn) == b"+OK\r\n"  # nobody else is concerned
+            assert client.call("SET", THERE, turn) == b"+OK\r\n"  # the other shard is unaffected
             for _ in attempts(SECONDS_MAX, pause_seconds=0):
                 if (reply := client.call("GET", HERE)) != LOADING:
                     break
             assert reply == b"$1\r\n%d\r\n" % turn
-            # Commands over both shards, which lock.
+            # Cross-shard commands, which take locks.
             assert client.call("MSET", HERE, turn, THERE, turn) == b"+OK\r\n"
             assert client.call("RENAME", HERE, THERE) == b"+OK\r\n"
     assert server.pids() == pids
 
 
 def test_it_ends_where_the_fault_does_not(server: Leaving) -> None:
-    """After so many turns the two stay apart, and the log says so."""
+    """After LINKS_ANEW_MAX failures the router stops reconnecting the pair, and logs an error."""
     from router.control.supervisor.relinking import LINKS_ANEW_MAX
 
     with server.client() as client:

@@ -1,4 +1,4 @@
-"""A child that has exited leaves nothing behind that harms the next one."""
+"""A child process that has exited leaves no state behind that breaks the next one."""
 
 import os
 

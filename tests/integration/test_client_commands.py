@@ -1,4 +1,4 @@
-"""Commands about clients over several workers; where redis-server can say the same, it does."""
+"""CLIENT commands across several workers, compared with redis-server where possible."""
 
 from __future__ import annotations
 
@@ -264,7 +264,10 @@ def test_pipelines_are_answered_as_by_redis(
 
 
 def everything(port: int, lines: str, resp: int) -> bytes:
-    """All that comes back for a pipeline, HELLO's reply and the port left out."""
+    """Pipeline the `;`-separated `lines`, and return all bytes received after HELLO's reply.
+
+    The port number is masked, so that the output of two servers can be compared.
+    """
     with socket.create_connection(("127.0.0.1", port)) as connection:
         connection.settimeout(10)
         connection.sendall(f"HELLO {resp}\r\n".encode())

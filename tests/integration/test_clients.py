@@ -1,4 +1,4 @@
-"""The clients that people use: redis-py in both flavours, redis-cli, redis-benchmark."""
+"""Common clients: redis-py (sync and asyncio), redis-cli and redis-benchmark."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ needs_benchmark = pytest.mark.skipif(BENCHMARK is None, reason="no redis-benchma
 
 
 def cli(server: Shardis, *args: str, given: bytes = b"") -> bytes:
-    """The output of redis-cli."""
+    """Run redis-cli with `given` on stdin, and return its output."""
     done = subprocess.run(
         [str(CLI), *server.cli_options(), *args], input=given, capture_output=True, timeout=60
     )

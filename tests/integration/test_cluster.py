@@ -1,4 +1,4 @@
-"""Cluster mode: cluster-aware clients at the shards' ports, plain ones at the endpoint."""
+"""Cluster mode: cluster-aware clients on the shards' ports, plain clients on the main port."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def nodes(cluster: Shardis) -> Iterator[list[RespClient]]:
 
 
 def key_of(shard: int, number: int = 0) -> str:
-    """A key of this shard."""
+    """Return a key that belongs to `shard`. Each `number` gives a different key."""
     found = [key for key in map(str, range(200)) if slot(key.encode()) * SHARDS // 16384 == shard]
     return found[number]
 
@@ -157,7 +157,7 @@ def test_what_a_node_refuses(cluster: Shardis, nodes: list[RespClient]) -> None:
     assert node.call("SET", there, "v") == moved
     assert node.call("MOVE", there, "1") == moved
     assert node.call("MGET", here, there) == cross
-    # Different slots are seen before the slot's owner is, even if one node owns both.
+    # The CROSSSLOT check comes before the MOVED check, even if one node owns both slots.
     assert node.call("DEL", there, key_of(1, 1)) == cross
     assert node.call("MOVE", here, "1") == b"-ERR MOVE is not allowed in cluster mode\r\n"
     assert node.call("SWAPDB", "0", "1") == b"-ERR SWAPDB is not allowed in cluster mode\r\n"
@@ -167,7 +167,7 @@ def test_what_a_node_refuses(cluster: Shardis, nodes: list[RespClient]) -> None:
     assert node.call("COPY", f"{{{here}}}a", f"{{{here}}}b", "DB", "1") == (
         b"-ERR DB index is out of range\r\n"
     )
-    # Arguments without keys are the handler's to refuse.
+    # A call without keys reaches the handler, which rejects it.
     assert node.call("MSET").startswith(b"-ERR wrong number")
     for name in ("ASKING", "READONLY", "READWRITE"):
         assert node.call(name) == b"+OK\r\n"
@@ -270,7 +270,7 @@ def test_membership_changes_name_the_directive_they_need(nodes: list[RespClient]
 
 
 def test_the_slots_with_most_keys_come_first(cluster: Shardis, nodes: list[RespClient]) -> None:
-    """As Redis 8.2 answers without cluster-slot-stats-enabled."""
+    """CLUSTER SLOT-STATS replies as in Redis 8.2 without cluster-slot-stats-enabled."""
     tags = [f"{{{key_of(0)}}}", f"{{{key_of(0)}x}}"]
     with cluster.client() as client:
         stats = ("CLUSTER", "SLOT-STATS")
@@ -297,7 +297,7 @@ def test_the_slots_with_most_keys_come_first(cluster: Shardis, nodes: list[RespC
 
 
 def test_a_script_is_answered_what_its_own_shard_knows(nodes: list[RespClient]) -> None:
-    """The router asked the shard, which waited for the router, and gave up after seconds."""
+    """Regression: the router and the script's shard waited for each other until a timeout."""
     nodes[0].call("FLUSHALL")
     script = "redis.call('SET', KEYS[1], 1) return redis.call('CLUSTER', unpack(ARGV))"
     stats = ("SLOT-STATS", "ORDERBY", "key-count", "LIMIT", 1)
@@ -331,7 +331,7 @@ def test_a_restarted_shard_listens_again(cluster: Shardis, nodes: list[RespClien
     os.kill(old, signal.SIGKILL)
     with pytest.raises((OSError, AssertionError)):
         nodes[0].call("GET", key)
-    # The router holds the socket: a client may connect at any moment, and waits at most.
+    # The router keeps the listening socket open, so a client can connect during the restart.
     with cluster.node(0).client() as client:
         assert client.call("GET", key) == b"$-1\r\n"
         assert client.call("SET", key, "new") == b"+OK\r\n"
@@ -347,11 +347,11 @@ def test_a_cluster_is_down_when_a_shard_stays_away(own_server: Start) -> None:
             *("--cluster-allow-reads-when-down", "no"),
         ),
     )
-    key, gone = "b", "a"  # of the first and the second half of the slots
+    key, gone = "b", "a"  # in the first and second half of the slots
     assert slot(key.encode()) < 8192 <= slot(gone.encode())
     with server.node(0).client() as node:
         assert node.call("SET", key, "v") == b"+OK\r\n"
-        # What dies at once again and again is started ever later.
+        # A shard that keeps crashing is restarted with a growing delay.
         for _ in attempts(20, pause_seconds=0.02):
             if (reply := node.call("GET", key)) != b"$1\r\nv\r\n":
                 break
@@ -408,7 +408,7 @@ def test_slots_that_a_node_has_dropped_stay_so_over_a_restart(
         assert client.call("MGET", own, flushed) == b"*2\r\n$-1\r\n$-1\r\n"
         assert node.call("CLUSTER", "ADDSLOTS", slots[0]) == b"+OK\r\n"
         assert node.call("GET", own) == b"$-1\r\n"
-        # A slot that has had another owner since is not dropped any more.
+        # Assigning a slot to another node and back cancels an earlier DELSLOTS.
         assert node.call("CLUSTER", "DELSLOTS", slots[0]) == b"+OK\r\n"
         with server.node(1).client() as other:
             for one in (other, node):
@@ -483,7 +483,7 @@ def test_shutting_down_answers_what_was_asked_at_a_shard_port(own_server: Start)
 
 
 def lines(reply: bytes) -> list[dict[str, str]]:
-    """The clients that CLIENT LIST or INFO shows."""
+    """Parse a CLIENT LIST or CLIENT INFO reply into one dict per client."""
     text = reply.partition(b"\r\n")[2].decode()
     return [
         dict(field.partition("=")[::2] for field in line.split())
@@ -616,7 +616,7 @@ def test_the_ports_of_all_can_be_changed(own_server: Start) -> None:
     moved = copy.copy(server)
     moved.port = free_ports(3)
     with server.client() as client, server.node(0).client() as node:
-        # One that another shard has cannot be had, and then nothing changes.
+        # A port that another shard uses is refused, and nothing changes.
         assert client.call("CONFIG", "SET", "port", server.port + 1).startswith(b"-ERR CONFIG SET")
         assert b"%d@" % (server.port + 2) in node.call("CLUSTER", "NODES")
         assert client.call("CONFIG", "SET", "port", moved.port) == b"+OK\r\n"

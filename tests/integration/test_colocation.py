@@ -20,18 +20,18 @@ def test_the_small_key_moves_to_the_large_one(own_server):
     with server.client() as client:
         for _ in range(80):
             client.call("RPUSH", "a", *[b"x" * 1024] * 1024)
-        for _ in attempts(120, pause_seconds=0):  # two ranges, until a slot has moved
+        for _ in attempts(120, pause_seconds=0):  # INFO shows two slot ranges until a slot moves
             if server.info("slots").count("shard=") != 2:
                 break
             client.send((encode("RPOPLPUSH", "a", "b") + encode("RPOPLPUSH", "b", "a")) * 50)
             assert all(client.read_reply().startswith(b"$1024") for _ in range(100))
         assert client.call("LLEN", "a") == b":81920\r\n"
-    assert "moving hot slots [15495] to shard 0" in server.log()  # cancelled
+    assert "moving hot slots [15495] to shard 0" in server.log()  # this move is cancelled
     assert "moving hot slots [3300] to shard 1" in server.log()
 
 
 def first_move(client):
-    """Use the keys a and b together until auto-unite has made an attempt."""
+    """Use the keys a and b together until auto-unite's first move ends, and return that job."""
     for _ in attempts(120, pause_seconds=0):
         client.pipeline([("SUNION", "a", "b")] * 100)
         jobs = json.loads(client.call("SHARDIS", "MOVES").partition(b"\r\n")[2])

@@ -1,4 +1,4 @@
-"""COMMAND of a running server, and redis-cli, which takes its hints from it."""
+"""COMMAND on a running server, and the hints that redis-cli builds from it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support.servers import Oracle, Shardis
 DIGESTS: dict[str, str] = json.loads((ROOT / "tests/data/command-docs-7.2.json").read_text())
 COLUMNS = 200
 HINT_SECONDS_MAX = 10.0
-# Of what COMMAND says, the names of commands and keys, and errors.
+# Matches command names, key names and errors in the replies of COMMAND.
 NAMES = re.compile(rb"(?:flushall|config|get|set|object)(?:\|[a-z-]+)?\r|\r\n[ab]\r|^-.*")
 ESCAPES = re.compile(rb"\x1b\[[0-9;?]*[A-Za-z]")
 
@@ -85,7 +85,7 @@ def test_renamed_commands_are_described_as_by_redis(own_server: Callable[..., Sh
                 found = [NAMES.findall(client.call(*question)) for client in (one, other)]
                 found[0] = [one for one in found[0] if one[:-1].decode().upper() not in BEYOND_72]
                 if "DOCS" in question:
-                    found = [names[:1] for names in found]  # the others are of arguments
+                    found = [names[:1] for names in found]  # the rest are argument names
                 assert sorted(found[0]) == sorted(found[1]), question
             assert int(one.call("COMMAND", "COUNT")[1:]) == len(
                 parse(one.call("COMMAND", "DOCS")).value) // 2  # fmt: skip
@@ -102,7 +102,7 @@ def test_docs_of_unknown_commands_are_left_out(connect: Callable[..., RespClient
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="no redis-cli")
 def test_redis_cli_shows_hints_and_runs_commands(shardis: Shardis) -> None:
-    """At a terminal; hints come after the cursor, and go as the arguments come."""
+    """In a terminal, hints appear after the cursor and disappear as arguments are typed."""
     with contextlib.ExitStack() as stack:
         ours, theirs = pty.openpty()
         stack.callback(os.close, ours)
@@ -130,7 +130,7 @@ def test_redis_cli_shows_hints_and_runs_commands(shardis: Shardis) -> None:
 
 
 def read_until(terminal: int, wanted: bytes) -> bytes:
-    """What the terminal shows, without its escapes, until the wanted text is in it."""
+    """Read the terminal until `wanted` appears, and return its text without escape sequences."""
     shown = b""
     deadline = time.monotonic() + HINT_SECONDS_MAX
     while wanted not in (plain := ESCAPES.sub(b"", shown)):

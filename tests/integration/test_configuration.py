@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(uses_stand_in(), reason="about files of our own 
 
 
 class ShardisWithFile(Shardis):
-    """A server that is started with a file, and with the port only."""
+    """A server whose command line has only a configuration file and --port."""
 
     def __init__(self, file: Path) -> None:
         super().__init__()
@@ -35,7 +35,7 @@ class ShardisWithFile(Shardis):
 def file() -> Iterator[Path]:
     directory = Path(tempfile.mkdtemp(prefix="shardis-configuration-"))
     path = directory / "shardis.conf"
-    # The file's own directory: a server's is gone when it has ended.
+    # Use a separate directory, because the harness deletes a server's directory when it stops.
     path.write_text(
         f'# mine\nsave ""\ndir "{directory}"\nshards 2\nio-workers 1\nbind 127.0.0.1\nhz 20\n'
     )
@@ -111,12 +111,12 @@ WRONG = (
     "normal 18446744073709551615 9223372036854775808 2147483647",
 )
 KEPT = frozenset({"port", "tls-port", "requirepass", "timeout", "maxclients"})
-"""Without these as they are, this client could no longer be served."""
+"""Directives that the test skips, because changing them could lock out its client."""
 
 
 @pytest.mark.parametrize("tls", [False, True])
 def test_a_wrong_value_of_any_directive_is_an_answer_and_no_traceback(tls: bool) -> None:
-    """Of our own ones, too; those of TLS matter only when it is on."""
+    """Includes the directives that only shardis has. The TLS ones are tested with TLS enabled."""
     server = Shardis(
         Configuration(
             shards=2,
@@ -205,7 +205,7 @@ class OracleWithFile(Oracle):
 
 @pytest.mark.parametrize("text", ["", GOING_BACK, 'save ""\n', "bind 127.0.0.1\n"])
 def test_redis_server_is_the_same_with_a_file_that_was_rewritten(file: Path, text: str) -> None:
-    """It listened on all interfaces, without snapshots."""
+    """Regression: after our CONFIG REWRITE, Redis bound all interfaces and saved no snapshots."""
 
     def shown() -> dict[bytes, bytes]:
         oracle = OracleWithFile(file)

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 
 
 class Pool:
-    """Open connections to a server. The first one reads INFO."""
+    """A set of open connections to a server. The first one is used for INFO."""
 
     def __init__(self, server, stack) -> None:
         self.server, self.stack = server, stack
@@ -37,7 +37,7 @@ class Pool:
         return [worker["connections"] for worker in self.workers()]
 
     def other_worker(self):
-        """A worker that does not serve the first connection; call it before opening more."""
+        """Return a worker that has no connection. Call this before opening more connections."""
         return next(worker for worker in self.workers() if not worker["connections"])
 
     def one_by_one(self, count: int) -> list[RespClient]:
@@ -58,7 +58,10 @@ def pool(own_server):
 
 
 def is_even(counts: list[int]) -> bool:
-    """A worker that the machine does not schedule for 100 ms is passed over, hence the margin."""
+    """Return whether the workers' connection counts are roughly equal.
+
+    The margin is needed because a worker that gets no CPU for 100 ms is skipped.
+    """
     return max(counts) <= 1.25 * sum(counts) / len(counts)
 
 
@@ -76,7 +79,7 @@ def test_a_new_or_restarted_worker_fills_up_first(pool) -> None:
     victim = clients.other_worker()
     clients.one_by_one(39)
     os.kill(victim["pid"], signal.SIGKILL)
-    clients.one_by_one(1)  # served whether or not the successor is there yet
+    clients.one_by_one(1)  # served whether or not the worker has restarted yet
     until(
         lambda: (
             [one["restarts"] for one in clients.workers() if one["state"] == "up"]

@@ -157,7 +157,7 @@ def test_the_server_need_not_buffer_the_writes_made_during_a_snapshot(
     start, archive, keys_at, tmp_path, monkeypatch
 ):
     server = start("--client-output-buffer-limit", "replica 12mb 0 0", "--rdbcompression", "no")
-    send(server, "SETRANGE large 50000000 x")  # more than the sockets hold
+    send(server, "SETRANGE large 50000000 x")  # more than the socket buffers hold
     resume, read = threading.Event(), Link.snapshot
     monkeypatch.setattr(Link, "snapshot", lambda link: resume.wait(120) and read(link))
 

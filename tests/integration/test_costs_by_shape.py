@@ -1,6 +1,7 @@
 """Messages and reads per command do not grow with the number of workers and shards.
 
-The tests count, and never time. Each sends one command at a time, so no batching hides a sweep.
+The tests use counters, not timings. They send one command at a time, so that batching cannot hide
+work that is done for every process.
 """
 
 from __future__ import annotations
@@ -53,8 +54,8 @@ class Shape:
         return int(re.search(rf"^{field}:(\d+)", self.info(section), re.MULTILINE)[1])
 
     def costs(self, step: Callable[[int], None]) -> tuple[float, float]:
-        """Messages and reads per step, on all links."""
-        for number in range(STEPS):  # every link is connected, and has been read
+        """Return the messages and reads per call of `step`, summed over all internal links."""
+        for number in range(STEPS):  # warm up: connect and read every link
             step(number)
         assert self.admin.call("CONFIG", "RESETSTAT") == b"+OK\r\n"
         for number in range(STEPS):
@@ -104,7 +105,8 @@ def test_messages_and_reads_do_not_grow_with_the_shape(shape, workers: int, shar
         assert writer.call("PUBLISH", f"c{number}", "news") == b":1\r\n"
         assert reader.read_reply().endswith(b"news\r\n")
 
-    # A request and its reply; the same for BLPOP, and the push to the other worker.
+    # SET costs a request and a reply. The wake-up costs two such pairs, plus a push to the other
+    # worker.
     assert max(server.costs(single_key)) <= 2 + SLACK
     assert max(server.costs(wake_up)) <= 5 + SLACK
     reader.call("PSUBSCRIBE", "c*")
@@ -143,7 +145,7 @@ def test_one_aof_write_covers_the_ready_commands_of_all_workers(shape) -> None:
         before = writes()
         for client in server.clients:
             client.send(encode("PING") + encode("INCR", "k"))
-        for client in server.clients:  # its worker has sent the INCR before it writes this
+        for client in server.clients:  # a worker forwards the INCR before it writes the PONG
             assert client.read_reply() == b"+PONG\r\n"
     assert {int(client.read_reply()[1:]) for client in server.clients} == {1, 2, 3, 4}
     assert writes() - before == 1

@@ -1,12 +1,12 @@
-"""Nothing that was answered is lost, doubled, torn or out of order when processes are killed.
+"""No acknowledged write is lost, duplicated, torn or reordered when processes are killed.
 
-Clients write for a moment (tests/support/crashes), then the whole server, a shard or a worker is
-killed, maybe while it rewrites its logs or loads them; what it has afterwards is held against what
-the clients were answered, and they go on.
+In each round, clients write for a moment (see tests/support/crashes.py). Then the whole server, a
+shard or a worker is killed, possibly while it rewrites or loads an AOF. The recovered data is
+checked against the replies that the clients received.
 
-Environment:
-  SHARDIS_CRASHES       how many rounds there are
-  SHARDIS_CRASHES_SEED  draws other moments and victims
+Environment variables:
+  SHARDIS_CRASHES       the number of rounds
+  SHARDIS_CRASHES_SEED  the seed that chooses the timing and the victims
 """
 
 from __future__ import annotations
@@ -98,9 +98,10 @@ def test_what_was_answered_survives(tmp_path: Path, shards: int, policy: str, vi
 
 @pytest.mark.parametrize("change", ["RENAME", "SPOP"])
 def test_what_can_t_be_run_again_is_whole_or_absent(tmp_path: Path, change: str) -> None:
-    """A shard is killed that has run its part of a transaction, and was to commit it.
+    """Kill a shard that has executed its part of a transaction, but has not committed it.
 
-    RENAME needs the other shard's value once more; SPOP would take other members.
+    Recovery cannot redo that part. RENAME would need the other shard's value again, and SPOP would
+    pick different members.
     """
     loop = "for i = 1, 2e7 do end return 1"
     here, there = keys_of(3, 2)

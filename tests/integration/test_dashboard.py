@@ -1,4 +1,4 @@
-"""The dashboard without a browser: who may, what is shown and measured, and what it survives."""
+"""The dashboard over HTTP, without a browser: access control, API, metrics and failures."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ Start = Callable[..., Shardis]
 
 
 def dashboards(server: Server) -> list[int]:
-    """The processes of the dashboard."""
+    """Return the pids of the server's dashboard processes."""
     living = map(processes.process, server.pids())
     return [one.pid for one in living if one is not None and one.name == "shardis-d"]
 
@@ -51,7 +51,7 @@ def port() -> int:
 
 @pytest.fixture(scope="module")
 def guarded(port: int) -> Iterator[Shardis]:
-    """A server with a password, and a user who may only look."""
+    """A server with a password, and a read-only user `viewer`."""
     protected = ("--enable-protected-configs", "local")
     server = Shardis(Configuration(shards=2, extra=("--dashboard-port", str(port), *protected)))
     server.start()
@@ -76,7 +76,7 @@ def client(guarded: Shardis) -> Iterator[RespClient]:
         yield client
 
 
-# Who may
+# Access control
 
 
 def test_without_signing_in_there_is_nothing_to_see_or_do(browser: Browser) -> None:
@@ -122,7 +122,7 @@ def test_an_action_needs_the_token_of_its_page(browser: Browser, client: RespCli
     assert browser.act("config", change).status == 200
     assert client.call("CONFIG", "GET", "hz").endswith(b"77\r\n")
     assert client.call("CONFIG", "SET", "hz", 10) == b"+OK\r\n"
-    # Signing in is an action, too: nobody may sign a visitor in as somebody else.
+    # Login is protected too, so that another site cannot sign the browser in as a different user.
     foreign = {"origin": "http://evil.example"}
     given = {"user": "default", "password": PASSWORD}
     assert browser.request("/login", given, foreign).status == 403
@@ -195,7 +195,7 @@ def test_no_script_but_the_page_s_own_may_run(browser: Browser) -> None:
             assert browser.request(asset).status == 200, asset
 
 
-# What is shown
+# Displayed data
 
 
 def test_names_of_keys_and_clients_are_told_as_they_are(
@@ -222,7 +222,7 @@ def test_names_of_keys_and_clients_are_told_as_they_are(
     assert f"GET {MARKUP}" in [entry["command"] for entry in found["slowlog"].json]
     names = [one["name"] for one in found["clients"].json["clients"]]
     assert MARKUP.replace(" ", "/") in names
-    # Once the survey has come to it.
+    # Wait for the background key scan to reach the key.
     until(
         lambda: MARKUP in [one["key"] for one in browser.request("/api/keys").json["largest"]],
         PATIENCE_SECONDS,
@@ -254,7 +254,7 @@ def test_keys_are_those_of_their_slot_and_database(browser: Browser, client: Res
     browser.sign_in("default", PASSWORD)
 
     def rows() -> list[dict[str, Any]]:
-        """Of this key, once the survey has come to it."""
+        """Return the largest-keys rows for `strange`, which are empty until the scan reaches it."""
         return [one for one in browser.request("/api/keys").json["largest"] if "xff" in one["key"]]
 
     until(rows, PATIENCE_SECONDS, ignoring=())
@@ -295,7 +295,7 @@ def test_slots_are_moved_by_the_plan_that_was_shown(
     assert job["slots_moved"] == job["slots"] == plan["moves"][0]["count"]
     assert [shard["keys"] for shard in browser.frame(after=2)["shards"]] == plan["after"]
     assert browser.request("/api/plan?by=keys").json["moves"] == []
-    # Both shards know what was done to the slots that have moved: only the owner tells.
+    # Both shards have stats for the moved slots, but only the owner reports them.
     lines = re.findall(r"^slot_(\d+):", client.call("INFO", "slotstats").decode(), re.MULTILINE)
     assert len(lines) == len(set(lines))
     assert browser.act("moves/stay", {"id": job["id"]}).status == 404
@@ -330,7 +330,7 @@ def test_a_client_can_be_disconnected_and_a_snapshot_saved(
 
 
 def samples(text: str) -> dict[str, float]:
-    """Prometheus's format by name with labels."""
+    """Parse Prometheus text into a dict from metric name, with its labels, to value."""
     lines = (line.rpartition(" ") for line in text.splitlines() if not line.startswith("#"))
     return {name: float(value) for name, _, value in lines}
 
@@ -400,14 +400,14 @@ def test_metrics_include_searches(browser: Browser, client: RespClient) -> None:
 def test_every_query_of_the_grafana_dashboard_has_its_metrics(
     browser: Browser, client: RespClient
 ) -> None:
-    client.call("SET", "k", "v")  # a database has figures while it has keys
+    client.call("SET", "k", "v")  # an empty database has no metrics
     client.call("NONE")
     board = json.loads((ROOT / "configs" / "grafana-dashboard.json").read_text())
     known = {name.partition("{")[0] for name in scraped(browser)}
     queries = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
     assert len(queries) > 20
     queries.append((ROOT / "configs" / "prometheus-alerts.yml").read_text())
-    # A lone server has no series for links, replicas or a backup.
+    # A standalone server has no series for replication or backups.
     replicated = parsed(f"{primary(7)} {UP}150 backup_age_seconds:1")
     known |= {family.name for family in replication_metrics(replicated, "")}
     known.add("shardis_sync_guarantee_inactive")  # see test_held_replies_are_reported
@@ -430,7 +430,7 @@ def test_a_wrong_password_gets_no_metrics(browser: Browser) -> None:
     assert answer.headers["www-authenticate"].startswith("Basic")
 
 
-# Life
+# Lifecycle
 
 
 def test_the_server_goes_on_without_its_dashboard(own_server: Start) -> None:

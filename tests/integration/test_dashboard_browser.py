@@ -1,7 +1,7 @@
-"""The dashboard in a real browser: Debian's chromium, driven by playwright.
+"""The dashboard in a real browser: Debian's Chromium, driven by Playwright.
 
-Skipped where there is no chromium. SHARDIS_SCREENSHOTS names a folder for pictures at four widths,
-in light and dark.
+The tests are skipped if Chromium is not installed. Set SHARDIS_SCREENSHOTS to a directory to save
+screenshots at four widths, in the light and dark themes.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def chromium() -> Iterator[Browser]:
 
 @pytest.fixture
 def page(server: tuple[Shardis, int], chromium: Browser) -> Iterator[Page]:
-    """A page of the size of a laptop, on which no script may fail and nothing be refused."""
+    """A laptop-sized page. Any script error or Content Security Policy violation fails the test."""
     width, height = SIZES["laptop"]
     context = chromium.new_context(
         viewport={"width": width, "height": height},
@@ -318,7 +318,7 @@ def test_dark_and_light_are_kept(page: Page) -> None:
 
 @pytest.mark.parametrize("size", SIZES)
 def test_nothing_is_cut_off_or_scrolls_sideways(page: Page, size: str) -> None:
-    """683 pixels are a laptop's at 200 %."""
+    """The width of 683 pixels is a laptop screen at 200% zoom."""
     width, height = SIZES[size]
     page.set_viewport_size({"width": width, "height": height})
     sign_in(page)
@@ -442,7 +442,7 @@ def test_a_cluster_node_counts_only_its_own_slots(
     ports = ("--cluster-port", str(free_port()), "--dashboard-port", str(port))
     node = Shardis(Configuration(shards=2, workers=1, extra=(*member, *ports)))
     request.addfinalizer(node.kill)
-    node.start(wait=False)  # the wait expects a port for each shard
+    node.start(wait=False)  # waiting would expect a port for each shard
     Requests(port).wait()
     with node.client() as client:
         assert client.call("CLUSTER", "ADDSLOTSRANGE", 0, 39) == b"+OK\r\n"

@@ -81,7 +81,7 @@ def test_every_series_has_values_for_every_shard(dashboard: Dashboard) -> None:
 
 def test_the_headline_latency_is_that_of_whole_transactions(dashboard: Dashboard) -> None:
     server, browser = dashboard
-    browser.frame(after=2)  # the first may precede the first sample
+    browser.frame(after=2)  # the first frame may precede the first sample
     with server.client() as client:
         client.pipeline([("GET", "a")] * 1000)
         client.call("BLPOP", "a", "b", 0.3)
@@ -96,7 +96,7 @@ def test_the_headline_latency_is_that_of_whole_transactions(dashboard: Dashboard
         totals = browser.frame(after=2)["totals"]
         if (totals["latency"] or 0) >= max(histograms["exec"]):
             break
-    if slowest := totals["slowest_command"]:  # else the wait for a shard was longer
+    if slowest := totals["slowest_command"]:  # unset if the wait for a shard was longer
         assert totals["latency"] in histograms[slowest]
 
 

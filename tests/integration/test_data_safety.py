@@ -27,7 +27,7 @@ def call(server: Server, *words: str | bytes | int) -> bytes:
 
 
 def sharded(directory: Path, *options: str) -> Shardis:
-    """Keys b, c and a are on shards 0, 1 and 2."""
+    """Return a server with three shards, where the keys b, c and a are on shards 0, 1 and 2."""
     return ours(directory, *options, shards=3, workers=2)
 
 
@@ -37,8 +37,8 @@ def wait_for_log(server: Server, text: str) -> None:
 
 @pytest.fixture
 def sockets(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """The parent of the server's socket directory. tmp_path is too long for that."""
-    tempfile.gettempdir()  # cached, so that this process keeps its own
+    """The parent of the server's socket directory. tmp_path is too long for Unix socket paths."""
+    tempfile.gettempdir()  # cache this process's temp directory before TMPDIR changes
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         monkeypatch.setenv("TMPDIR", folder)
         yield Path(folder)
@@ -80,7 +80,7 @@ def test_processes_restart_after_the_socket_directory_is_deleted(
 def test_shards_follow_the_topology_while_the_socket_directory_cannot_be_recreated(
     tmp_path: Path, sockets: Path
 ) -> None:
-    """A failed bind for the restarting worker aborted every topology update."""
+    """Regression: a failed bind for a restarting worker aborted every topology update."""
     with started(server := sharded(tmp_path)):
         call(server, "MSET", "a", 1, "b", 1, "c", 1)
         shards, workers = server.shard_pids(), server.worker_pids()
@@ -105,7 +105,7 @@ def test_shards_follow_the_topology_while_the_socket_directory_cannot_be_recreat
 def test_a_long_load_is_unhealthy_and_outlives_the_socket_directory(
     tmp_path: Path, sockets: Path
 ) -> None:
-    """Shards bind before they load, and workers connect afterwards."""
+    """Shards bind their sockets before they load, but workers connect only after the load."""
     with started(server := sharded(tmp_path)):
         call(server, "DEBUG", "POPULATE", 30_000)
         call(server, "SAVE")
@@ -120,7 +120,7 @@ def test_a_long_load_is_unhealthy_and_outlives_the_socket_directory(
             assert client.call("CONFIG", "SET", "key-load-delay", 0) == OK
             wait_for_log(server, "Ready to accept")
             for key in "abc":
-                assert client.call("SET", key, bytes(4 << 20)) == OK  # over the bulk link
+                assert client.call("SET", key, bytes(4 << 20)) == OK  # uses the large-value link
         assert answers(server.port) == 0
     finally:
         server.kill()

@@ -1,4 +1,4 @@
-"""DEBUG as clients see it: who may use it, samples of every reply type, and what reaches where."""
+"""The DEBUG command: who may use it, its sample replies, and which processes it affects."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def server(shards: int, server_pool: ServerPool) -> Shardis:
 
 @pytest.fixture
 def doomed(shards: int, own_server: OwnServer) -> Shardis:
-    """A server for tests that end it."""
+    """A private server, for tests that stop or crash it."""
     return own_server(shards=shards, workers=1)
 
 
@@ -66,7 +66,7 @@ def test_samples_of_all_reply_types(server: Shardis) -> None:
 
 
 def raw(server: Shardis, resp: int, *words: str) -> bytes:
-    """All bytes up to the reply of a PING after the command."""
+    """Send a command followed by PING, and return the raw bytes received before the PONG."""
     with server.client(resp=resp) as client:
         request = b"".join(b"$%d\r\n%b\r\n" % (len(word), word.encode()) for word in words)
         client.send(b"*%d\r\n%b*1\r\n$4\r\nPING\r\n" % (len(words), request))
@@ -77,7 +77,7 @@ def raw(server: Shardis, resp: int, *words: str) -> bytes:
 
 
 def test_samples_that_are_more_than_a_reply(server: Shardis) -> None:
-    """A push after its reply is 7.2's order (7.0's was the other)."""
+    """The push comes after the reply, as in Redis 7.2. Redis 7.0 sends it first."""
     plain = b"$39\r\nSome real reply following the attribute\r\n"
     attribute = b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n"
     assert raw(server, 2, "DEBUG", "PROTOCOL", "attrib") == plain
@@ -140,7 +140,7 @@ def test_log_and_replication_id_are_the_routers(server: Shardis) -> None:
 
 
 def test_hash_tables_have_figures(server: Shardis) -> None:
-    """Those of all shards are one; the words are Redis's, the figures our tables' own."""
+    """DEBUG HTSTATS merges the stats of all shards' tables, and prints them in Redis's format."""
     empty = (
         b"[Dictionary HT]\nHash table 0 stats (main hash table):\n"
         b"No stats available for empty dictionaries\n"
@@ -233,7 +233,7 @@ def test_nothing_expires_by_itself_while_the_cron_rests(server: Shardis) -> None
 
 
 def test_what_comes_after_shutdown_is_not_executed(doomed: Shardis) -> None:
-    """Nobody is waited for: neither the command itself nor a client that is blocked."""
+    """Shutdown waits neither for the SHUTDOWN command itself nor for a blocked client."""
     with doomed.client() as client, doomed.client() as blocked:
         assert client.call("CONFIG", "SET", "shutdown-timeout", 3600) == b"+OK\r\n"
         blocked.send(b"BLPOP nothing 0\r\n")
@@ -250,7 +250,7 @@ def test_debug_is_for_whom_the_configuration_allows_it(own_server: OwnServer) ->
     refused = b"-ERR DEBUG command not allowed. If the enable-debug-command option is set to"
     for shards in (1, 2):
         for value, allowed in (("no", False), ("local", True)):
-            # The last value of an option counts.
+            # This overrides the harness's setting, because the last value of an option wins.
             server = own_server(shards=shards, extra=("--enable-debug-command", value))
             with server.client() as client:
                 for words in (("SLEEP", 0), ("HELP",), ("NOSUCH",), ("OBJECT", "k")):

@@ -1,4 +1,4 @@
-"""What deploy/ has works with this server, as far as that can be seen without what it is for."""
+"""The files in deploy/ work with this server, as far as can be tested without deploying them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.servers import ROOT, Shardis, free_port
 
 DEPLOY = ROOT / "deploy"
 SECONDS_MAX = 60
-FOLDER = re.compile(r"^\s*dir .*\n", re.MULTILINE)  # which this machine may lack
+FOLDER = re.compile(r"^\s*dir .*\n", re.MULTILINE)  # the directory may not exist here
 
 
 def run(*command: str | Path) -> subprocess.CompletedProcess[str]:

@@ -1,4 +1,4 @@
-"""One server or tool at a time in a data directory, and going back to Redis."""
+"""Only one server or tool can use a data directory at a time. Also covers returning to Redis."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Dumps of ours and of redis-server's are the same, or stand for the same.
+"""DUMP payloads of shardis and redis-server are identical or equivalent.
 
-Both servers get the same data, in all types and encodings. What has a defined order is compared
-byte for byte; the rest is restored by the other server, and the digests of the values are compared.
+Both servers get the same data, in all types and encodings. Values with a defined order are compared
+byte for byte. The others are restored on the other server and compared by digest.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from tests.support.servers import Configuration, Oracle, ServerPool
 
 Call = tuple[bytes | str | int, ...]
 
-# Types whose dumps have one form only, and those whose order is that of a hash table.
+# SAME_BYTES are the keys whose payload is deterministic. The payloads of OTHERS depend on the order
+# of a hash table, or on the compressor.
 SAME_BYTES = (
     *("int8", "int16", "int32", "int64", "empty", "text", "binary"),
     *("list", "list-nodes", "list-plain", "intset16", "intset64", "set-pack", "zset-pack"),
     *("hash-pack", "stream", "stream-empty", "stream-groups", "zset"),
 )
-OTHERS = ("set", "hash", "repeats", "long")  # LZF has many forms of the same, too
+OTHERS = ("set", "hash", "repeats", "long")  # LZF can encode the same data in many ways
 
 
 def data() -> Iterator[Call]:
@@ -66,7 +67,7 @@ def data() -> Iterator[Call]:
 def clients(
     request: pytest.FixtureRequest, oracle_server: Oracle, server_pool: ServerPool
 ) -> Iterator[tuple[RespClient, RespClient]]:
-    """A client of ours and one of the oracle's, with the same data."""
+    """Clients of shardis and of the oracle, after both servers have been given the same data."""
     ours = server_pool.get(Configuration(shards=request.param)).client()
     oracle = oracle_server.client()
     with ours, oracle:
@@ -100,7 +101,7 @@ def test_each_restores_what_the_other_dumps(clients: tuple[RespClient, RespClien
     both_ways = speaks_the_same_version(oracle)
     for key in (*SAME_BYTES, *OTHERS, "list-packed"):
         if key.startswith("zset") and not both_ways:
-            continue  # older versions write scores with all digits into the digest
+            continue  # older versions format scores differently in the digest
         wanted = oracle.call("DEBUG", "DIGEST-VALUE", key)
         assert ours.call("DEBUG", "DIGEST-VALUE", key) == wanted, key
         assert ours.call("RESTORE", key, 0, dump(oracle, key), "REPLACE") == b"+OK\r\n", key

@@ -1,4 +1,4 @@
-"""Each program in examples/ prints what its reader expects, here and with redis-server."""
+"""Each program in examples/ prints the expected output, with shardis and with redis-server."""
 
 from __future__ import annotations
 

@@ -1,12 +1,10 @@
-"""Processes of the server that die or stall while clients use it.
+"""Server processes die or stall while clients are using the server.
 
-Which keys belong to a shard is found from outside: while the shard is stopped, its keys don't
-answer. All promises are checked by what clients see; nothing asks the server about itself but
-its process ids.
+These are black-box tests: they check only what clients see, and know only the server's pids. A
+shard's keys are found by stopping the shard and seeing which keys get no reply.
 
-What must never happen is that a command is executed by a shard's next incarnation after the
-client was told that it failed. A shard comes back empty, and each write goes to a fresh key, so
-such a key would exist afterwards.
+A restarted shard must never execute a command after the client was told that it failed. Shards
+restart empty and each write uses a fresh key, so such a command would leave its key behind.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ from tests.support.soak import scaled
 
 LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 OK = b"+OK\r\n"
-DISCONNECTED = b"(disconnected)"  # not a reply: what became of a write instead
+DISCONNECTED = b"(disconnected)"  # recorded in place of a reply when the connection closed
 TIMEOUT_SECONDS = 30.0
 STALL_SECONDS = scaled(3.0, 5.0)
 
@@ -38,7 +36,7 @@ StartServer = Callable[..., Shardis]
 
 
 def tags_by_shard(server: Shardis, each: int = 2) -> dict[int, list[bytes]]:
-    """For every shard some hash tags of its slots."""
+    """Return at least `each` hash tags for every shard, by shard index."""
     pids = server.shard_pids()
     found: dict[int, list[bytes]] = {index: [] for index in pids}
     for index, pid in pids.items():
@@ -60,7 +58,7 @@ def tags_by_shard(server: Shardis, each: int = 2) -> dict[int, list[bytes]]:
 
 
 class Bystander(threading.Thread):
-    """A client of a shard that lives: counts up its own key in pipelines and notices nothing."""
+    """A client of a healthy shard, which increments its own key and records any wrong reply."""
 
     def __init__(self, server: Shardis, key: bytes) -> None:
         super().__init__()
@@ -92,7 +90,7 @@ class Bystander(threading.Thread):
 
 @contextmanager
 def bystanders(server: Shardis, keys: list[bytes]) -> Iterator[None]:
-    """Clients of living shards during the body, which must see no difference."""
+    """Run a Bystander for each of `keys` during the block, and assert that none is affected."""
     threads = [Bystander(server, key) for key in keys]
     for thread in threads:
         thread.start()
@@ -110,10 +108,10 @@ def bystanders(server: Shardis, keys: list[bytes]) -> Iterator[None]:
 
 
 def await_service(server: Shardis, tag: bytes, since: float) -> dict[bytes, bytes]:
-    """Write fresh keys until one is accepted, in time; every key with its reply.
+    """Write fresh keys with `tag` until one is accepted, and return each key's reply.
 
-    A write that came before the server could know of the death is disconnected, like those
-    that were on their way.
+    Fail if that takes more than TIMEOUT_SECONDS from the monotonic time `since`. A write that
+    arrives before the server notices the crash is disconnected, like the writes in flight.
     """
     told: dict[bytes, bytes] = {}
     while True:
@@ -132,7 +130,7 @@ def await_service(server: Shardis, tag: bytes, since: float) -> dict[bytes, byte
 
 
 def existing(server: Shardis, keys: list[bytes]) -> set[bytes]:
-    """Which of these keys exist."""
+    """Return the subset of `keys` that exist."""
     found: set[bytes] = set()
     with server.client(timeout=30.0) as client:
         for at in range(0, len(keys), 1000):
@@ -145,7 +143,7 @@ def existing(server: Shardis, keys: list[bytes]) -> set[bytes]:
 @pytest.mark.usefixtures("ours_only")
 @pytest.mark.timed
 def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer) -> None:
-    """The shard is stopped first, so that what is unanswered when it dies is known."""
+    """The shard is stopped before the kill, so the test knows which commands are in flight."""
     server = own_server(shards=2, workers=2)
     tags = tags_by_shard(server)
     dying, living = tags[0][0], tags[1]
@@ -176,7 +174,7 @@ def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer
             assert got == [LOADING, LOADING, bulk(None)]
         timings.record("error after a shard crash, s", time.monotonic() - since)
         told = await_service(server, dying, since)
-        # The connections of readers and of who asked nothing live on.
+        # Readers and idle clients keep their connections.
         for client in [*readers, idle]:
             assert client.call("GET", dying) == bulk(None)
     accepted = {key for key, reply in told.items() if reply == OK}
@@ -189,15 +187,15 @@ def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer
 
 @dataclass
 class Outcomes:
-    """What became of every key that was written: sent and answered when, and how."""
+    """One writer's results. `answers` maps each key to the time it was sent and its reply."""
 
     answers: dict[bytes, tuple[float, bytes]] = field(default_factory=dict)
-    told_after: float = 0.0  # the longest time from sending to an answer or the end
+    told_after: float = 0.0  # the longest wait for a reply or a disconnect, in seconds
     problem: str = ""
 
 
 def write_fresh_keys(server: Shardis, tag: bytes, ends: float, outcomes: Outcomes) -> None:
-    """Pipelines of writes, each to a key of its own, connecting again when disconnected."""
+    """Pipeline writes to fresh keys until the monotonic time `ends`, reconnecting as needed."""
     number = 0
     try:
         client = server.client()
@@ -265,7 +263,7 @@ def test_no_write_is_executed_after_it_was_told_to_have_failed(
 
 
 def test_a_stalled_shard_loses_and_repeats_nothing(own_server: StartServer) -> None:
-    """Each connection counts up its own key, so that a lost or repeated command shows."""
+    """Each connection increments its own keys, so a lost or repeated command is visible."""
     server = own_server(shards=2, workers=2)
     pid = server.shard_pids()[0]
     clients = [server.client(timeout=30.0) for _ in range(12)]
@@ -277,7 +275,7 @@ def test_a_stalled_shard_loses_and_repeats_nothing(own_server: StartServer) -> N
             started = time.monotonic()
             for _ in range(rounds):
                 for at, client in enumerate(clients):
-                    # Keys of all shards, each pipeline of one connection touches two of them.
+                    # Each connection uses two keys. Together, the connections cover all shards.
                     pairs = (encode("INCR", f"c{at}:a") + encode("INCR", f"c{at}:b")) * length
                     client.send(pairs)
                 time.sleep(STALL_SECONDS / rounds)
@@ -329,7 +327,7 @@ def test_a_dead_worker_costs_only_its_own_connections(own_server: StartServer) -
             assert processes.wait_gone([pid], 1.0) == []
             before, left = left, []
             for client in before:
-                # Its process has gone, but the end of a connection may still be on its way here.
+                # The worker is gone, but this client may not have seen its connection close yet.
                 with suppress(ConnectionError):
                     assert client.call("GET", "k0") == bulk(b"v")
                     left.append(client)
@@ -357,7 +355,7 @@ def test_nothing_outlives_the_router(own_server: StartServer) -> None:
 
 @pytest.mark.usefixtures("ours_only")
 def test_a_stalled_process_does_not_stop_the_server_from_ending(own_server: StartServer) -> None:
-    """SIGTERM ends it within the time that Server.stop allows, whatever the exit code says."""
+    """SIGTERM stops the server within the timeout of Server.stop. Any exit code is accepted."""
     server = own_server(shards=2, workers=1, extra=("--shutdown-timeout", "1"))
     pids = server.pids()
     os.kill(server.shard_pids()[1], signal.SIGSTOP)
@@ -368,7 +366,7 @@ def test_a_stalled_process_does_not_stop_the_server_from_ending(own_server: Star
 
 
 def test_sigterm_answers_what_was_admitted(own_server: StartServer) -> None:
-    """Replies already owed are sent, and the end is orderly: no reset, no half reply."""
+    """Pending replies are sent and the connection closes cleanly: no reset, no partial reply."""
     server = own_server(shards=2, workers=1)
     with server.client() as client:
         assert client.pipeline([("INCR", "n")] * 100)[-1] == integer(100)
@@ -379,7 +377,7 @@ def test_sigterm_answers_what_was_admitted(own_server: StartServer) -> None:
 
 
 def test_the_tests_know_the_processes(own_server: StartServer) -> None:
-    """What all others here rely on: every shard and worker is found, and nothing twice."""
+    """The other tests rely on the harness finding every shard and worker exactly once."""
     server = own_server(shards=2, workers=2)
     shards, workers = server.shard_pids(), server.worker_pids()
     if uses_stand_in():

@@ -19,7 +19,7 @@ NO_MORE_SPACE = f"reserve {errno.ENOSPC} incr\n"
 
 @pytest.fixture
 def faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """See tests/probes/disk_trace."""
+    """The path of a file that lists the file calls to fail (see tests/probes/disk_trace.pyx)."""
     (tmp_path / "trace").mkdir()
     monkeypatch.setenv("SHARDIS_DISK_TRACE", str(tmp_path / "trace"))
     return tmp_path / "trace" / "faults"

@@ -31,7 +31,7 @@ def set_number(client: RespClient, name: str, number: int) -> None:
 
 
 def lines_of(server: Shardis, section: str, prefix: str) -> list[str]:
-    """What INFO says of each process."""
+    """Return the per-process lines of an INFO `section`, such as `shard0:...` for `shard`."""
     return [
         line for line in server.info(section).splitlines() if line[: len(prefix) + 1][-1:].isdigit()
     ]
@@ -42,13 +42,13 @@ def test_workers_come_and_go_under_load(own_server: Start) -> None:
     with server.client(PATIENCE_SECONDS) as client, Load(server):
         for turn, number in enumerate((2, 1, 3, 2), 2):
             set_number(client, "io-workers", number)
-            with Load(server, seed=turn):  # some of these clients are at the new workers
+            with Load(server, seed=turn):  # some of these clients connect to the new workers
                 assert client.call("PING") == b"+PONG\r\n"
     until(lambda: len(lines_of(server, "workers", "worker")) == 2, 10)
 
 
 def shards_of(server: Shardis) -> list[int]:
-    """How many slots each shard has."""
+    """Return the number of slots that each shard owns."""
     return [
         int(line.partition("slots=")[2].partition(",")[0])
         for line in lines_of(server, "shards", "shard")
@@ -56,7 +56,7 @@ def shards_of(server: Shardis) -> list[int]:
 
 
 def resized(server: Shardis, number: int) -> None:
-    """Have so many shards, with their share of the slots each."""
+    """Resize to `number` shards, and check that each gets a fair share of the slots."""
     with server.client(PATIENCE_SECONDS) as client:
         set_number(client, "shards", number)
         until(lambda: not state(client)["changing"], PATIENCE_SECONDS)
@@ -67,7 +67,7 @@ def resized(server: Shardis, number: int) -> None:
 
 
 def state(client: RespClient) -> dict[str, Any]:
-    """What shardctl would know of a change of their number."""
+    """Return the status of a change in the number of shards, as shardctl reads it."""
     return dict(json.loads(client.call("BGSAVE", "SHARDS").partition(b"\r\n")[2]))
 
 
@@ -129,7 +129,7 @@ def test_a_restart_finds_all_data(own_server: Start, extra: tuple[str, ...]) -> 
 
 
 def test_logs_are_dealt_out_anew_to_one_shard_of_several(own_server: Start) -> None:
-    # The others used to leave out all that was not their own.
+    # Regression: when one shard owned all slots, resharding the AOFs lost the other shards' keys.
     server = own_server(shards=3, workers=1, extra=("--appendonly", "yes"))
     server.wait_until_loaded()
     assert move(server, f"0-{SLOTS - 1}", 0)["state"] == "done"
@@ -175,7 +175,7 @@ def test_whoever_dies_meanwhile_all_data_are_there(own_server: Start, victim: st
 
 
 def node_ids(server: Shardis) -> list[str]:
-    """In the order of the ports."""
+    """Return the cluster's node IDs, ordered by port."""
     with server.client() as client:
         lines = client.call("CLUSTER", "NODES").decode().split("\r\n")[1].splitlines()
     return [line[:40] for line in sorted(lines, key=lambda line: line.split()[1])]
@@ -203,7 +203,7 @@ def test_any_node_can_be_removed(own_server: Start) -> None:
 
 
 def assert_nodes(server: Shardis, ids: dict[int, str]) -> None:
-    """These nodes, by port, are announced, answer there, and serve their keys."""
+    """Check that the nodes in `ids` (port to node ID) are announced and serve their keys."""
     with server.client() as client:
         lines = client.call("CLUSTER", "NODES").decode().split("\r\n")[1].splitlines()
     assert {int(line.split("@")[0].split(":")[1]): line[:40] for line in lines} == ids

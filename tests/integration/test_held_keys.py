@@ -1,7 +1,7 @@
-"""A command over several shards holds its keys: what others write to them meanwhile is not lost.
+"""A cross-shard command locks its keys, so concurrent writes to them are not lost.
 
-Clients in threads run such commands and write to the same keys, in pipelines, so that they overlap
-as often as they can. In the end each acknowledged element must be there, and only once.
+Client threads pipeline cross-shard commands and plain writes on the same keys, to overlap as much
+as possible. At the end, each acknowledged element must exist exactly once.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ SECONDS = 1.0
 PIPELINE = 8
 ROUNDS = 300
 Call = tuple[bytes | str | int, ...]
-MISSING = b"-ERR no such key\r\n"  # by RENAMENX: nothing was pushed since the last one
+MISSING = b"-ERR no such key\r\n"  # from RENAMENX, if nothing was pushed since the last one
 
 
 def keys_of(shards: int, count: int) -> list[bytes]:
-    """So many keys, neighbours in different shards."""
+    """Return `count` keys that are assigned to the shards round-robin."""
     found: list[bytes] = []
     for number in itertools.count():
         key = b"held%d" % number
@@ -44,7 +44,7 @@ def items(reply: bytes) -> list[bytes]:
 
 
 class Clients:
-    """Threads with a connection each, for a while; what goes wrong there is raised in the end."""
+    """Client threads that run for SECONDS, each on its own connection. finish() raises errors."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -86,7 +86,7 @@ class Clients:
 
 
 class Writer:
-    """Writes an element of its own with each call; knows which of them were acknowledged."""
+    """Adds a unique element with each call, and records which ones were acknowledged."""
 
     def __init__(self, command: str, name: str, keys: list[bytes]) -> None:
         self.command, self.name, self.keys = command, name, keys
@@ -218,10 +218,10 @@ def test_an_element_is_given_to_one_client_only(shards: int, server: Server) -> 
 def test_a_key_that_comes_first_is_not_overwritten_unseen(
     made: str, shards: int, server: Server
 ) -> None:
-    """Two clients race for each key; the second one finds what the first one has left there."""
+    """Two clients race to create each key. The loser must see what the winner wrote."""
     source, *targets = keys_of(shards, ROUNDS)
     clients = Clients(server)
-    clients.ends += 20  # they stop by themselves
+    clients.ends += 20  # the clients stop when they run out of keys
     push: Callable[[bytes], Call] = lambda key: ("APPEND", key, "+")  # noqa: E731
     expected = {b"value", b"value+", b"+"}
     if made == "SORT":
@@ -236,7 +236,7 @@ def test_a_key_that_comes_first_is_not_overwritten_unseen(
         "MSETNX": lambda key: ("MSETNX", key, "value", key + b".other", "value"),
     }
     lengths: list[bytes] = []
-    step = threading.Barrier(2)  # both come to a key at the same time
+    step = threading.Barrier(2)  # both clients reach each key at the same time
     clients.start(map(makers[made], targets), step=step)
     clients.start(map(push, targets), lambda _, reply: lengths.append(reply), step)
     clients.finish()
@@ -253,7 +253,7 @@ def test_a_key_that_comes_first_is_not_overwritten_unseen(
 
 @pytest.mark.usefixtures("ours_only")
 def test_a_flush_beside_a_move_leaves_nothing_behind(shards: int, server: Server) -> None:
-    """The list came back after it, as it was lent."""
+    """Regression: a list that LMOVE had copied to another shard reappeared after FLUSHDB."""
     source, target = keys_of(shards, 2)
     clients = Clients(server)
     for seed in range(2):
@@ -327,7 +327,7 @@ MADE: list[Call] = [
 
 
 def figures(client: RespClient, key: bytes) -> list[bytes]:
-    """What can be seen of a key, but for its place in memory and the bytes that it takes there."""
+    """Return a key's encoding, expiry time and layout, without its address and memory size."""
     shown = client.call("DEBUG", "OBJECT", key).split()
     return [
         client.call("OBJECT", "ENCODING", key),
@@ -345,7 +345,7 @@ def figures(client: RespClient, key: bytes) -> list[bytes]:
 def test_a_key_looks_the_same_after_it_was_lent(
     made: Call, before: int, shards: int, server: Server
 ) -> None:
-    """The limits are others when it is made than when it goes to a shard and back."""
+    """The encoding limits change between creating the key and copying it to another shard."""
     key, target, absent = keys_of(shards, 3)
     with server.client() as client:
         try:
@@ -358,13 +358,16 @@ def test_a_key_looks_the_same_after_it_was_lent(
             for directive, values in LIMITS.items():
                 client.call("CONFIG", "SET", directive, values[1 - before])
             wanted = figures(client, key)
-            assert client.call("COPY", key, target) == b":1\r\n"  # lent, and not changed
+            # The key is copied to the other shard, but not modified.
+            assert client.call("COPY", key, target) == b":1\r\n"
             assert figures(client, key) == wanted
             assert figures(client, target) == wanted
             assert client.call("RENAME", key, target) == b"+OK\r\n"
             assert figures(client, target) == wanted
-            if made[0] == "RPUSH" and before == 0:  # else what is pushed is over today's limit
-                client.call("LMOVE", target, absent, "LEFT", "LEFT")  # changed, and given back
+            # Otherwise the pushed element would exceed the current limit.
+            if made[0] == "RPUSH" and before == 0:
+                # The list is copied to the other shard, modified and written back.
+                client.call("LMOVE", target, absent, "LEFT", "LEFT")
                 client.call("LMOVE", absent, target, "LEFT", "LEFT")
                 assert figures(client, target)[:2] == wanted[:2]
         finally:
@@ -404,7 +407,7 @@ def test_a_lent_key_is_as_idle_as_its_use_makes_it(shards: int, server: Server) 
 
 @pytest.mark.usefixtures("ours_only")
 def test_what_is_written_at_a_shard_s_own_port_is_kept_too(server_pool: ServerPool) -> None:
-    """Cluster-aware clients reach the shard without a worker; they wait as all others do."""
+    """Cluster-aware clients bypass the workers, but must wait for locks like any other client."""
     server = server_pool.get(Configuration(shards=2, workers=1, extra=("--cluster-enabled", "yes")))
     keys = keys_of(2, 2)
     with server.client() as client:

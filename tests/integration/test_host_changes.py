@@ -67,7 +67,7 @@ def test_a_long_pause_causes_no_fault_restart_or_full_sync(clock, pair):
 def test_a_long_pause_does_not_fail_a_merge(clock, pair):
     primary, _ = pair
     merger = begin_large_save(primary)
-    with stopped(merger):  # it is the last to resume
+    with stopped(merger):  # the merging process resumes last
         call(primary, "CONFIG", "SET", "rdb-key-save-delay", 0)
         until(lambda: "DB saved on disk" in primary.log())
         time.sleep(0.3)

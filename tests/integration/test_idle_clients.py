@@ -1,4 +1,4 @@
-"""What clients cost that say nothing, and how soon others are answered while a shard is busy."""
+"""The memory cost of idle clients, and the latency of other clients while a shard is busy."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ pytestmark = [pytest.mark.usefixtures("ours_only"), pytest.mark.fresh_interprete
 BYTES_EACH_MAX = 20 << 10
 SETTLED_SECONDS = 20.0
 TLS_BYTES_EACH_MAX = 80 << 10
-"""OpenSSL's own state of a connection is several times that of ours."""
+"""OpenSSL's per-connection state is several times as large as the server's own."""
 
 
 def bytes_each(server: Shardis, count: int, most: int, *, used: bool) -> float:
-    """The growth of the server's memory by so many idle clients, for each of them.
+    """Connect `count` idle clients, and return the server's memory growth per client.
 
-    Each has done what clients do first; with `used`, also a pipeline of some size. Buffers are
-    given back in time: it waits until the growth is below what it may be, for some seconds.
+    Each client sets its name. With `used`, it also sends a sizable pipeline. Buffers are released
+    after a delay, so wait up to SETTLED_SECONDS for the growth to fall below `most` bytes per
+    client.
     """
     with server.client(timeout=60.0) as client:
         client.call("SET", "k", b"v" * 1000)

@@ -43,7 +43,7 @@ def move(server: Server, key: str, shard: int) -> None:
 
 @contextlib.contextmanager
 def blocked(server: Server, commands: Sequence[str]) -> Iterator[list[RespClient]]:
-    """Clients of several workers, which block in this order."""
+    """Yield one blocked client for each of `commands`. They block in the order given."""
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(server.client(60)) for _ in commands]
         for count, (client, command) in enumerate(zip(clients, commands, strict=True), 1):
@@ -115,7 +115,7 @@ SLOW_PUSH = "for _ = 1, 1e8 do end return redis.call('RPUSH', KEYS[1], 'element'
 
 
 def test_a_pop_that_a_move_resumes_waits_for_the_end_of_a_pause(server: Shardis) -> None:
-    """The push is in flight when the move holds the slots, and when the pause begins."""
+    """The push is in flight when the migration pauses the slots, and when CLIENT PAUSE starts."""
     for shard in (1, 0, 1):
         with blocked(server, ["BLPOP a b 0"]) as (popper,), server.client(60) as admin:
             with server.client(60) as pusher:
@@ -152,7 +152,7 @@ def test_pops_that_a_pause_postpones_keep_their_order(server: Shardis) -> None:
 
 
 def test_a_pop_that_a_pause_postpones_is_not_lost_in_a_demotion() -> None:
-    """Nor is the one behind it, which waits in the shard, when the first client leaves."""
+    """The first client disconnects. The pop queued behind it in the shard is not lost either."""
     with (
         running("--auto-unite", "no", shards=3) as server,
         blocked(server, ["BLPOP a b 0", "BLPOP b 0", "BLPOP a b 0"]) as (gone, *clients),
@@ -231,7 +231,7 @@ def test_watch_reports_changes_and_no_moves(server: Shardis, changed_after: int 
         wanted = b"*1\r\n:2\r\n" if changed_after is None else b"*-1\r\n"
         assert watcher.pipeline(block)[-1] == wanted
 
-        assert writer.call("SET", "b", 5) == OK  # no shard has kept a watch
+        assert writer.call("SET", "b", 5) == OK  # no shard may still have a stale watch
         move(server, "b", 2)
         assert watcher.pipeline([("WATCH", "b"), *block])[-1] == b"*1\r\n:6\r\n"
 

@@ -15,7 +15,7 @@ from tests.support.resp_client import bulk, parse
 from tests.support.shard import Shard
 
 OK = b"+OK\r\n"
-KEYS = [f"doc{n}" for n in range(6)]  # on every shard of two or three
+KEYS = [f"doc{n}" for n in range(6)]  # these cover every shard, with two or three shards
 LARGE = "x" * (1 << 20)  # batches do not copy such a value between shards
 SCRIPT = "return redis.call(unpack(ARGV))"
 # valkey-json's DUMP of {"a":[1,2.5,"é"],"b":null}
@@ -52,7 +52,7 @@ def compare_with_one_shard(client, rng, padding, count):
     for _ in range(count):
         command, way = random_multi_key_call(rng), rng.choice(["plain", "multi", "script"])
         expected, reply = single.call(*command), run_as(client, way, command)
-        if way == "script" and expected.startswith(b"-"):  # it adds the script's name
+        if way == "script" and expected.startswith(b"-"):  # a script appends its name to errors
             assert expected[1:-2] in reply, command
         else:
             assert reply == expected, (way, command)
@@ -112,7 +112,7 @@ def test_writes_reach_the_aof_and_a_replica_with_other_shards():
             for padding in (LARGE, ""):
                 compare_with_one_shard(client, rng, padding, 30)
                 await_sync(primary, replica)
-            # Alone, the last triplet would be an error.
+            # By itself, the last key-path-value triplet would be an error.
             repeating = ["doc0", "$.a", "[1]", "doc1", "$.a", 1, "doc0", "$.a", 1]
             assert client.call("JSON.MSET", *repeating[:3]) == OK
             assert client.call("JSON.MSET", *repeating, "doc0", "$.a[0]", 2) == b"$-1\r\n"

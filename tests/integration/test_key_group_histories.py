@@ -1,7 +1,9 @@
-"""No history of key groups, shard counts, modes, crashes, backups or downgrades loses a key.
+"""No sequence of reconfigurations, crashes, restores and downgrades loses a key.
 
-SHARDIS_PREVIOUS may name a built source tree of a release without key groups. Downgrades then run
-that server. Otherwise only the way in which its parsers refuse a directory is checked.
+The tests change the key groups, the number of shards and the cluster mode.
+
+Set SHARDIS_PREVIOUS to the built source tree of a release without key groups, and the downgrade
+steps run that server. Otherwise they only check whether its parsers would reject the directory.
 """
 
 from __future__ import annotations
@@ -36,7 +38,10 @@ OK = b"+OK\r\n"
 
 
 def previous_release_refuses(directory: Path, *, logged: bool) -> bool:
-    """Whether the parsers of releases without key groups reject one of the manifests."""
+    """Return whether a release without key groups would reject a manifest in `directory`.
+
+    `logged` means that the AOF is enabled, so that its manifests are read too.
+    """
     maps = [directory / name for name in ("shards.manifest", "shards.slots")]
     lines = [line for path in maps if path.exists() for line in path.read_text().splitlines()]
     if any(line.startswith("shard ") and not line.split()[1].isdigit() for line in lines):
@@ -48,7 +53,7 @@ def previous_release_refuses(directory: Path, *, logged: bool) -> bool:
 
 
 class History:
-    """One data directory, and what it must hold."""
+    """Applies random operations to one data directory, and tracks the data it must contain."""
 
     def __init__(self, root: Path, seed: int) -> None:
         self.random = Random(seed)
@@ -57,7 +62,8 @@ class History:
         self.directory.mkdir()
         self.logged = seed % 3 != 0
         self.data: Data = {}
-        self.rules: str | None = "bull: 2"  # for a start with "auto"; None: unknown after a crash
+        # The rules that a start with "auto" should find, or None if they are unknown.
+        self.rules: str | None = "bull: 2"
         self.backups: list[tuple[Path, Data, str | None]] = []
 
     def server(self, rules: str | None, *options: str) -> Shardis:
@@ -77,7 +83,7 @@ class History:
         with started(self.server("auto")) as server:
             check(server, self.data)
 
-    # What happens to a stopped server
+    # Steps that begin with a stopped server
 
     def standalone(self, *required: Callable[[Server], None]) -> None:
         rules = self.random.choice(RULES)
@@ -102,7 +108,8 @@ class History:
         with started(server):
             server.wait_until_loaded()
             if mode is NODE:
-                if slots := self.unassigned(server):  # it has claimed those that have keys
+                # The node has already claimed the slots that contain keys.
+                if slots := self.unassigned(server):
                     assert call(server, "CLUSTER", "ADDSLOTS", *slots) == OK
                 until(lambda: b"cluster_state:ok" in call(server, "CLUSTER", "INFO"))
             self.rules = rules_of(server)
@@ -165,7 +172,7 @@ class History:
         finally:
             server.kill()
 
-    # What happens to a running server
+    # Actions on a running server
 
     def write(self, server: Server) -> None:
         pick = self.random.randrange

@@ -135,7 +135,7 @@ def test_conversion_ignores_what_an_aof_has_of_slots_that_moved_away(tmp_path: P
         move(server, "0-8191", 1)
         fill(server, newer)
     head, mark, tail = log.read_bytes().rpartition(b"#W ")
-    log.write_bytes(head + stale + mark + tail)  # as if it had crashed before deleting its copies
+    log.write_bytes(head + stale + mark + tail)  # simulate a crash before the moved keys' DEL
     with started(ours(tmp_path, *LOGGED, *JOBS, shards=2)) as server:
         check(server, newer)
 
@@ -277,7 +277,8 @@ def test_a_failed_restart_leaves_no_conversion_half_done(tmp_path: Path, left: s
     with started(ours(converted, *LOGGED, *JOBS, shards=2, workers=1)) as server:
         check(server, DATA)
     with started(ours(directory, *LOGGED, shards=2, workers=1)) as server:
-        # The successor blocks on this file when its turn has come, and exits on reading it.
+        # The new server process blocks on this FIFO when it takes over, and exits when it reads the
+        # invalid content.
         gate = directory / "shards.groups"
         gate.unlink()
         os.mkfifo(gate)

@@ -1,6 +1,6 @@
-"""Values of a hundred MiB and more: they arrive whole, and hold up nobody else meanwhile.
+"""Values of 100 MiB and more arrive intact, and do not block other clients in the meantime.
 
-Another client's latency is measured from a process of its own. bench/limits.py has the limits.
+Another client's latency is measured from a separate process. The limits are in bench/limits.py.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ def block() -> bytes:
 
 
 def pattern(size: int) -> bytes:
-    """Bytes in which a missing or repeated piece shows."""
+    """Return `size` bytes in which a missing or repeated chunk is detectable."""
     count, rest = divmod(size, len(block()))
     return b"".join([*[block()] * count, block()[:rest]])
 
 
 def send_bulk_command(client: RespClient, name: str, key: str, value: bytes) -> bytes:
-    """SET or APPEND without copying the value into one more buffer."""
+    """Send SET or APPEND without copying `value` into another buffer, and return the reply."""
     client.send(b"*3\r\n" + encode(name, key)[4:] + b"$%d\r\n" % len(value))
     client.send(value)
     client.send(b"\r\n")
@@ -40,7 +40,7 @@ def send_bulk_command(client: RespClient, name: str, key: str, value: bytes) -> 
 
 
 def fetch(client: RespClient, key: str) -> bytearray:
-    """GET into a buffer of the announced size."""
+    """GET `key`, reading the value straight into a buffer of the announced size."""
     client.send(encode("GET", key))
     received = bytearray()
     while b"\r\n" not in received:
@@ -115,7 +115,7 @@ def test_append_grows_a_value_by_large_pieces(shardis: Shardis) -> None:
 
 
 def test_a_small_append_to_a_large_value_is_quick(shardis: Shardis) -> None:
-    """Growing strings have spare room: each of these would copy 50 MiB otherwise."""
+    """Growing strings have spare capacity. Otherwise each APPEND would copy 50 MiB."""
     with shardis.client(timeout=60.0) as client:
         send_bulk_command(client, "SET", "k", pattern(50 * MIB))
         replies = client.pipeline([("APPEND", "k", "0123456789")] * 3000)
@@ -125,7 +125,7 @@ def test_a_small_append_to_a_large_value_is_quick(shardis: Shardis) -> None:
 def test_the_first_change_of_a_large_value_copies_little_of_it(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """It was copied out of the message in which it had come, and nobody was served meanwhile."""
+    """Regression: the whole value was copied out of its request buffer, blocking all clients."""
     value = bytearray(pattern(40 * MIB + 123))
     server = own_server(shards=1)
     with server.client(timeout=60.0) as client:
@@ -140,7 +140,7 @@ def test_the_first_change_of_a_large_value_copies_little_of_it(
 
 
 def test_several_clients_move_large_values_at_once(shardis: Shardis) -> None:
-    """Pieces of values of different clients, all in flight, never mix."""
+    """Chunks of values that several clients send at the same time are never mixed up."""
     values = {f"key{number}": pattern(8 * MIB + number) for number in range(6)}
     clients = [shardis.client(timeout=60.0) for _ in values]
     try:
@@ -204,7 +204,7 @@ def test_a_bulk_beyond_proto_max_bulk_len_is_refused(
 def test_only_an_argument_that_comes_in_counts_as_query_buffer(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """As in Redis 7.2: not commands that are complete, nor the other arguments of one."""
+    """As in Redis 7.2, complete commands and a command's earlier arguments do not count."""
     server = own_server(
         shards=2, extra=("--client-query-buffer-limit", "1mb", "--redis-version", "7.2.6")
     )
@@ -234,7 +234,7 @@ def test_the_query_buffer_limit_is_exact(own_server: Callable[..., Shardis]) -> 
 def test_a_query_buffer_beyond_its_limit_ends_the_connection(
     own_server: Callable[..., Shardis], oracle: Oracle
 ) -> None:
-    """Without a reply, as redis-server does; a connection within the limit is not touched."""
+    """It is closed without a reply, as in Redis. A connection within the limit is unaffected."""
     ours = own_server(shards=2)
     try:
         for server in (ours, oracle):

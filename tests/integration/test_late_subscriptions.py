@@ -1,4 +1,4 @@
-"""An unconfirmed SUBSCRIBE gets what others publish after it was sent, as in Redis."""
+"""As in Redis, a subscription takes effect when SUBSCRIBE is sent, even before its reply."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def shardis(server_pool):
 
 
 def messages(subscriber, publisher, channel):
-    """All that is delivered from the confirmation on."""
+    """Return all messages that `subscriber` receives after its subscription is confirmed."""
     while b"subscribe" not in subscriber.read_reply():
         pass
     publisher.call("PUBLISH", channel, "end")
@@ -87,7 +87,7 @@ def all_stopped(pids):
 
 @pytest.mark.parametrize("is_tls", [False, True], ids=["tcp", "tls"])
 def test_a_subscription_in_a_later_read_does_not_get_its_own_message(shardis, is_tls):
-    """It has arrived before the PUBLISH is executed, and may be read after its reply."""
+    """The SUBSCRIBE arrives before the PUBLISH runs, but may be read only after its reply."""
     calls = [("PUBLISH", "mine", "x"), ("CLIENT", "UNBLOCK", 0), *[("ECHO", "x" * 4000)] * 50]
     workers = shardis.worker_pids()
     with RespClient(shardis.port) as publisher:

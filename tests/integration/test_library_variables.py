@@ -1,4 +1,4 @@
-"""A function's discarded run leaves nothing in the variables of its library."""
+"""A function call that is rolled back leaves no trace in its library's Lua variables."""
 
 from __future__ import annotations
 

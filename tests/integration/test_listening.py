@@ -43,7 +43,7 @@ def has_ipv6() -> bool:
 
 
 def other_address() -> str:
-    """An address of this machine that is no loopback address, or an empty string."""
+    """Return a non-loopback address of this machine, or an empty string if it has none."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(("192.0.2.1", 9))  # nothing is sent
@@ -54,7 +54,7 @@ def other_address() -> str:
 
 
 def run_to_end(*options: str) -> tuple[int, str]:
-    """The exit code and the log of a server that cannot start."""
+    """Run a server that is expected to fail at startup, and return its exit code and log."""
     with tempfile.TemporaryDirectory() as directory:
         done = subprocess.run(
             [sys.executable, "-m", "router.main", "--dir", directory, *options],
@@ -80,7 +80,7 @@ def test_a_port_in_use_is_told_as_by_redis(oracle: Oracle) -> None:
         timeout=30,
     )
     assert code == expected.returncode == 1
-    # 7.2 writes the kind of connection in lower case, older ones did not.
+    # Redis 7.2 logs the connection type in lower case, unlike older versions.
     told = [line.lower() for line in without_prefix(expected.stdout) if port in line]
     assert len(told) == 2
     assert [line.lower() for line in without_prefix(log) if port in line] == told
@@ -114,7 +114,7 @@ def test_without_a_place_for_a_private_directory_there_is_no_server() -> None:
 
 @pytest.mark.parametrize("host", ["a..b", "x" * 300, '"\\xff"', "é"])
 def test_what_is_no_name_of_a_host_is_told_as_by_redis(host: str, oracle: Oracle) -> None:
-    """Names that Python does not encode ended the start with a traceback."""
+    """Regression: a host name that Python cannot encode aborted startup with a traceback."""
     port = str(free_port())
     code, log = run_to_end("--port", port, f"--bind {host}")
     expected = subprocess.run(
@@ -142,7 +142,7 @@ def test_a_backlog_beyond_the_kernels_is_warned_of() -> None:
 
 
 def test_more_clients_than_files_are_cut_down_at_start() -> None:
-    # As nobody: root may raise the limit.
+    # Run as the user `nobody`, because root could raise the limit.
     script = (
         "import os, resource, sys; from router.main import main;"
         "resource.setrlimit(resource.RLIMIT_NOFILE, (500, 500));"
@@ -197,7 +197,7 @@ def test_ports_change_while_clients_stay(own_server: Callable[..., Shardis]) -> 
             new,
         )
         assert f"port={new}\r".encode() in client.call("INFO", "server")
-        # A worker that starts afterwards listens on the new one as well.
+        # A worker that starts later also listens on the new port.
         victim = server.worker_pids()
         for pid in victim.values():
             os.kill(pid, 9)
@@ -222,9 +222,10 @@ def test_a_change_that_fails_changes_nothing(own_server: Callable[..., Shardis])
         )
         not_bound = failed % (b"bind", b"Failed to bind to specified addresses.")
         assert client.call("CONFIG", "SET", "bind", "999.999.999.999") == not_bound
-        # The second fails when room has been made for the first already.
+        # Binding the second address fails after the old socket was closed to make way for the
+        # first.
         assert client.call("CONFIG", "SET", "bind", "* 192.0.2.77") == not_bound
-        # The other directives of a change that fails keep their values, too.
+        # A failed CONFIG SET also leaves its other directives unchanged.
         many = client.call("CONFIG", "SET", "hz", 50, "bind", "999.999.999.999")
         assert many == not_bound
         assert client.call("CONFIG", "GET", "hz") == b"*2\r\n$2\r\nhz\r\n$2\r\n10\r\n"
@@ -234,7 +235,7 @@ def test_a_change_that_fails_changes_nothing(own_server: Callable[..., Shardis])
             in client.call("CONFIG", "SET", "maxclients", 4_000_000_000)
         )
     assert answers(server.port)
-    with contextlib.ExitStack() as clients:  # as many may wait to be accepted as before
+    with contextlib.ExitStack() as clients:  # the listen backlog is as large as before
         for pid in server.worker_pids().values():
             os.kill(pid, signal.SIGSTOP)
             clients.callback(os.kill, pid, signal.SIGCONT)
@@ -290,7 +291,7 @@ def test_protected_mode_lets_in_nobody_from_elsewhere(own_server: Callable[..., 
     try:
         oracle.start()
         with RespClient(oracle.port, host=address) as stranger:
-            # 7.0 has a mistake in it.
+            # Redis 7.0 has a typo in this message.
             assert stranger.read_to_end().replace(b"Setup a an", b"Set up an") == refused
         oracle.stop()
     finally:

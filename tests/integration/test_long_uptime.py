@@ -1,6 +1,7 @@
 """Counters that wrap and tables that grow on a server that has run for months.
 
-32-bit counters start just below their wrap (protocol/counters.pxd), so a new server crosses it.
+32-bit counters start just below their maximum (see protocol/counters.pxd), so even a new server
+wraps them.
 """
 
 import json

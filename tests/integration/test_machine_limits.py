@@ -1,4 +1,4 @@
-"""What a server does when the machine gives it less than it would like."""
+"""The server under resource limits, such as too few file descriptors."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ def processor_seconds(pid: int) -> float:
 def test_a_worker_without_descriptors_refuses_clients_and_does_not_spin(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """The 183rd client hung, and the worker took a whole processor."""
+    """Regression: with no descriptors left, new clients hung and the worker used 100% CPU."""
     server = own_server(shards=1, workers=1)
     worker = server.worker_pids()[0]
     with contextlib.ExitStack() as stack, server.client() as client:
-        assert client.call("PING") == b"+PONG\r\n"  # it is among those that are taken
+        assert client.call("PING") == b"+PONG\r\n"  # so that `taken` includes this connection
         taken = len(os.listdir(f"/proc/{worker}/fd"))
         resource.prlimit(worker, resource.RLIMIT_NOFILE, (taken + 3, taken + 3))
         for _ in range(3):
@@ -45,7 +45,7 @@ def test_a_worker_without_descriptors_refuses_clients_and_does_not_spin(
         assert processor_seconds(worker) - before < 0.3
         assert client.call("SET", "k", "v") == b"+OK\r\n"
     with contextlib.ExitStack() as stack:
-        # The places of those who have left are free again.
+        # The descriptors of closed connections are available again.
         for _ in attempts(5, pause_seconds=0.05):
             with RespClient(server.port) as again, contextlib.suppress(ConnectionError):
                 if again.call("PING") == b"+PONG\r\n":
@@ -61,7 +61,7 @@ def test_no_process_has_more_files_open_than_are_reserved(
 ) -> None:
     shards, workers = 8, 6
     server = own_server(shards=shards, workers=workers, extra=extra)
-    clients = 4 * workers  # so that every worker has some, and both links to every shard
+    clients = 4 * workers  # so that every worker has clients and opens all its links to the shards
     with contextlib.ExitStack() as stack:
         for _ in range(clients):
             client = stack.enter_context(server.client())
@@ -79,7 +79,7 @@ def test_no_process_has_more_files_open_than_are_reserved(
 
 @pytest.mark.usefixtures("ours_only")
 def test_there_can_be_more_than_256_databases(own_server: Callable[..., Shardis]) -> None:
-    """257 passed the configuration, and the start ended with a traceback."""
+    """Regression: `databases 257` passed validation, and then startup failed with a traceback."""
     server = own_server(shards=2, extra=("--databases", "1000"))
     with server.client() as client:
         assert client.call("SELECT", 999) == b"+OK\r\n"

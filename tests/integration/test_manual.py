@@ -25,7 +25,7 @@ PAGES = sorted(
 PROGRAMS = {
     "shardis-server": f"{sys.executable} -m shardis --shards 2",  # unless the page gives a count
     "shardctl": f"{sys.executable} -m shardctl",
-    "redis-cli": f"{shutil.which('redis-cli')} --no-raw",  # the output on a terminal
+    "redis-cli": f"{shutil.which('redis-cli')} --no-raw",  # format output as on a terminal
 }
 SECONDS_MAX = LIMIT_SECONDS * SCALE
 
@@ -47,7 +47,7 @@ def steps(page):
 
 @pytest.fixture
 def shell(tmp_path):
-    """The subprocess options for a command in an empty directory, with the programs installed."""
+    """Subprocess options that run a command in an empty directory, with PROGRAMS on the PATH."""
     programs, home = tmp_path / "bin", tmp_path / "home"
     programs.mkdir()
     home.mkdir()

@@ -1,6 +1,6 @@
-"""Memory that Redis would not need causes neither eviction nor OOM errors.
+"""Temporary memory that Redis would not need causes neither evictions nor OOM errors.
 
-With three shards, the keys a, b and c are on different ones.
+With three shards, the keys a, b and c are each on a different shard.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def add_large_set(client, key):
 
 @contextlib.contextmanager
 def nothing_lost(server):
-    """Another client keeps writing to every shard. It gets no error, and no key is evicted."""
+    """Keep writing to every shard during the block. Assert no errors and no evictions."""
     done = threading.Event()
 
     def write():

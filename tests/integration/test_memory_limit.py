@@ -1,7 +1,7 @@
-"""maxmemory: what is answered at the limit, and that memory stays within it.
+"""maxmemory: the replies at the limit, and that memory usage stays within it.
 
-The answers are those of redis-server, held against it; how much of a limit data takes is each
-server's own, so the limits are set relative to what is used.
+Replies are compared with those of redis-server. The two servers need different amounts of memory
+for the same data, so limits are set relative to current usage.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ def info(client: RespClient, field: str) -> int:
 
 
 def counted(client: RespClient) -> int:
-    """What the limit is about."""
+    """Return the memory usage that counts toward maxmemory, in bytes."""
     return info(client, "used_memory") - info(client, "mem_not_counted_for_evict")
 
 
 def limit(client: RespClient, policy: str, room: int) -> int:
-    """Set a limit that leaves so many bytes of room."""
+    """Set the eviction policy, and set maxmemory to `room` bytes above current usage. Return it."""
     client.call("CONFIG", "SET", "maxmemory-policy", policy)
     maximum = counted(client) + room
     assert client.call("CONFIG", "SET", "maxmemory", maximum) == b"+OK\r\n"
@@ -52,7 +52,7 @@ def server(request: pytest.FixtureRequest, server_pool: ServerPool) -> Iterator[
 
 
 def at_the_limit(client: RespClient) -> list[bytes]:
-    """The answers of a server whose memory is full, and of which nothing may be evicted."""
+    """Return the replies to a range of commands when memory is full and eviction is off."""
     client.call("SET", "held", "x")
     client.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 1)
     answers = [
@@ -92,7 +92,7 @@ def test_a_client_whose_turn_comes_when_memory_is_full_is_refused(
     server: Server, oracle: Oracle
 ) -> None:
     answers = []
-    for each in (server, oracle) if is_72(oracle) else (server,):  # 7.0 serves it all the same
+    for each in (server, oracle) if is_72(oracle) else (server,):  # Redis 7.0 serves it anyway
         with each.client() as client, each.client() as waits:
             client.call("RPUSH", "a", "element")
             waits.send(encode("BLMOVE", "b", "c", "LEFT", "RIGHT", 0))
@@ -128,7 +128,7 @@ def test_memory_stays_within_the_limit_while_keys_are_written(server: Server, po
             )
             assert set(replies) == {b"+OK\r\n"}
             if start % scaled(400, 100) == 0:
-                # And one command of each shard.
+                # Allow for one more write on each shard.
                 assert counted(client) <= maximum * 1.01 + 3 * len(VALUE)
         size = int(client.call("DBSIZE")[1:])
         evicted = info(client, "evicted_keys")
@@ -137,7 +137,7 @@ def test_memory_stays_within_the_limit_while_keys_are_written(server: Server, po
 
 
 def test_a_script_that_may_be_undone_evicts_no_more_than_it_needs(server: Server) -> None:
-    """What is kept to put its changes back, evicted keys among them, does not count."""
+    """The undo log, including the evicted keys in it, does not count toward maxmemory."""
     with server.client() as client:
         client.pipeline([("SET", f"key:{n}", "0123456789") for n in range(3000)])
         limit(client, "allkeys-random", 0)
@@ -160,7 +160,7 @@ def test_keys_without_an_expiry_stay_under_a_volatile_policy(server: Server) -> 
 
 
 def test_a_shard_without_keys_to_evict_waits_for_one_that_has_some(server_pool: ServerPool) -> None:
-    """Shard 0 has only keys that stay, shard 1 is below its share and full of others."""
+    """Shard 0 has no volatile keys. Shard 1 has only volatile keys, but is below its share."""
     with server_pool.get(Configuration(shards=2)).client() as client:
         try:
             client.pipeline([("SET", f"{{b}}stay:{n}", VALUE) for n in range(10000)])
@@ -211,14 +211,14 @@ def test_an_idle_server_comes_back_below_a_lower_limit(server: Server) -> None:
         client.pipeline([("SET", f"key:{n}", VALUE) for n in range(5000)])
         maximum = limit(client, "allkeys-lru", -3 * MIB)
         until(lambda: counted(client) <= maximum, 10)
-        # Each shard notes it in its own next turn.
+        # Each shard notices in its next event loop iteration.
         until(lambda: info(client, "current_eviction_exceeded_time") == 0, 10)
 
 
 def test_nobody_takes_the_memory_of_a_shard_that_loads_its_data(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """It counted as empty until it had all, and the others filled its place meanwhile."""
+    """Regression: a loading shard counted as empty, so the other shards used up its memory."""
     server = own_server(shards=2)
     keys = [f"key:{number}" for number in range(100)]
     first, second = ([key for key in keys if slot(key.encode()) // 8192 == at] for at in range(2))
@@ -233,9 +233,9 @@ def test_nobody_takes_the_memory_of_a_shard_that_loads_its_data(
         answers = [client.call("SET", key, value) for key in first]
         assert client.call("GET", second[0]).startswith(b"-LOADING")
         assert answers[-1] == OOM
-        assert len(value) * answers.count(b"+OK\r\n") <= MIB + len(value)  # the last goes beyond
+        assert len(value) * answers.count(b"+OK\r\n") <= MIB + len(value)  # the last SET overshoots
         client.call("CONFIG", "SET", "key-load-delay", 0)
-        os.kill(server.shard_pids()[1], signal.SIGKILL)  # the next one does not dawdle
+        os.kill(server.shard_pids()[1], signal.SIGKILL)  # restart it without the load delay
         server.wait_until_loaded()
         assert client.call("SET", first[-1], value) == OOM
         client.call("DEL", *second)
@@ -250,7 +250,7 @@ def test_function_load_is_refused_above_maxmemory(own_server) -> None:
 
 
 def test_a_large_list_that_is_read_all_the_time_outlasts_cold_keys(server: Server) -> None:
-    """It fills more than its shard's share of the slots, and that shard evicted it."""
+    """Regression: the list exceeded its shard's share of maxmemory, so that shard evicted it."""
     with server.client() as client:
         client.pipeline([("RPUSH", "hot", *[VALUE] * 100)] * 40)
         limit(client, "allkeys-lfu", 3 * MIB)
@@ -268,6 +268,6 @@ def test_long_lived_keys_under_one_tag_outlast_short_lived_ones(server: Server) 
         for start in range(0, 10_000, 100):
             brief = [("SET", f"brief:{n}", VALUE, "EX", 1000) for n in range(start, start + 100)]
             assert set(client.pipeline(brief)) == {b"+OK\r\n"}
-        # Sampling misses now and then, in Redis too.
+        # Eviction samples keys, so it sometimes picks the wrong one, as in Redis.
         assert int(client.call("EXISTS", *lasting)[1:]) > 1900
         assert info(client, "evicted_keys") > 7000

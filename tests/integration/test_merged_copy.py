@@ -48,7 +48,7 @@ def call(server: Server, *words: str | bytes | int) -> bytes:
 
 
 def sharded(directory: Path, *options: str, shards: int = 3) -> Shardis:
-    """Keys b, c and a are on shards 0, 1 and 2."""
+    """Return a server on `directory`. With three shards, keys b, c and a are on 0, 1 and 2."""
     return ours(directory, *options, shards=shards, workers=1)
 
 
@@ -80,7 +80,10 @@ def holds(backup: Path) -> str:
 
 
 def begin_large_save(server: Server) -> int:
-    """Start a BGSAVE that runs until `rdb-key-save-delay` is reset; the pid of its merger."""
+    """Start a BGSAVE that runs until `rdb-key-save-delay` is reset.
+
+    Return the pid of the process that merges the shards' snapshots into dump.rdb.
+    """
     call(server, "CONFIG", "SET", "rdbcompression", "no", "rdb-key-save-delay", 2000)
     assert call(server, "DEBUG", "POPULATE", 20_000, "key", 2000) == OK
     assert call(server, "BGSAVE") == b"+Background saving started\r\n"

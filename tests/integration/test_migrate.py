@@ -1,4 +1,4 @@
-"""MIGRATE to targets that are slow, full or gone: who has to wait, and what is left."""
+"""MIGRATE to targets that are slow, full or down: which clients wait, and which keys remain."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ READING = b"-IOERR error or timeout reading to target instance\r\n"
 
 
 class Target:
-    """A server that accepts, and answers only what it is told to."""
+    """A fake MIGRATE target. It accepts connections, and the test sends its replies by hand."""
 
     def __init__(self) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -47,7 +47,7 @@ def target() -> Iterator[Target]:
 
 @pytest.fixture(params=["endpoint", "port"])
 def source(request: pytest.FixtureRequest, server_pool: ServerPool) -> Server:
-    """Our server as a client of MIGRATE reaches it."""
+    """The server that runs MIGRATE, reached through its main port or a shard's own port."""
     if request.param == "endpoint":
         return server_pool.get(Configuration(shards=2))
     return server_pool.get(Configuration(shards=1, extra=CLUSTER)).node(0)
@@ -80,7 +80,7 @@ def test_only_who_needs_the_key_waits_for_a_slow_target(source: Server, target: 
         waiting.join(10)
         blocked.join(10)
         assert replies == [b"+OK\r\n"]
-        assert read == [b"$-1\r\n"]  # it has gone, and is another's now
+        assert read == [b"$-1\r\n"]  # the key was migrated before the SET ran
         assert other.call("GET", "k") == b"$1\r\nw\r\n"
 
 

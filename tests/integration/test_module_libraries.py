@@ -1,4 +1,4 @@
-"""A server pays for the libraries of JSON and search only once it uses them."""
+"""A server loads the libraries for JSON and search only when it first uses them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from tests.support.datasets import ask
 from tests.support.processes import loaded_code
 from tests.support.replicas import await_sync, follow, restart, running
 
-# Each has a native extension, so importing it maps a file with its name as executable.
+# Each has a native extension, so an import shows up as an executable mapping with that name.
 LIBRARIES = ("orjson", "cbor2", "re2", "numpy", "pyroaring", "Stemmer", "usearch", "numkong")
 
 

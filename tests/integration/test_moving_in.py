@@ -1,4 +1,4 @@
-"""What arrives from Redis: its index definitions, and everything but its unsupported types."""
+"""Importing from Redis: index definitions are kept, and only unsupported types are left out."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ from tests.support.servers import Configuration, Oracle, Shardis
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 SNAPSHOT = Path(__file__).parents[1] / "data" / "redisearch-2.10.rdb"
-"""Saved by Redis 7.2 after CREATE, and the indexes j, shape (GEOSHAPE) and sound (PHONETIC)."""
+"""An RDB saved by Redis 7.2, with four search indexes.
+
+They are `i` (see CREATE), `j`, `shape` (GEOSHAPE) and `sound` (PHONETIC).
+"""
 CREATE = (
     "FT.CREATE i PREFIX 1 doc: LANGUAGE french TEMPORARY 5000 STOPWORDS 1 le SCHEMA t TEXT "
     "WEIGHT 2 g TAG SEPARATOR ; SORTABLE n NUMERIC INDEXMISSING "
@@ -146,7 +149,8 @@ def test_a_module_command_needs_no_dot_to_be_left_out():
     assert "set" not in known
     types = TypeFilter(module_commands=known | {"exset"})
     assert types.translate([b"EXSET", b"key", b"1"]) == []
-    assert types.translate([b"EXAPPEND", b"key", b"1"]) == []  # an AOF names no module commands
+    # An AOF comes with no list of module commands.
+    assert types.translate([b"EXAPPEND", b"key", b"1"]) == []
     for words in [b"VREM", b"set", b"a"], [b"NEWER", b"string", b"1"]:
         assert types.translate(words) == [words]
     assert types.names == {b"key"}

@@ -1,4 +1,4 @@
-"""Slots change their shard while clients are served, and processes die."""
+"""Slots migrate between shards while clients are served and processes are killed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ALL = "0-16383"
 
 
 def owners(server: Shardis) -> set[int]:
-    """The shards that own slots."""
+    """Return the indexes of the shards that own slots."""
     lines = server.info("slots").splitlines()
     return {int(line.partition("shard=")[2]) for line in lines if line.startswith("slots_")}
 
@@ -80,7 +80,7 @@ def test_a_client_that_waits_is_served_in_the_new_shard(own_server) -> None:
             client.call("RPUSH", "queue", "x")
             assert b"x" in waits.read_reply(PATIENCE_SECONDS)
         target = str(key_slot(b"target"))
-        assert move(server, target, 2)["state"] == "done"  # where the queue is
+        assert move(server, target, 2)["state"] == "done"  # the queue's shard
         waits.send(encode("BRPOPLPUSH", "queue", "target", 0))
         assert move(server, target, 0)["state"] == "done"
         client.call("RPUSH", "queue", "y")
@@ -141,7 +141,7 @@ VICTIMS = ("source", "target", "bystander", "worker", "router")
 
 
 def kill_meanwhile(server: Shardis, turn: int, victim: str, chance: Random) -> None:
-    """Move all slots on to the next of three shards, and kill a process at some moment."""
+    """Move all slots from shard `turn` % 3 to the next one, and kill `victim` at a random time."""
     source, target, bystander = ((turn + distance) % 3 for distance in range(3))
     shards = {"source": source, "target": target, "bystander": bystander}
     with server.client(PATIENCE_SECONDS) as client:
@@ -187,7 +187,7 @@ def test_whoever_dies_each_slot_has_one_owner_and_all_its_data(
 
 
 def change(client: RespClient, turn: int) -> None:
-    """Do the same to large values of two slots, of which one moves."""
+    """Apply the same writes to the large values in two slots, of which only one migrates."""
     for tag in ("{moves}", "{stays}"):
         for command in (
             ("RPUSH", f"{tag}list", turn),
@@ -208,7 +208,7 @@ KINDS = ("list", "hash", "set", "zset", "string", "stream")
 
 
 def unlike(client: RespClient) -> list[str]:
-    """The kinds of which the two values differ."""
+    """Return the data types whose {moves} and {stays} values differ or are missing."""
     found = []
     for kind in KINDS:
         pair = [
@@ -269,7 +269,7 @@ def test_slots_come_together_whose_keys_scripts_use(own_server) -> None:
     script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])"
     calls = 0
     with server.client() as client:
-        while server.info("slots").count("shard=") == 2:  # two ranges, until a slot has moved
+        while server.info("slots").count("shard=") == 2:  # two slot ranges, until a slot moves
             for _ in range(50):
                 calls += 1
                 assert client.call("EVAL", script, 2, "a", "b") == b":%d\r\n" % calls

@@ -1,7 +1,7 @@
-"""MULTI, EXEC and WATCH answer what redis-server does, over one and over several shards.
+"""MULTI, EXEC and WATCH reply as in redis-server, with one shard and with several.
 
-Each script runs on both servers, in RESP2 and RESP3; ours has one or three shards. A script is a
-sequence of (client, command); the raw replies are compared. The keys lie on different shards.
+A script is a sequence of (client number, command). Each script runs on both servers, in RESP2 and
+RESP3, and the raw replies are compared. With three shards, the keys are on different shards.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ def ours(request: pytest.FixtureRequest, server_pool: ServerPool) -> Shardis:
 
 
 def play(server: Server, script: Script, resp: int) -> list[bytes]:
-    """The replies of a script, from an empty server."""
+    """Flush `server`, run `script` on it, and return the replies."""
     with server.client() as upkeep:
         upkeep.call("FLUSHALL")
     clients: dict[int, RespClient] = {}
@@ -198,11 +198,11 @@ def test_a_watched_key_that_expires_has_changed(ours: Shardis) -> None:
         try:
             client.call("SET", "b", "1", "PX", "1")
             time.sleep(0.01)
-            client.call("WATCH", "b")  # had expired: that it goes is no change
+            client.call("WATCH", "b")  # already expired, so deleting it is not a change
             upkeep.call("GET", "b")
             client.call("MULTI")
             assert client.call("EXEC") == b"*0\r\n"
-            client.call("SET", "a", "1", "PX", "300")  # so that it is there when it is watched
+            client.call("SET", "a", "1", "PX", "300")  # long enough to still exist at WATCH
             client.call("WATCH", "a")
             time.sleep(0.35)
             client.call("MULTI")
@@ -318,7 +318,8 @@ def test_what_a_lost_shard_has_watched_counts_as_changed(lone: Shardis) -> None:
         client.call("WATCH", "a", "b", "c")
         os.kill(lone.shard_pids()[0], signal.SIGKILL)
         until(lambda: not client.call("DBSIZE").startswith(b"-"), 10, ignoring=())
-        assert client.call("WATCH", "a", "b", "c") == b"+OK\r\n"  # too late
+        # Too late: the first watch is dirty.
+        assert client.call("WATCH", "a", "b", "c") == b"+OK\r\n"
         client.call("MULTI")
         assert client.call("PING") == b"+QUEUED\r\n"
         assert client.call("EXEC") == b"*-1\r\n"
@@ -340,7 +341,7 @@ ARGUMENTS = {
     "HELLO": "3",
     "KEYS": "*",
     "MIGRATE": "127.0.0.1 1 nosuch 0 10",
-    "PFSELFTEST": None,  # it takes long, and no key
+    "PFSELFTEST": None,  # slow, and has no keys
     "SCAN": "0",
     "SCRIPT|DEBUG": "NO",
     "SELECT": "1",
@@ -350,11 +351,11 @@ ARGUMENTS = {
     "WAITAOF": "0 1 1",
     "XREAD": "BLOCK 0 STREAMS a b $ $",
 }
-"""What is worth a try of commands that say nothing of interest with letters; None: nothing is."""
+"""Arguments for the commands that need more than placeholder letters. None skips the command."""
 
 
 def calls_in_multi() -> list[list[str]]:
-    """Each command that MULTI queues, but for containers."""
+    """Return a call of every command that MULTI queues, except for container commands."""
     calls = []
     for command in TABLE.table.by_id:
         words = command.name.split("|")
@@ -371,7 +372,7 @@ def calls_in_multi() -> list[list[str]]:
 
 @pytest.mark.usefixtures("ours_only")
 def test_no_command_waits_for_the_exec_that_it_is_in(own_server: Callable[..., Shardis]) -> None:
-    """FLUSHALL locks all shards alone: what its EXEC sends outside of it waits for ever."""
+    """FLUSHALL locks all shards, so a request that EXEC sends outside the transaction deadlocks."""
     calls = calls_in_multi()
     with own_server(shards=2).client(timeout=30) as client:
         assert client.call("MULTI") == b"+OK\r\n"
@@ -384,7 +385,7 @@ def test_no_command_waits_for_the_exec_that_it_is_in(own_server: Callable[..., S
 def test_a_pause_that_an_exec_asks_for_does_not_wait_for_that_exec(
     server_pool: ServerPool, shards: int
 ) -> None:
-    """It had waited for all that was under way, the EXEC itself among it, until it was over."""
+    """Regression: the pause waited for all commands in flight, including its own EXEC."""
     server = server_pool.get(Configuration(shards=shards))
     with server.client(timeout=10 * server.slowness) as client, server.client() as other:
         queued = [("SET", "one", 1), ("CLIENT", "PAUSE", 60_000, "WRITE"), ("SET", "two", 2)]

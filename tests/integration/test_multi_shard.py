@@ -1,7 +1,7 @@
-"""Commands whose keys lie on several shards answer, and leave behind, what redis-server does.
+"""Commands with keys on several shards have the same replies and effects as in redis-server.
 
-Each script runs on both servers, in RESP2 and RESP3; ours has four shards, over which the numbered
-keys spread. Where an order is not defined, elements are sorted.
+Each script runs on both servers, in RESP2 and RESP3. shardis has four shards, and the numbered keys
+are spread over them. Replies without a defined order are sorted.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def subsequences() -> Iterable[Call]:
 
 
 def sorts() -> Iterable[Call]:
-    """By keys that no argument names; some are too large to be lent with the others."""
+    """Yield SORT calls with BY and GET patterns. Some values are too large to copy in a batch."""
     yield "RPUSH", "ids", *range(12)
     for number in range(10):
         yield "SET", f"weight{number}", 7 * number % 10, "PXAT", 4000000000000
@@ -152,7 +152,7 @@ def changes(client: RespClient) -> int:
 
 
 def transcript(client: RespClient, script: Iterable[Call]) -> list[tuple[Call, bytes]]:
-    """Each call with its reply; after it how many changes the server counted."""
+    """Run `script`, and return each call with its reply, then the server's count of changes."""
     before = changes(client)
     replies = [(call, client.call(*call)) for call in script]
     replies = [
@@ -181,7 +181,7 @@ def test_replies_and_changes_equal_those_of_redis(
 def test_a_swap_of_databases_counts_for_what_is_behind_it_in_the_pipeline(
     shards: int, server_pool: ServerPool
 ) -> None:
-    """The executor looks up a whole window of commands ahead: it once kept the old database."""
+    """Regression: the executor, which looks up keys ahead in a pipeline, kept the old database."""
     with server_pool.get(Configuration(shards=shards)).client() as client:
         client.call("SET", "k", "of 0")
         calls = [("GET", "k"), ("SWAPDB", 0, 1), ("GET", "k"), ("SWAPDB", 1, 0), ("GET", "k")]
@@ -219,7 +219,7 @@ def test_an_error_of_a_command_on_all_shards_counts_once(server_pool: ServerPool
 
 
 def test_large_values_are_freed_by_the_helper_thread(shardis: Shardis) -> None:
-    """Deleted, overwritten and flushed; what they held is not counted any longer."""
+    """Large values are overwritten, unlinked and flushed, and their keys are gone at once."""
     value = b"x" * (3 << 20)
     with shardis.client() as client:
         for number in range(8):
@@ -255,7 +255,7 @@ def test_a_scan_of_few_keys_is_one_step_and_of_more_is_several(
 def test_a_cursor_that_was_never_handed_out_ends_the_scan(
     own_server: Callable[..., Shardis], oracle: Oracle
 ) -> None:
-    """SCAN -1 began from the start when there were several shards."""
+    """Regression: with several shards, SCAN -1 restarted the scan from the beginning."""
     server = own_server(shards=3, workers=1)
     with server.client() as client, oracle.client() as theirs:
         for one in (client, theirs):
@@ -263,7 +263,7 @@ def test_a_cursor_that_was_never_handed_out_ends_the_scan(
             for number in range(200):
                 one.call("SET", f"key{number}", "v")
         for cursor in ("-01", "18446744073709551615"):
-            # What of the last bucket redis-server shows depends on the size of its table.
+            # Check only the cursor: the keys that redis-server returns depend on its table size.
             assert client.call("SCAN", cursor).startswith(b"*2\r\n$1\r\n0\r\n"), cursor
         for wrong in ("x", "1x", "99999999999999999999999"):
             assert client.call("SCAN", wrong) == theirs.call("SCAN", wrong), wrong

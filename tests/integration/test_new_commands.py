@@ -67,7 +67,7 @@ def in_multi(client, args):
 
 def in_stepwise_multi(client, args):
     client.call("MULTI")
-    client.call("MOVE", "missing", 1)  # which no batch can run
+    client.call("MOVE", "missing", 1)  # MOVE keeps the transaction out of batches
     client.call(*args)
     return client.call("EXEC").removeprefix(b"*2\r\n:0\r\n")
 

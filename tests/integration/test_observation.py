@@ -1,4 +1,4 @@
-"""SLOWLOG, LATENCY, MEMORY and INFO: what an operator sees, gathered from all processes."""
+"""SLOWLOG, LATENCY, MEMORY and INFO, whose data is gathered from all processes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 
 
 class Values:
-    """A connection whose replies are Python values; an error is its text."""
+    """A connection that returns replies as Python values, and errors as strings."""
 
     def __init__(self, client: Values) -> None:
         self.client = client
@@ -29,7 +29,7 @@ class Values:
 
 
 def value_of(node: Node) -> Any:
-    """Lists, ints and bytes."""
+    """Convert a parsed reply to lists, ints and bytes. An error becomes a str."""
     if isinstance(node.value, list):
         return [value_of(child) for child in node.value]
     if node.kind == ":":
@@ -39,7 +39,7 @@ def value_of(node: Node) -> Any:
 
 @pytest.fixture
 def client(server_pool: ServerPool) -> Iterator[Values]:
-    """A connection to a server that remembers nothing yet."""
+    """A connection to a server whose slow log, latency samples and stats have been reset."""
     server = server_pool.get(Configuration(shards=2))
     client = Values(server.client())
     client.call("CONFIG", "SET", "slowlog-log-slower-than", "-1", "slowlog-max-len", "128")
@@ -56,14 +56,17 @@ def client(server_pool: ServerPool) -> Iterator[Values]:
 
 
 def fields(text: bytes) -> dict[str, str]:
-    """INFO's fields by name."""
+    """Parse an INFO reply into a dict of its fields."""
     lines = text.decode().split("\r\n")
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
 def slow_sleeps(client: Values) -> list[Any]:
-    """What the slow log has of DEBUG. On a busy machine any other command may be in it, too: each
-    of those to the router waits for all processes, and 10 ms are soon over."""
+    """Return the slow log's DEBUG entries.
+
+    On a busy machine, other commands may be logged too. Those that go through the router wait for
+    all processes, which can easily take 10 ms.
+    """
     return [entry for entry in client.call("SLOWLOG", "GET", "-1") if entry[3][0] == b"DEBUG"]
 
 
@@ -93,7 +96,7 @@ def test_a_slow_command_is_logged_with_its_client(client: Values) -> None:
 
 
 def test_memory_is_purged_without_a_word(server_pool: ServerPool, client: Values) -> None:
-    """The workers once did not know what they were asked for, and logged that."""
+    """Regression: the workers did not recognize the purge request, and logged a complaint."""
     assert client.call("MEMORY", "PURGE") == b"OK"
     assert "'purge'" not in server_pool.get(Configuration(shards=2)).log()
 
@@ -151,7 +154,7 @@ def test_the_log_is_as_long_as_it_may_be(client: Values) -> None:
 
 
 def test_a_threshold_of_zero_logs_the_fastest_command_too(client: Values) -> None:
-    # Redis's suite counts 10 entries after 100 PINGs; ours were answered without being timed.
+    # Regression: PING was not timed, but Redis's test suite expects it in the slow log.
     client.call("CONFIG", "SET", "slowlog-log-slower-than", "0")
     client.call("SLOWLOG", "RESET")
     for _ in range(3):
@@ -172,7 +175,8 @@ def test_latency_events_are_sampled_and_drawn(client: Values) -> None:
     assert str(client.call("LATENCY", "GRAPH", "command")) == (
         "ERR No samples available for event 'command'"
     )
-    # Far above what a command takes, on a busy machine too; and none counts after the one meant.
+    # Use a threshold far above a normal command's time, even on a busy machine. Raise it
+    # afterwards, so that only the sleep is sampled.
     client.call("CONFIG", "SET", "latency-monitor-threshold", "150")
     client.call("DEBUG", "SLEEP", "0.2")
     client.call("CONFIG", "SET", "latency-monitor-threshold", "60000")
@@ -186,7 +190,7 @@ def test_latency_events_are_sampled_and_drawn(client: Values) -> None:
     assert drawn[-1] == ""
     assert "command" in client.call("LATENCY", "DOCTOR").decode()
     assert client.call("LATENCY", "RESET", "fork") == 0
-    # On a busy machine any command may take ten milliseconds: no more samples from here on.
+    # Stop sampling, because any command can be slow on a busy machine.
     client.call("CONFIG", "SET", "latency-monitor-threshold", "0")
     assert client.call("LATENCY", "RESET") == 1
     assert client.call("LATENCY", "LATEST") == []
@@ -231,14 +235,14 @@ def paired(flat: list[Any]) -> dict[bytes, Any]:
 
 
 def test_memory_stats_shows_each_database_where_redis_does(client: Values, oracle: Oracle) -> None:
-    """Each that has keys, in order, after the caches; the map of slots came with Redis 7.0."""
+    """Non-empty databases are listed in order, after the cache fields."""
     theirs = Values(oracle.client())
     for values in (client, theirs):
         values.call("SET", "key", "x", "EX", "1000")
         values.call("SELECT", "3")
         values.call("MSET", *(word for n in range(1000) for word in (f"key:{n}", "x")))
     own, reference = (paired(values.call("MEMORY", "STATS")) for values in (client, theirs))
-    # What a 7.0 does not have yet is left out; jemalloc's own fields come and go with it.
+    # Compare only the fields that both have: Redis's depend on its version and allocator.
     assert [name for name in own if name in reference] == [n for n in reference if n in own]
     assert [name for name in own if name.startswith(b"db.")] == [
         *(b"db.0", b"db.3", b"db.dict.rehashing.count")
@@ -259,7 +263,7 @@ def test_memory_is_counted_up_to_the_last_command(client: Values) -> None:
         before = int(fields(client.call("INFO", "memory"))["used_memory"])
         client.call("SET", f"memory:{i}", b"x" * 100_000)
         after = int(fields(client.call("INFO", "memory"))["used_memory"])
-        assert 100_000 <= after - before < 500_000  # the first one has its database made
+        assert 100_000 <= after - before < 500_000  # the first SET also creates the database
 
 
 def test_info_has_the_fields_of_redis_server(client: Values, oracle: Oracle) -> None:
@@ -314,7 +318,7 @@ def test_slots_and_keys_are_shown_by_name_only(client: Values) -> None:
 def test_the_hot_and_the_big_keys_are_known(client: Values) -> None:
     client.call("SET", "large", "x" * 5000)
     client.call("RPUSH", "long", *range(300))
-    client.call("OBJECT", "HOTKEYS")  # from now on they are sampled
+    client.call("OBJECT", "HOTKEYS")  # starts the sampling
     hot: list[Any] = []
     while not hot:
         for _ in range(20):
@@ -322,7 +326,7 @@ def test_the_hot_and_the_big_keys_are_known(client: Values) -> None:
         hot = client.call("OBJECT", "HOTKEYS", "COUNT", 1)[3]
     assert hot[0][:4] == [b"key", b"large", b"db", 0]
     names: set[bytes] = set()
-    while names != {b"large", b"long"}:  # earlier rounds miss these, or show another test's keys
+    while names != {b"large", b"long"}:  # earlier scans miss these, or show another test's keys
         names = {key[1] for key in client.call("MEMORY", "BIGKEYS")[3]}
     longest = client.call("MEMORY", "BIGKEYS", "BY", "LENGTH")[3]
     assert (longest[0][1], longest[0][7], longest[0][-1]) == (b"long", b"list", 300)

@@ -1,4 +1,4 @@
-"""Keys expire at one instant for a whole request, and time keeps passing."""
+"""A whole request sees one instant for key expiry, and the clock still advances."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_a_watched_key_that_expires_before_the_commit_does_not_lose_its_ttl(shar
     client = connect()
     client.pipeline([("SET", B, 5, "PX", 2000), ("WATCH", B)])  # WATCH must find it alive
     block = ("MULTI",), ("INCR", B), ("INCR", A), ("EXEC",)
-    time.sleep(1.7)  # a shard stopped for this long would count as stuck
+    time.sleep(1.7)  # wait here, as a shard stopped for this long would count as stuck
     while_a_is_held_up(shardis, client, 0.4, *block)
     assert client.call("GET", B) == NULL
 
@@ -203,7 +203,7 @@ class Application:
         self.admitted = 0
 
     def lock(self):
-        """Record the interval in which the client is entitled to believe that it has the lock."""
+        """Try to take a lock. If it is granted, record the interval for which it is valid."""
         name = random.choice(list(self.grants))
         lock = self.client.lock(name, timeout=self.TTL_MS / 1000)
         sent = time.time()

@@ -1,4 +1,4 @@
-"""Mixed, copied, linked and incomplete data directories load one history or are refused."""
+"""A mixed, copied, linked or incomplete data directory loads consistently or is refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A start loads a prefix of the acknowledged history, or refuses and names the files."""
+"""On startup, the server loads a prefix of the acknowledged writes, or names the bad files."""
 
 import os
 import re
@@ -20,7 +20,7 @@ from tests.support.shardctl import as_json
 from tests.support.slots import slot
 
 OK = b"+OK\r\n"
-B, C, A = range(3)  # the shards of these keys
+B, C, A = range(3)  # the shards of the keys b, c and a
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def is_synced(disk, data, shard):
 
 
 def commit_only_on_b(server, data, client):
-    """Leave `MSET a 1 b 1` committed on b's shard, with a's shard stopped before its commit."""
+    """Commit `MSET a 1 b 1` on shard B only. Stop shard A before its commit, and return its pid."""
     pids = server.shard_pids()
     os.kill(pids[B], signal.SIGSTOP)
     with server.client() as other:
@@ -89,7 +89,7 @@ def test_a_write_survives_a_power_failure_only_with_those_acknowledged_before_it
 
 
 def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, disk):
-    """The other shards fsync the AOF of the stopped one, which the write depends on."""
+    """The write depends on the stopped shard's AOF, so the other shards fsync that file too."""
     with started(disk.attach(server_on(data, "everysec"))) as server, server.client() as client:
         with server.client() as other:
             commit_only_on_b(server, data, client)

@@ -1,4 +1,4 @@
-"""While a slot's keys are moved one by one, plain clients at the endpoint notice nothing."""
+"""Clients on the main port notice nothing while a slot is migrated key by key."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OTHER = next(f"{{o{number}}}" for number in range(1000) if slot(b"o%d" % number)
 
 
 class Move:
-    """What redis-cli does to a slot of the first node, for the second one."""
+    """Migrates a slot from the first node to the second, with the commands that redis-cli uses."""
 
     def __init__(self, server: Shardis) -> None:
         self.port = server.port + 2
@@ -43,7 +43,7 @@ class Move:
         return [key.decode() for key in found]
 
     def close(self) -> None:
-        """End it, and bring all back."""
+        """Cancel the migration, and move all keys back to the source."""
         assert self.source.call("CLUSTER", "SETSLOT", SLOT, "STABLE") == b"+OK\r\n"
         while keys := self.keys(self.target, 100):
             assert self.move(*keys, back=True) == b"+OK\r\n"

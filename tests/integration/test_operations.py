@@ -1,6 +1,6 @@
-"""What an operator sees of a server: its log, pid file, supervisor, titles, signals and its end.
+"""Operating a server: its log, pid file, systemd support, process titles, signals and shutdown.
 
-The workers and shards are small ones (fakes.py): all of this is the router's.
+The router implements all of this, so the tests use fake workers and shards (fakes.py).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ LINE = re.compile(r"\d+:[MC] \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d\.\d{3} [.*#
 
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:
-    """A directory with a short name: a unix socket's path has room for 107 bytes."""
+    """A directory with a short path, because Unix socket paths are limited to 107 bytes."""
     with tempfile.TemporaryDirectory(dir="/tmp") as path:
         yield Path(path)
 
@@ -40,7 +40,7 @@ Start = Callable[..., Server]
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Start a server and wait until it is ready; options as on the command line."""
+    """A function that starts a server with command-line options and waits until it is ready."""
     running: list[Server] = []
 
     def begin(
@@ -60,7 +60,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 @pytest.fixture
 def daemon(tmp_path: Path) -> Iterator[Server]:
-    """A daemon with a log and a pid file; the process that was started has ended."""
+    """A daemonized server with a log and a pid file. Its parent process has already exited."""
     log, pidfile = tmp_path / "server.log", tmp_path / "server.pid"
     words = ["--daemonize", "yes", "--logfile", str(log), "--pidfile", str(pidfile)]
     server = Server(tmp_path, *words)
@@ -251,7 +251,7 @@ def test_systemd_is_told_of_the_start_and_the_end(start: Start, tmp_path: Path) 
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(path)
         systemd.settimeout(PATIENCE_SECONDS)
-        # Supervised, a server does not leave its supervisor by becoming a daemon.
+        # A supervised server ignores `daemonize`.
         options = ["--supervised", "auto", "--daemonize", "yes"]
         server = start(*options, environment={"NOTIFY_SOCKET": path})
         assert systemd.recv(1000).startswith(b"STATUS=")
@@ -277,7 +277,7 @@ def test_upstart_sees_it_stop_and_lets_it_go_on(start: Start) -> None:
     until(lambda: READY in server.text(), 10)
 
 
-# Names
+# Process titles
 
 
 def test_ps_tells_what_each_process_is(start: Start) -> None:
@@ -314,7 +314,7 @@ def test_titles_are_left_alone_when_asked_to(start: Start) -> None:
         assert "--set-proc-title no" in processes.command_line(pid)
 
 
-# Memory
+# OOM scores
 
 
 def scores(server: Server) -> set[int]:
@@ -329,7 +329,7 @@ def test_oom_scores_are_those_of_a_master_in_all_processes(start: Start) -> None
     assert server.ask("admin CONFIG SET oom-score-adj relative") == b"+OK\r\n"
     assert scores(server) == {base}
     for value, score in ((40, base + 40), (60, base + 60)):
-        # One bulk string with spaces in it: a RESP command, which fakes understand too.
+        # The value contains spaces, so send it as RESP, which the fake workers also accept.
         numbers = f"{value} 200 800"
         request = ["CONFIG", "SET", "oom-score-adj-values", numbers]
         with socket.create_connection(("127.0.0.1", server.port), 5) as client:
@@ -345,7 +345,7 @@ def test_oom_scores_are_those_of_a_master_in_all_processes(start: Start) -> None
     assert scores(server) == {base}
 
 
-# The end
+# Shutdown
 
 
 def test_a_second_sigint_ends_it_at_once(start: Start) -> None:
@@ -354,7 +354,7 @@ def test_a_second_sigint_ends_it_at_once(start: Start) -> None:
     os.kill(children[0], signal.SIGSTOP)
     server.process.send_signal(signal.SIGINT)
     until(lambda: "Received SIGINT" in server.text(), 10)
-    server.process.send_signal(signal.SIGTERM)  # does not insist
+    server.process.send_signal(signal.SIGTERM)  # unlike SIGINT, this does not force an exit
     time.sleep(0.1)
     assert server.process.poll() is None
     server.process.send_signal(signal.SIGINT)

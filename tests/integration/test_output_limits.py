@@ -1,8 +1,8 @@
-"""A client that asks for much and reads nothing is closed at its hard limit, at every kind of port.
+"""A client that does not read its replies is closed at the hard output limit, on any port.
 
-Some values are large enough to be sent from where they are stored: their replies take no memory in
-a shard. Smaller ones are copied, by the shard that answers a whole pipeline before it hears that
-its client was closed.
+Very large values are sent straight from where they are stored, so their replies use no memory in a
+shard. Smaller values are copied, and a shard may execute a whole pipeline before it learns that the
+client was closed.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 MIB = 1 << 20
 LIMIT_BYTES = 8 * MIB
 UNDER_WAY_BYTES_MAX = 64 * MIB
-"""What may be between a shard and a worker, or in TLS, beside what the limit counts."""
+"""Allowance, beyond the limit, for replies in flight to a worker or in TLS buffers."""
 GROWN_BYTES_MAX = 32 * MIB
-"""By which no process may grow for one client, beside what the client's limit allows."""
+"""The most that any one process may grow because of a single client."""
 COPIED_BYTES = 60_000
 COPIED_GETS = 20_000
 VALUE_BYTES = 300_000
@@ -106,7 +106,7 @@ def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
 def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """A stopped worker stands for a slow one: it misses nothing, others are served meanwhile."""
+    """A stopped worker simulates a slow one. It loses no reply, and other clients are served."""
     server = own_server(shards=1, workers=1, extra=("--cluster-enabled", "yes"))
     shard, worker = server.shard_pids()[0], server.worker_pids()[0]
     gets = 2000
@@ -116,7 +116,7 @@ def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(
         other.send(encode("DEBUG", "SLEEP", "1"), receive=False)
         time.sleep(0.2)
         client.send(encode("GET", "big") * gets, receive=False)
-        time.sleep(0.3)  # now the worker has sent all of it on
+        time.sleep(0.3)  # let the worker forward all the GETs
         before = processes.reset_peak(shard)
         os.kill(worker, signal.SIGSTOP)
         try:
@@ -133,7 +133,10 @@ def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(
 
 
 def growth_until_closed(server: Shardis, port: Shardis, pipeline: bytes) -> int:
-    """How much memory the server has taken at most before it closed the one who sent this."""
+    """Send `pipeline` to `port` without reading, until the server closes the connection.
+
+    Return the peak growth of the server's memory in that time, in bytes.
+    """
     pids = server.pids()
     before = peak = processes.memory_bytes(pids)
     with port.client() as admin, port.client() as lazy:
@@ -159,7 +162,7 @@ def require_password(server: Shardis) -> None:
 def test_who_has_not_said_the_password_is_closed_for_replies_that_are_not_read(
     transport: str, port: str, command: tuple[str, ...], own_server: Callable[..., Shardis]
 ) -> None:
-    """139 MB of rejected commands took a worker from 28 to 697 MB."""
+    """Regression: 139 MB of rejected commands grew a worker from 28 MB to 697 MB."""
     if transport == "unix" and port == "shard":
         pytest.skip("a shard has no unix socket")
     server = own_server(

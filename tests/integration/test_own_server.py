@@ -1,4 +1,4 @@
-"""shardis.Server: a server that a program starts, configures and ends with."""
+"""shardis.Server, which lets a Python program start, configure and stop its own server."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_directives_are_arguments(tmp_path: Path) -> None:
         assert "running" in repr(server)
         server.stop()
         assert server.pid == 0
-        server.start()  # its data are in a folder of the caller's
+        server.start()  # the data survives in the caller's directory
         assert ask(server, "GET", "key") == b"$5\r\nvalue\r\n"
         server.flush()
         assert ask(server, "DBSIZE") == b":0\r\n"

@@ -1,4 +1,7 @@
-"""PID 1 ignores a signal that it has no handler for, so a container would wait for its SIGKILL."""
+"""As PID 1, a program must handle signals from the start, even while it imports modules.
+
+PID 1 ignores signals that have no handler, so stopping the container would take a SIGKILL.
+"""
 
 import os
 import signal

@@ -1,8 +1,8 @@
-"""Random pipelines of many clients at once, each with an exact model of the expected bytes.
+"""Many concurrent clients send random pipelines, and check the replies byte for byte.
 
-Each client has keys of its own, some in one slot and some not, so that its model is exact
-whatever the others do, and what another client should get would show at once. Pipelines are cut
-into writes down to single bytes, and values go beyond what a socket takes at once.
+Each client has its own keys, some of which share a slot. Its model is therefore exact whatever the
+other clients do, and a misdirected reply is detected at once. Pipelines are split into writes as
+small as one byte, and some values exceed the socket buffers.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.support.soak import scaled
 
 pytestmark = pytest.mark.usefixtures("transport")
 CLIENTS = 12
-PIPELINES = int(os.environ.get("SHARDIS_PIPELINES", scaled(10, 25)))  # of each client
+PIPELINES = int(os.environ.get("SHARDIS_PIPELINES", scaled(10, 25)))  # per client
 PIPELINE_COMMANDS_MAX = 300
 SEED = os.environ.get("SHARDIS_PIPELINE_SEED", "1")
 OK = b"+OK\r\n"
@@ -29,7 +29,7 @@ NOT_INTEGER = b"-ERR value is not an integer or out of range\r\n"
 
 
 class Model:
-    """What a client's own keys hold, and what each command on them must answer."""
+    """A model of one client's keys, which generates commands and their expected replies."""
 
     def __init__(self, draw: random.Random, name: str) -> None:
         self.draw = draw
@@ -50,7 +50,7 @@ class Model:
         return b"%s says %d\r\n" % (self.name.encode(), self.serial)
 
     def command(self) -> tuple[bytes, bytes]:
-        """The bytes of the next command, and those of its reply."""
+        """Return a random encoded command and its expected reply, and update the model."""
         draw, strings = self.draw, self.strings
         key = draw.choice(self.keys)
         kind = draw.randrange(12)
@@ -88,7 +88,10 @@ class Model:
 
 
 def run_client(server: Shardis, number: int, spoil: Callable[[int, bytes], bytes]) -> str:
-    """Run one client's pipelines; an empty string, or what went wrong."""
+    """Run one client's pipelines. Return a description of the first mismatch, or "" if none.
+
+    `spoil` takes a pipeline's number and its expected replies, and may corrupt them.
+    """
     draw = random.Random(f"{SEED}:{number}")
     model = Model(draw, f"client{number}")
     resp = 2 + number % 2
@@ -112,7 +115,7 @@ def run_client(server: Shardis, number: int, spoil: Callable[[int, bytes], bytes
 
 
 def first_difference(first: bytes, second: bytes) -> int:
-    """Where two byte strings part. Halves the part in question, as values are large."""
+    """Return the offset of the first differing byte, by binary search as values are large."""
     low, high = 0, min(len(first), len(second))
     while low < high:
         middle = (low + high + 1) // 2
@@ -124,9 +127,10 @@ def first_difference(first: bytes, second: bytes) -> int:
 
 
 def exchange(client: RespClient, data: bytes, draw: random.Random, count: int) -> bytes:
-    """Send a pipeline in random pieces, while a second thread reads its replies.
+    """Send `data` in random chunks while a second thread reads `count` replies. Return them.
 
-    Not over TLS: two threads may not use one of Python's TLS sockets at the same time.
+    With TLS the thread starts only after the send, because Python's TLS sockets cannot be used by
+    two threads at once.
     """
     received: list[bytes] = []
     encrypted = isinstance(client.socket, ssl.SSLSocket)
@@ -153,7 +157,7 @@ def exchange(client: RespClient, data: bytes, draw: random.Random, count: int) -
 def run_clients(
     server: Shardis, spoil: Callable[[int, bytes], bytes] = lambda _, data: data
 ) -> list[str]:
-    """Run all clients at once; what went wrong with each that failed."""
+    """Run all clients concurrently, and return an error message for each one that failed."""
     problems: list[str] = []
 
     def target(number: int) -> None:
@@ -192,7 +196,7 @@ def test_with_the_threads_of_libzmq_it_is_the_same(transport: str, server_pool: 
 
 
 def test_a_spoilt_byte_of_one_expected_reply_is_found(server_pool: ServerPool) -> None:
-    """The test above can fail: here one byte of a long pipeline's expectation is wrong."""
+    """Negative control: the checker must notice one wrong byte in the expected replies."""
 
     def spoil(pipeline: int, data: bytes) -> bytes:
         if pipeline != PIPELINES - 1:

@@ -1,4 +1,4 @@
-"""INFO, ROLE and CONFIG GET come from the client's worker, and are as fresh as promised."""
+"""Workers answer INFO, ROLE and CONFIG GET themselves, within the promised staleness limits."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def server() -> Iterator[Shardis]:
 
 @pytest.fixture
 def clients(server: Shardis) -> Iterator[list[RespClient]]:
-    """Three, so that both workers have one."""
+    """Three clients, so that both workers have at least one."""
     server.flush()
     with ExitStack() as stack:
         yield [stack.enter_context(server.client(PATIENCE_SECONDS)) for _ in range(3)]
@@ -39,7 +39,7 @@ def fields_of(reply: bytes) -> dict[str, str]:
 
 
 def poll(client: RespClient, *sections: str) -> dict[str, str]:
-    """The last of so many replies that the worker answers from its cache."""
+    """Send INFO often enough that the worker uses its cache, and return the last reply's fields."""
     return fields_of(client.pipeline([("INFO", *sections)] * BURST)[-1])
 
 
@@ -209,7 +209,7 @@ def test_key_counts_wait_for_a_participant_but_not_forever() -> None:
         server.client(PATIENCE_SECONDS) as poller,
         server.client(PATIENCE_SECONDS) as other,
     ):
-        with stopped(server.shard_pids()[0]):  # it has "b"
+        with stopped(server.shard_pids()[0]):  # the shard of "b"
             writer.send(encode("MSET", "a", 1, "b", 2))
             until(lambda: other.call("EXISTS", "a") == b":1\r\n")
             assert "db0" in info(poller, "keyspace")

@@ -1,9 +1,9 @@
-"""After a power failure a log has all that was promised: every state that a disk may be left in.
+"""The AOF keeps its durability promises in the disk states that a power failure can leave.
 
-A server runs with its file calls traced, and its clients put a mark into the trace for each answer
-(tests/support/power). Then power is lost at many moments of that trace, and what the disk may have
-kept is loaded. Under `always` nothing that was answered is missing; under `everysec` all is there
-that was answered before the last two seconds' syncs, and transactions are whole.
+A server runs with its file calls traced, and its clients add a mark to the trace for each reply
+(see tests/support/power.py). A power failure is then simulated at many points of the trace, and the
+surviving files are loaded. With `always`, no acknowledged write may be missing. With `everysec`,
+writes may be lost, but transactions must be atomic.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ WRITERS = 3
 
 
 class Marking(Writer):
-    """A client that notes in the trace what it was answered."""
+    """A client that records its acknowledged writes in the disk trace."""
 
     trace: Path
 
@@ -48,7 +48,10 @@ class Marking(Writer):
 
 
 def write(tmp_path: Path, policy: str, shards: int, rewrite: bool) -> Path:
-    """A traced server's life; where the trace is."""
+    """Run a traced server under write load, kill it, and return the trace directory.
+
+    With `rewrite`, an AOF rewrite starts during the load.
+    """
     trace = tmp_path / "trace"
     trace.mkdir()
     data = tmp_path / "data"
@@ -124,7 +127,7 @@ def check(loaded: Loaded, label: str, answered: list[int], policy: str) -> None:
 
 
 class Unlucky(random.Random):
-    """Nothing is left that was not synced."""
+    """An RNG that makes the simulated disk lose everything that was not fsynced."""
 
     def randint(self, a: int, b: int) -> int:
         return a
@@ -136,9 +139,10 @@ class Unlucky(random.Random):
 def test_keys_of_a_slot_that_was_open_are_where_it_is(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The end of an open slot was on the disk before the last moves of its keys were.
+    """Regression: the end of a slot migration reached the disk before its last key moves did.
 
-    So a key was at the other shard again, which deleted it, as the slot was not its own.
+    After a power failure, such a key was back on a shard that did not own its slot, and that shard
+    deleted it.
     """
     trace, data = tmp_path / "trace", tmp_path / "data"
     trace.mkdir()

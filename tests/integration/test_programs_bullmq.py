@@ -1,6 +1,6 @@
-"""BullMQ, as it comes from npm, over three shards, whose users need hash tags elsewhere.
+"""Unmodified BullMQ on three shards, without the hash tags that Redis Cluster would need.
 
-All that it does is scripts, over keys of which many are not declared.
+BullMQ does everything in Lua scripts, which use many undeclared keys.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from tests.support.servers import ROOT, Configuration, ServerPool
 SOURCE = ROOT / "tests/integration/programs/bullmq"
 INSTALL = ("npm", "ci", "--omit=optional", "--ignore-scripts", "--no-audit", "--no-fund")
 INSTALL_SECONDS = 300.0
-END_SECONDS = 300.0  # of what takes a few, where nothing else runs
+END_SECONDS = 300.0  # timeout; a run takes a few seconds on an idle machine
 
 
 @pytest.fixture(scope="module")
 def packages() -> Path:
-    """What package-lock.json names, installed under build/."""
+    """Install the packages of package-lock.json under build/ once, and return node_modules."""
     if shutil.which("npm") is None:
         pytest.skip("node and npm are not installed")
     lock = (SOURCE / "package-lock.json").read_bytes()

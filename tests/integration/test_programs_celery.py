@@ -1,9 +1,8 @@
-"""Celery, as it comes from PyPI, over three shards: its Redis transport, and its results.
+"""Unmodified Celery on three shards, as both its broker and its result backend.
 
-A result is stored by a transaction that publishes it, and who waits for it has subscribed. The
-search for messages that were never acknowledged is guarded by a lock that a Lua script releases.
-Its transport has priorities by BRPOP over several lists, acknowledgements by MULTI, retries, and
-tasks that are delivered again when the process that ran them has died.
+The backend stores and publishes a result in one transaction, and waiting clients subscribe to it.
+The broker uses BRPOP on several lists for priorities, and MULTI for acknowledgements. It redelivers
+the tasks of dead processes, under a lock that a Lua script releases.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ def server(server_pool: ServerPool) -> Server:
 
 @pytest.fixture
 def tasks(server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
-    """The application, on this server."""
+    """The module with the Celery application, configured for `server`."""
     monkeypatch.setenv("PROGRAM_PORT", str(server.port))
     module = importlib.reload(importlib.import_module(APPLICATION))
     yield module
@@ -45,7 +44,7 @@ def worker(server: Server, *words: str) -> Worker:
 
 
 def test_tasks_are_done_once_each(server: Server, tasks: ModuleType) -> None:
-    """Half of them are there before a worker is, the others wake it."""
+    """Half of the tasks are queued before the workers start. The rest wake idle workers."""
     for number in range(TASKS):
         tasks.note.delay(str(number))
     marks = tasks.marks()
@@ -57,7 +56,7 @@ def test_tasks_are_done_once_each(server: Server, tasks: ModuleType) -> None:
         until(lambda: marks.llen("marks") >= 2 * TASKS, WORK_SECONDS, "all marks")
         found = sorted(marks.lrange("marks", 0, -1), key=int)
         assert found == [b"%d" % number for number in range(2 * TASKS)]
-        # All are acknowledged.
+        # All tasks are acknowledged.
         with server.client() as client:
             until(
                 lambda: client.call("HLEN", "unacked") == b":0\r\n", WORK_SECONDS, "acknowledgement"
@@ -91,14 +90,14 @@ def test_priorities_are_kept(server: Server, tasks: ModuleType) -> None:
 
 
 def test_results_are_published(server: Server, tasks: ModuleType) -> None:
-    """Who asks for them waits for a message, and does not poll."""
+    """A client that waits for a result uses pub/sub, not polling."""
     with running(worker(server, "--concurrency=2")):
         results = [tasks.total.delay(number, 1) for number in range(TASKS)]
         assert [result.get(timeout=30) for result in results] == list(range(1, TASKS + 1))
 
 
 def test_chords_groups_and_tasks_for_later(server: Server, tasks: ModuleType) -> None:
-    """The end of a chord runs once, when all of its tasks have."""
+    """A chord's callback runs once, after all of its tasks have finished."""
     with running(worker(server, "--concurrency=2")):
         chords = [
             celery.chord(tasks.total.s(n, number) for n in range(10))(tasks.add_up.s())
@@ -114,7 +113,7 @@ def test_chords_groups_and_tasks_for_later(server: Server, tasks: ModuleType) ->
 def test_what_is_revoked_does_not_run(
     server: Server, tasks: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Workers hear of it by messages, and answer through a queue."""
+    """Workers receive the revocation through pub/sub, and reply through a queue."""
     monkeypatch.setenv("PROGRAM_CONTROL", "yes")
     control = tasks.app.control
     with running(worker(server, "--concurrency=1", "--pool=solo")):

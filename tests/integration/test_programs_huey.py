@@ -1,6 +1,6 @@
-"""huey, as it comes from PyPI, over three shards: tasks, results, retries, locks, priorities.
+"""Unmodified huey on three shards: tasks, results, retries, locks and priorities.
 
-What is scheduled for later is read by a Lua script: the consumer's scheduler waits for that.
+The consumer's scheduler fetches delayed tasks with a Lua script.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def server(server_pool: ServerPool) -> Server:
 
 @pytest.fixture
 def tasks(server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
-    """The applications, on this server."""
+    """The module with the huey applications, configured for `server`."""
     monkeypatch.setenv("PROGRAM_PORT", str(server.port))
     module = importlib.import_module("tests.integration.programs.huey_tasks")
     module = importlib.reload(module)
@@ -43,8 +43,8 @@ def consumer(server: Server, application: str, *words: str) -> Worker:
 
 
 def value_of(result: Any) -> object:
-    """What a task has returned; None while it has failed, or done nothing."""
-    result.reset()  # else it remembers the failure
+    """Return a task's result, or None if the task has failed or has not finished."""
+    result.reset()  # forget a cached failure
     try:
         return result.get()
     except TaskException:
@@ -52,7 +52,7 @@ def value_of(result: Any) -> object:
 
 
 def test_results_come_back(server: Server, tasks: ModuleType) -> None:
-    """Half of the tasks are there before a consumer is, the others wake it."""
+    """Half of the tasks are queued before the consumers start. The rest wake idle consumers."""
     results = [tasks.add(number, 1000) for number in range(TASKS)]
     workers = [consumer(server, "plain", "--workers", "2") for _ in range(2)]
     with running(*workers):

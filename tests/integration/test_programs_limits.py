@@ -1,6 +1,6 @@
-"""limits, as it comes from PyPI, over three shards: each of its strategies is a script.
+"""The unmodified `limits` package on three shards. Each of its strategies is a Lua script.
 
-Flask-Limiter and slowapi are built on it. Its `reset` deletes keys that only the script finds.
+Flask-Limiter and slowapi are built on it. Its `reset` script deletes keys that it has not declared.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def test_as_many_pass_as_a_limit_says(strategy: type[RateLimiter], server_pool: 
         return strategy(RedisStorage(f"redis://127.0.0.1:{server.port}"))
 
     def knock(own: RateLimiter) -> list[int]:
-        """How often each user passes, of ALLOWED tries in this thread."""
+        """Make ALLOWED attempts for each user, and return how many passed, per user."""
         passed = [0] * USERS
         for _ in range(ALLOWED):
             for number, user in enumerate(users):

@@ -1,6 +1,6 @@
-"""redis-py's own tools over three shards: pipelines with MULTI and WATCH, locks, blocking reads.
+"""redis-py's helpers on three shards: pipelines with MULTI and WATCH, locks, blocking reads.
 
-Release and extension of its locks are Lua scripts.
+Its locks are released and extended by Lua scripts.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def client(server: Server, protocol: int) -> Iterator[Any]:
 
 
 def spread(count: int) -> list[str]:
-    """So many keys, neighbours in different shards."""
+    """Return `count` keys that are assigned to the shards round-robin."""
     found: list[str] = []
     number = 0
     while len(found) < count:
@@ -56,7 +56,7 @@ def spread(count: int) -> list[str]:
 
 
 def in_threads(work: Any) -> None:
-    """Run it in several threads at once; what one raises is raised here."""
+    """Run `work` in THREADS threads at once, and re-raise the first exception."""
     failures: list[BaseException] = []
 
     def run() -> None:
@@ -120,7 +120,7 @@ def test_what_is_watched_holds_a_transaction_back(client: Any) -> None:
 
 
 def test_concurrent_transfers_lose_nothing(client: Any) -> None:
-    """redis-py's `transaction` tries again whenever what it has read was changed."""
+    """redis-py's `transaction` retries whenever a watched key has changed."""
     source, target, *_ = spread(2)
     client.mset({source: THREADS * ROUNDS, target: 0})
 
@@ -198,7 +198,7 @@ MESSAGES = 200
 
 
 def test_pubsub_in_threads(client: Any) -> None:
-    """Two threads hear all messages of two publishers, each publisher's in its order."""
+    """Two threads receive all messages of two publishers, in each publisher's order."""
     heard: list[list[tuple[str, str]]] = [[], []]
     done = [threading.Event(), threading.Event()]
     listeners = []
@@ -217,7 +217,7 @@ def test_pubsub_in_threads(client: Any) -> None:
             else:
                 pubsub.subscribe(**{"news.0": handler, "news.1": handler})
             listeners.append(pubsub.run_in_thread(sleep_time=0.1))
-        while client.publish("news.0", "") != 2:  # whose number nobody looks at
+        while client.publish("news.0", "") != 2:  # wait until both have subscribed
             pass
         time.sleep(0.05)
         for found in heard:
@@ -266,7 +266,7 @@ def test_pubsub_in_asyncio(server: Server, protocol: int) -> None:
 
 
 def test_locks_are_released_extended_and_lost(client: Any) -> None:
-    """Each of these is a script over one key; the locks lie on all shards."""
+    """Releasing, extending and reacquiring are single-key scripts. Each shard gets one lock."""
     for key in spread(SHARDS):
         lock = client.lock(key, timeout=10)
         assert lock.acquire(blocking=False)
@@ -281,7 +281,7 @@ def test_locks_are_released_extended_and_lost(client: Any) -> None:
 
 
 def test_registered_scripts_use_keys_of_all_shards(client: Any) -> None:
-    """By digest first, which no shard knows; in a pipeline; with keys that are not declared."""
+    """Covers EVALSHA of an unknown script, scripts in a pipeline, and undeclared keys."""
     keys = spread(2 * SHARDS)
     add = client.register_script(
         "local n = 0 for _, key in ipairs(KEYS) do n = n + redis.call('INCRBY', key, ARGV[1]) end "

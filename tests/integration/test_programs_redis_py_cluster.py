@@ -15,7 +15,7 @@ PROGRAM = Path(__file__).with_name("programs") / "redis_py_cluster.py"
 
 
 def install(tmp_path: Path) -> Path:
-    """The interpreter of a new environment that has the package."""
+    """Install redis-py-cluster in a new virtual environment, and return its interpreter."""
     venv.create(tmp_path / "venv", symlinks=True)
     python = tmp_path / "venv" / "bin" / "python"
     # redis-py 3 imports distutils, which setuptools provides from Python 3.12 on.

@@ -1,4 +1,4 @@
-"""RQ, as it comes from PyPI, over three shards: queues, retries, dependencies, its scheduler."""
+"""Unmodified RQ on three shards: queues, retries, dependencies and its scheduler."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_jobs_of_two_queues_are_done_once_each(server: Server, connection: redis
 def test_a_worker_that_waits_is_woken(
     queues: list[str], server: Server, connection: redis.Redis
 ) -> None:
-    """With one queue it waits by BLMOVE, with more by BLPOP."""
+    """An RQ worker blocks in BLMOVE if it has one queue, and in BLPOP if it has several."""
     one = worker(server, *queues)
     with running(one):
         until(

@@ -1,7 +1,7 @@
-"""The libraries in examples/search, as they come from PyPI, over three shards.
+"""The unmodified PyPI libraries that examples/search uses, on three shards.
 
-They are installed apart from the test dependencies: redis-om requires hiredis, which would replace
-redis-py's parser in every other test.
+They are installed separately from the test dependencies, because redis-om requires hiredis, which
+would replace redis-py's parser in every other test.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ deleted: 3
 
 @pytest.fixture(scope="module")
 def packages() -> Path:
-    """What requirements.txt names, installed under build/."""
+    """Install the packages of requirements.txt under build/ once, and return their directory."""
     requirements = SOURCE / "requirements.txt"
     digest = hashlib.sha1(requirements.read_bytes() + sys.version.encode()).hexdigest()
     place = ROOT / "build" / f"search-libraries-{digest[:12]}"

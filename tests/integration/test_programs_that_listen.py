@@ -1,7 +1,7 @@
-"""Programs that live by being told, as they come from PyPI, over three shards.
+"""Unmodified PyPI libraries that rely on pub/sub or invalidation messages, on three shards.
 
-redis-py's cache on the client's side, python-socketio's servers that reach each other's clients,
-and the channel layers of Django Channels.
+They are redis-py's client-side cache, python-socketio's Redis manager, and the channel layers of
+Django Channels.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def server(server_pool: ServerPool) -> Iterator[Server]:
 
 
 def keys_everywhere() -> list[str]:
-    """Two keys of each shard."""
+    """Return two keys for each shard."""
     named = [f"key{number}" for number in range(100)]
     return [
         key
@@ -81,7 +81,7 @@ def test_redis_py_keeps_what_it_has_read_until_it_changes(server: Server) -> Non
 
 @contextlib.asynccontextmanager
 async def socket_server(url: str) -> AsyncIterator[tuple[socketio.AsyncServer, str]]:
-    """A server for browsers, and its address."""
+    """Run a Socket.IO server that uses the Redis at `url`, and yield it with its HTTP address."""
     one = socketio.AsyncServer(async_mode="aiohttp", client_manager=socketio.AsyncRedisManager(url))
     application = aiohttp.web.Application()
     one.attach(application)
@@ -96,7 +96,7 @@ async def socket_server(url: str) -> AsyncIterator[tuple[socketio.AsyncServer, s
 
 
 def hearers(client: redis.Redis) -> list[int]:
-    """How many subscribers each channel has, in ascending order."""
+    """Return the subscriber counts of all active channels, in ascending order."""
     names = client.pubsub_channels()
     return sorted(count for _, count in client.pubsub_numsub(*names)) if names else []
 
@@ -149,7 +149,7 @@ def test_channels_of_django_reach_all_members_of_a_group(server: Server, layer: 
         owners = [one for one in layers for _ in range(3)]
         for one, channel in zip(owners, channels, strict=True):
             await one.group_add("everybody", channel)
-        if layer is RedisPubSubChannelLayer:  # it does not wait until its subscriptions are there
+        if layer is RedisPubSubChannelLayer:  # this layer does not wait for SUBSCRIBE replies
             with redis.Redis(port=server.port) as client:
                 await come_true(lambda: hearers(client) == [*[1] * len(channels), len(layers)])
         for number in range(20):

@@ -1,4 +1,4 @@
-"""Whoever subscribes hears what redis-server would let it hear, byte for byte."""
+"""Subscribers receive the same messages as with redis-server, byte for byte."""
 
 from __future__ import annotations
 
@@ -62,7 +62,8 @@ SCRIPTS: dict[str, Script] = {
         (1, "PUBLISH a 1"), (1, "SPUBLISH d 1"), (1, "PUBSUB CHANNELS"), (1, "PUBSUB NUMPAT"),
         (0, "GET a"),
     ],
-    # Its worker is asked by CLIENT LIST, so it has closed the connection when PUBLISH counts.
+    # CLIENT LIST waits for every worker, so the connection is closed before PUBLISH counts
+    # receivers.
     "quit": [
         (0, "SUBSCRIBE a"), (0, "QUIT"), (1, "CLIENT LIST TYPE master"), (1, "PUBLISH a 1"),
     ],
@@ -168,7 +169,10 @@ EVENTS: dict[str, tuple[str, Script]] = {
 
 
 def messages(heard: dict[int, bytes]) -> dict[int, list[bytes]]:
-    """What was heard, in no order: there is one for each key, and not over several shards."""
+    """Split each listener's bytes into messages, and sort them.
+
+    Keyspace events are ordered for each key, but not across shards.
+    """
     found = {}
     for listener, data in heard.items():
         splitter = ReplySplitter()
@@ -253,7 +257,7 @@ def test_shard_channels_follow_their_slots(server_pool: ServerPool) -> None:
 
 @pytest.mark.usefixtures("ours_only")
 def test_a_node_tells_of_its_own_keys_only(server_pool: ServerPool) -> None:
-    """As in a Redis Cluster, where a client that wants all subscribes at each node."""
+    """As in Redis Cluster, a client that wants all events must subscribe at every node."""
     ours = server_pool.get(Configuration(shards=3, workers=2, extra=("--cluster-enabled", "yes")))
     with ours.client() as client, ours.client() as everywhere, contextlib.ExitStack() as stack:
         client.call("CONFIG", "SET", "notify-keyspace-events", "E$")
@@ -280,7 +284,7 @@ def test_a_node_tells_of_its_own_keys_only(server_pool: ServerPool) -> None:
 
 
 def shout(client: RespClient, message: str) -> int:
-    """Publish until a shard that has died is there again; how many have received it."""
+    """Publish `message`, retrying while a shard is down, and return the number of receivers."""
     for _ in attempts(10):
         reply = client.call("PUBLISH", "a", message)
         if reply.startswith(b":"):
@@ -306,7 +310,7 @@ def test_subscriptions_outlive_a_shard_and_end_with_their_worker(
         for shard, pid in ours.shard_pids().items():
             os.kill(pid, signal.SIGKILL)
             with ours.client() as client:
-                client.call("DBSIZE")  # answered only once this worker knows of the death
+                client.call("DBSIZE")  # returns only once this worker has noticed the crash
                 for number in range(3):
                     assert shout(client, f"{shard}.{number}") == 12
         sent = [f"{shard}.{number}".encode() for shard in range(2) for number in range(3)]
@@ -315,13 +319,13 @@ def test_subscriptions_outlive_a_shard_and_end_with_their_worker(
         os.kill(ours.worker_pids()[0], signal.SIGKILL)
         lost = sum(not answers_ping(listener) for listener in listeners)
         with ours.client() as client:
-            for _ in attempts(10, pause_seconds=0):  # until the shards know of the death
+            for _ in attempts(10, pause_seconds=0):  # until the shards notice the crash
                 if shout(client, "left") == 12 - lost:
                     break
 
 
 def worker_of_two(ours: Shardis, clients: list[RespClient]) -> tuple[int, list[RespClient]]:
-    """The pid of a worker, and those of the clients that it serves: two at least."""
+    """Find a worker that serves at least two of `clients`. Return its pid and those clients."""
     for pid in ours.worker_pids().values():
         with stopped(pid):
             for client in clients:
@@ -338,13 +342,13 @@ def worker_of_two(ours: Shardis, clients: list[RespClient]) -> tuple[int, list[R
 def test_a_message_is_not_missed_because_a_subscription_is_slow(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """Who has sent SUBSCRIBE hears what is published later, as with one process; and no more."""
+    """As in Redis, a client gets exactly the messages published after it sent SUBSCRIBE."""
     ours = own_server(shards=3, workers=2)
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(ours.client(resp=2 + n % 2)) for n in range(12)]
         pid, slow = worker_of_two(ours, clients)
         with stopped(pid):
-            quick = stack.enter_context(ours.client())  # the other worker's
+            quick = stack.enter_context(ours.client())  # served by the other worker
             for number, client in enumerate(slow):
                 assert quick.call("PUBLISH", f"{number}.a", "early") == b":0\r\n"
                 client.send(encode("PSUBSCRIBE", f"{number}.?", "other"))
@@ -382,7 +386,11 @@ def test_a_client_does_not_hear_what_it_said_before_it_subscribed(
 def test_each_of_several_subscriptions_counts_from_its_own_time(
     own_server: Callable[..., Shardis], transport: str
 ) -> None:
-    """The kernel keeps apart for 40 ms what has come, so a slower attempt shows nothing."""
+    """Each SUBSCRIBE takes effect from the time at which it arrived.
+
+    The kernel keeps separate arrival times only for about 40 ms, so slower attempts prove nothing
+    and are retried.
+    """
     ours = own_server(shards=2, workers=2, transport=transport)
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(ours.client()) for _ in range(4)]
@@ -429,7 +437,7 @@ def test_a_subscriber_that_does_not_read_is_closed_and_holds_up_nobody(ours: Sha
 
 @pytest.mark.usefixtures("ours_only")
 def test_the_publisher_hears_itself_after_its_reply(ours: Shardis) -> None:
-    """As Redis 7.2; 7.0 sends the message first."""
+    """This is the order in Redis 7.2. Redis 7.0 sends the message first."""
     message = b">3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n%d\r\n"
     with ours.client(resp=3) as client:
         client.call("SUBSCRIBE", "a")
@@ -447,7 +455,7 @@ def test_the_publisher_hears_itself_after_its_reply(ours: Shardis) -> None:
 
 @pytest.mark.usefixtures("ours_only")
 def test_who_is_told_of_a_change_finds_it(ours: Shardis) -> None:
-    """A client writes and publishes in one pipeline, over all shards."""
+    """A subscriber must see the writes, on any shard, that were pipelined before the PUBLISH."""
     with ours.client() as client, ours.client() as listener, ours.client() as reader:
         listener.call("SUBSCRIBE", "a")
         for number in range(100):

@@ -1,4 +1,4 @@
-"""Takes both sides of the knobs that random commands and short swarm runs tend to miss."""
+"""Exercise both sides of the thresholds (protocol/knobs.py) that random tests tend to miss."""
 
 import json
 

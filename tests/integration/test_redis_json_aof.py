@@ -1,4 +1,7 @@
-"""Only an import replays an AOF of Redis with the JSON path rules of its base file's version."""
+"""An imported Redis AOF is replayed with the JSON path rules of the version that wrote it.
+
+The version comes from the base file. Any other load follows the rules of shardis 0.2.0.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ from tests.support.shard import call_in
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 MIXED = '{"a":1,"b":[1]}', "JSON.NUMINCRBY k $.*[?(@>0)] 1"
-"""RedisJSON increments both numbers until 2.8.18 and 8.6.1, and then only the second."""
+"""A document and a command. Old RedisJSON increments both numbers, newer only the second.
+
+The fix is in RedisJSON 2.8.18 and Redis 8.6.1, among others (see protocol/json_rules.py).
+"""
 
 
 def write_aof(root, version, document, command, rdb_version=12):
@@ -36,7 +42,7 @@ def imported(directory, key="k"):
 
 
 def loaded(directory):
-    """As by a server, or from a backup."""
+    """Load the AOF as a server or a restore does, not as an import, and return the key `k`."""
     return parse(call_in(load(aof_files(directory))[1], "JSON.GET", "k")).value
 
 

@@ -1,4 +1,4 @@
-"""Changing the key groups of a running server with one shard, and what follows it."""
+"""Changing the key groups of a running single-shard server, then splitting or restarting it."""
 
 from __future__ import annotations
 

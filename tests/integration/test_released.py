@@ -36,7 +36,7 @@ FOLDER = Path(os.environ.get("SHARDIS_RELEASED") or ROOT / "tests" / "data" / "r
 
 
 def untar(archive: Path, *options: str | Path) -> bytes:
-    """Decompress here, because tar would need the xz program."""
+    """Run tar on `archive` and return its output. Python decompresses, so xz is not needed."""
     decompress = lzma.decompress if archive.suffix == ".xz" else gzip.decompress
     return subprocess.check_output(
         ["tar", "xf", "-", *options], input=decompress(archive.read_bytes())
@@ -54,7 +54,7 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 
 class ClusterNode(Shardis):
     def node(self, shard: int = 0) -> Shardis:
-        """There are no shard ports."""
+        """Return the server itself, because a cluster node has no shard ports."""
         return self
 
 

@@ -24,7 +24,7 @@ def assert_finishes(server):
 @pytest.mark.parametrize(("shards", "options"), [(1, ()), (2, ()), (2, LOGGED)])
 def test_saves_rewrites_and_restarts_follow_a_rename(tmp_path, shards, options):
     def rename():
-        """A new directory takes the old name, and must stay empty."""
+        """Rename the data directory. A new directory takes its old name, and must stay empty."""
         nonlocal data
         left.append(data)
         data = data.rename(tmp_path / f"data{len(left)}")

@@ -1,6 +1,6 @@
 """A running server keeps its code when the installed files change or disappear.
 
-It used to import from disk late, so the rollback of a failed upgrade ended the old server too.
+Regression: modules were imported lazily, so rolling back a failed upgrade crashed the old server.
 """
 
 import os
@@ -34,7 +34,7 @@ channel.recv(65536)
 
 
 class Installed(Shardis):
-    """Finds its own packages and all third-party ones only through links in `folder`."""
+    """A server that imports all non-standard packages from `folder`, which holds links to them."""
 
     def __init__(self, folder, *options):
         super().__init__(Configuration(extra=options))

@@ -97,7 +97,7 @@ def replica(shared_replica: Shardis) -> Iterator[Shardis]:
 
 
 class ScriptedPrimary:
-    """Answers the handshake. The test sends everything after it."""
+    """A fake primary that answers the replication handshake. The test sends everything else."""
 
     def __init__(self, replica: Server) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -106,7 +106,7 @@ class ScriptedPrimary:
         assert call(replica, "REPLICAOF", *self.listener.getsockname()) == OK
 
     def accept(self, version_reply: bytes = OK) -> list[bytes]:
-        """Returns the arguments of PSYNC."""
+        """Accept a replica, answer its handshake, and return the arguments of its PSYNC."""
         self.link.close()
         self.link = self.listener.accept()[0]
         self.link.settimeout(PATIENCE_SECONDS)

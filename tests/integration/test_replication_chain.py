@@ -37,7 +37,7 @@ OPTIONS = (
     *("--zset-max-listpack-entries", "0"),
 )
 WRITERS = scaled(1, 3)
-PIPELINES = scaled(40, 100)  # by each writer, around one fault
+PIPELINES = scaled(40, 100)  # per writer, for each fault
 
 
 def report(server: Server, subcommand: str) -> Any:
@@ -93,7 +93,10 @@ FAULTS: dict[str, Callable[[Server, Random], None]] = {
 
 
 def redis_replicates(args: Args) -> bool:
-    """A BITFIELD that fails on overflow still grows its key, which Redis 7.2 does not propagate."""
+    """Return whether Redis 7.2 replicates the command `args` correctly.
+
+    A BITFIELD that fails on overflow still grows its key, but Redis does not propagate that.
+    """
     return not {b"BITFIELD", b"FAIL"} <= {arg.upper() for arg in args}
 
 
@@ -104,7 +107,7 @@ def random_writes(draw: Draw, primary: Server) -> Iterator[list[Args]]:
 
 
 def counting(done: threading.Event) -> Iterator[list[Args]]:
-    """Writes for as long as a fault lasts. Losing or repeating any of them changes the digest."""
+    """Yield INCR pipelines until `done` is set. Losing or repeating one changes the digest."""
     keys = itertools.cycle(b"count:%d" % number for number in range(100))
     while not done.wait(0.002):
         first, *queued = ([b"INCR", next(keys)] for _ in range(3))
@@ -129,7 +132,7 @@ class Chain:
         self.markers = itertools.count()
 
     def connect(self) -> None:
-        """Link the servers from the head on, and wait until a write reaches the last one."""
+        """Chain the servers, starting at `head`, and wait until a write reaches the last one."""
         servers = self.servers[self.head :]
         until(lambda: call(servers[0], "REPLICAOF", "NO", "ONE").startswith(b"+OK"))
         for primary, replica in itertools.pairwise(servers):
@@ -150,7 +153,7 @@ class Chain:
 
     def verify(self) -> None:
         self.connect()
-        with contextlib.suppress(AssertionError):  # keys with a short TTL take a moment to go
+        with contextlib.suppress(AssertionError):  # keys with a short TTL need time to expire
             until(lambda: len(set(self.contents())) == 1)
             return
         pytest.fail(f"{self.contents()}: {self.differing_keys()}")

@@ -1,4 +1,4 @@
-"""What a Redis replica gets from a primary whose shards are used and changed one by one."""
+"""The stream that a Redis replica gets when shards are written to through their own ports."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def pair() -> Iterator[tuple[Shardis, Server]]:
 
 @pytest.fixture
 def primary(pair: tuple[Shardis, Server]) -> Iterator[Shardis]:
-    """Afterwards the replica must have the same data, without an error or a full sync."""
+    """An empty primary. After the test, its replica must match, with no error or full sync."""
     primary, replica = pair
     primary.flush()
     replid = info(primary)["master_replid"]
@@ -83,7 +83,7 @@ def test_writes_at_shard_ports_keep_their_order_while_the_replicator_is_stopped(
         primary.node(2).client(PATIENCE_SECONDS) as second,
     ):
         with stopped(pid_of(primary, "replicator")):
-            for _ in range(5):  # more than the rings hold
+            for _ in range(5):  # more than the shards' ring buffers hold
                 assert second.call("SET", OTHER, "x" * 600_000) == OK
                 first.pipeline([("MULTI",), ("INCR", TAG), ("EXEC",)])
             second.call("DEL", OTHER)

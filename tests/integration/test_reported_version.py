@@ -120,7 +120,10 @@ def test_rehashing_is_reported(own_server: Callable[..., Shardis]) -> None:
     )
 
     def table_sizes() -> list[int]:
-        """In units of 4096 buckets, followed by the number of tables being rehashed."""
+        """Return the size of all tables and of those being rehashed, and the number rehashing.
+
+        The sizes are in units of 4096 buckets.
+        """
         flat = ask(client, "MEMORY", "STATS")
         tables, old, count = (int(flat[flat.index(name.encode()) + 1]) for name in names)
         return [tables // (8 * 4096), old // (8 * 4096), count]
@@ -164,7 +167,7 @@ def test_field_ttls_with_a_replica_are_logged(
 def test_field_ttls_are_not_logged_for_a_backlog_without_replicas(
     own_server: Callable[..., Shardis], redis8: Oracle
 ) -> None:
-    """As after a migration. The warning comes only once, so it must wait for a replica."""
+    """A migration leaves such a backlog. The warning is logged once, so it waits for a replica."""
     server = own_server(extra=("--repl-diskless-sync-delay", "0"))
     with server.client(60) as client, redis8.client(60) as replica:
         try:
@@ -242,7 +245,7 @@ def test_scripts_of_eval_are_evicted_as_in_redis(shardis: Shardis, keys: tuple[s
             digests = evaluate_many(client, range(500), *keys)
             ask(client, "EVALSHA", digests[0], len(keys), *keys)
             evaluate_many(client, range(1, 2), *keys)
-            ask(client, "SCRIPT", "EXISTS", digests[2])  # which is no use of it
+            ask(client, "SCRIPT", "EXISTS", digests[2])  # does not count as a use
             evaluate_many(client, range(500, 503), *keys)
             seen = [ask(client, "SCRIPT", "EXISTS", loaded, *digests[:7])]
             seen.append(client.call("EVALSHA", digests[2], len(keys), *keys)[:9])

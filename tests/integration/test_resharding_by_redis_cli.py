@@ -1,4 +1,4 @@
-"""`redis-cli --cluster` moves slots from shard to shard while clients of both kinds write."""
+"""`redis-cli --cluster` moves slots between shards while plain and cluster clients write."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ SHARDS = 3
 CLI_SECONDS_MAX = 300
 pytestmark = [
     pytest.mark.skipif(shutil.which("redis-cli") is None, reason="no redis-cli in PATH"),
-    pytest.mark.filterwarnings("ignore::ResourceWarning"),  # redis-py leaves it some connections
+    pytest.mark.filterwarnings("ignore::ResourceWarning"),  # redis-py leaks some connections
 ]
 
 
 class ClusterClient:
-    """A cluster-aware client that counts, and knows what it must be answered."""
+    """A cluster-aware client thread that increments counters and checks every reply."""
 
     def __init__(self, server: Shardis) -> None:
         self.server = server
@@ -74,7 +74,7 @@ class ClusterClient:
 
 @pytest.fixture
 def start(own_server: Callable[..., Shardis]) -> Callable[..., Shardis]:
-    """Start servers in cluster mode, which end with the test."""
+    """A function that starts a server in cluster mode, which is stopped after the test."""
 
     def begin(*extra: str) -> Shardis:
         return own_server(shards=SHARDS, workers=2, extra=("--cluster-enabled", "yes", *extra))
@@ -83,7 +83,7 @@ def start(own_server: Callable[..., Shardis]) -> Callable[..., Shardis]:
 
 
 def cluster(server: Shardis, action: str, *words: str) -> str:
-    """What `redis-cli --cluster` says."""
+    """Run `redis-cli --cluster`, assert that it succeeds, and return its output."""
     command = ["redis-cli", "--cluster", action, f"127.0.0.1:{server.port + 1}", *words]
     done = subprocess.run(
         command,
@@ -104,13 +104,13 @@ def ids(server: Shardis) -> list[str]:
 
 
 def node_slots(server: Shardis, index: int) -> int:
-    """How many slots have an owner, as a node knows it."""
+    """Return the number of assigned slots, as node `index` sees it."""
     with server.node(index).client() as node:
         return int(node.call("CLUSTER", "INFO").partition(b"slots_assigned:")[2].split()[0])
 
 
 def slots_of(server: Shardis) -> dict[str, int]:
-    """How many slots each node has."""
+    """Return the number of slots of each node, by node ID."""
     with server.client() as client:
         text = client.call("CLUSTER", "NODES").decode()
     found = {}
@@ -150,7 +150,7 @@ def test_clients_notice_nothing(start, extra: tuple[str, ...]) -> None:
 
 
 def open_slot(server: Shardis, number: int) -> None:
-    """As redis-cli does that moves a slot from the first node to the second one."""
+    """Mark slot `number` as migrating from the first node to the second, as redis-cli does."""
     source, target, _ = ids(server)
     with server.node(0).client() as gives, server.node(1).client() as takes:
         assert takes.call("CLUSTER", "SETSLOT", number, "IMPORTING", source) == b"+OK\r\n"
@@ -188,7 +188,7 @@ def test_an_open_slot_keeps_its_keys_when_the_server_dies(
             assert client.call("GET", key) == b"$%d\r\n%b\r\n" % (len(key), key.encode())
         assert client.call("DBSIZE") == b":21\r\n"
         with server.node(0).client() as source:
-            if extra:  # else all keys were loaded by the owner
+            if extra:  # from an RDB, the slot's owner loads all of its keys
                 name = ids(server)[1]
                 refused = source.call("CLUSTER", "SETSLOT", number, "NODE", name)
                 assert refused.startswith(b"-ERR Can't assign")
@@ -206,13 +206,13 @@ KEYS = [f"{TAG}{key}" for key in range(200)]
 
 
 def migrate(server: Shardis, keys: list[str]) -> bytes:
-    """Bring keys from the first node to the second one."""
+    """MIGRATE `keys` from the first node to the second, and return the reply."""
     with server.node(0).client(60) as source:
         return source.call("MIGRATE", "127.0.0.1", server.port + 2, "", 0, 30_000, "KEYS", *keys)
 
 
 def missing(client: RespClient, keys: list[str] = KEYS) -> list[str]:
-    """The keys that a plain client does not find."""
+    """Return the `keys` that a plain client cannot read with the expected value."""
     reply = parse(client.call("MGET", *keys))
     if not isinstance(reply.value, list):  # a shard is down
         return keys
@@ -261,14 +261,14 @@ def test_fix_covers_what_a_node_has_dropped(start) -> None:
         assert not missing(client)
         cluster(server, "fix")
         while any(node_slots(server, one) < SLOTS for one in range(SHARDS)):
-            time.sleep(0.01)  # they move to the node that redis-cli has chosen, after its EXEC
+            time.sleep(0.01)  # after redis-cli's EXEC, the slots still have to move
         assert "[OK] All 16384 slots covered" in cluster(server, "check")
         assert node.call("GET", KEYS[0]).endswith(KEYS[0].encode() + b"\r\n")
         assert not missing(client)
 
 
 def test_a_key_is_at_one_place_whoever_dies_while_it_moves(start) -> None:
-    """MIGRATE as RESTORE there and DEL here left it at both."""
+    """Regression: a crash between MIGRATE's RESTORE and its DEL left the key on both shards."""
     server = start("--appendonly", "yes")
     chance = Random(5)
     number = slot(TAG[1:-1].encode())
@@ -311,7 +311,7 @@ def test_a_node_that_loads_an_old_snapshot_leaves_out_what_has_gone(start) -> No
 
 
 def test_the_target_of_an_open_slot_comes_back_with_what_was_saved(start) -> None:
-    """It loaded the keys of its own slots alone, and those that had moved there were lost."""
+    """Regression: the importing shard loaded only its own slots, and lost the migrated keys."""
     server = start()
     before, after, stays = KEYS[:3]
     with server.client(60) as client:

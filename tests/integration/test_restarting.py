@@ -1,4 +1,4 @@
-"""Processes are restarted on purpose, and clients that connect again once notice nothing."""
+"""Planned restarts of workers and shards. Clients that reconnect once notice nothing."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def begin(server: Shardis, grace: int, *names: str) -> None:
 
 
 def wait_for_epoch(server: Shardis, name: str, epoch: int) -> None:
-    """Return when a process is in its so-manieth life."""
+    """Wait until the process `name` is up with the given `epoch`, which counts its starts."""
     wanted = f"state=up,pid=[0-9]+,epoch={epoch},"
     until(
         lambda: re.search(f"{name}:{wanted}", server.info("everything")),
@@ -96,7 +96,7 @@ def test_clients_of_a_worker_have_time_to_end_what_they_have_begun(own_server) -
         while b"blocked_clients:1" not in idle.call("INFO", "clients"):
             time.sleep(0.001)
         begin(server, 3600, "worker 0")
-        with server.client() as client:  # whoever comes is served while somebody waits
+        with server.client() as client:  # new clients are served during the grace period
             client.call("RPUSH", "queue", "x", "y")
         assert waits.read_reply() == b"*2\r\n$5\r\nqueue\r\n$1\r\nx\r\n"
         assert (waits.read_to_end(), idle.read_to_end()) == (b"", b"")
@@ -118,7 +118,7 @@ def test_nothing_is_taken_for_clients_that_are_cut_off(own_server) -> None:
         while b"blocked_clients:8" not in client.call("INFO", "clients"):
             time.sleep(0.001)
         job = as_json(server, "restart", "workers", "--grace", "0")
-        # shardctl may be one of them, if it has connected just then.
+        # shardctl itself may count as a late client, if it had just connected.
         assert sum(one["late_clients"] for one in job["done"]) in (8, 9)
         assert {one.read_to_end() for one in waiting} == {b""}
     with server.client() as client:
@@ -179,7 +179,10 @@ def test_clients_of_a_shards_own_port_lose_nothing(own_server) -> None:
 
 
 def restart_during(server: Shardis, job: tuple[str, ...], *meanwhile: tuple[str, ...]) -> dict:
-    """Restart shard 0 while a background job is held up, and return the finished restart job."""
+    """Restart shard 0 while the background `job` is slowed down, and return the restart's status.
+
+    The commands in `meanwhile` run while the restart is waiting.
+    """
     with server.client(PATIENCE_SECONDS) as client:
 
         def restart() -> dict:
@@ -228,7 +231,7 @@ def test_a_shard_is_not_restarted_if_the_initial_rewrite_fails(
 
 
 def test_the_aof_cannot_be_switched_off_under_a_restarting_shard(own_server) -> None:
-    """Its successor would look for a snapshot, and start empty."""
+    """Otherwise the new shard process would look for a snapshot, and start empty."""
     server = own_server(shards=1, workers=1, extra=LOGGED)
     switch_off = ("CONFIG", "SET", "appendonly", "no")
     with server.client(PATIENCE_SECONDS) as client:

@@ -1,4 +1,4 @@
-"""The router's event loop never waits for the disk while it serves."""
+"""The router's event loop never blocks on the disk while the server is running."""
 
 import os
 import signal
@@ -110,7 +110,7 @@ def test_a_second_interrupt_ends_a_server_whose_final_save_hangs(disk, tmp_path)
 
 
 def overlap(disk, server, first, second):
-    """Send the second command while the first is writing the config file."""
+    """Send the command `second` while the command `first` is stuck writing the config file."""
     with server.client(60) as one, server.client(60) as other:
         with disk.hung("shardis.conf"):
             one.send(encode(*first.split()))

@@ -1,8 +1,8 @@
-"""Clients that send nonsense, stop halfway, never read, or leave without a word.
+"""Clients that send garbage, stop halfway, never read, or disconnect abruptly.
 
-Replies to nonsense are compared with redis-server's, up to and including the end of the
-connection. A case never sends more after an error than a server has read when it finds it:
-bytes left unread would turn the error into a reset.
+Replies to garbage are compared with redis-server's, including whether the connection is closed.
+Each input is small enough that a server has read all of it when it finds the error. Unread bytes
+would turn the error reply into a connection reset.
 """
 
 from __future__ import annotations
@@ -72,7 +72,11 @@ HARMLESS = {
 
 
 def answer(server: Server, data: bytes, *, cut: int = 0, end: bool) -> tuple[bytes, bool]:
-    """All bytes the server sends, and whether it closed; `end` shuts our side down after data."""
+    """Send `data`, and return all bytes received and whether the server closed the connection.
+
+    A nonzero `cut` splits the data into two writes at that offset. With `end`, the client
+    half-closes the connection after sending.
+    """
     with server.client(timeout=5.0) as client:
         client.send(data[:cut])
         if cut:
@@ -81,7 +85,7 @@ def answer(server: Server, data: bytes, *, cut: int = 0, end: bool) -> tuple[byt
         if end:
             client.end_sending()
             return client.read_to_end(), True
-        # A connection that ends stops the wait; one that stays open is given a while.
+        # Read until the server closes the connection or stays silent for a while.
         replies = client.read_until_quiet(3.0)
         return replies, client.closed
 
@@ -99,7 +103,7 @@ def test_a_protocol_error_is_told_and_ends_the_connection(
 
 @pytest.mark.parametrize("data", HARMLESS.values(), ids=HARMLESS)
 def test_odd_input_is_answered_as_by_redis(data: bytes, shardis: Shardis, oracle: Oracle) -> None:
-    """Our side is shut down after the input: all that can be answered is, then the end comes."""
+    """The client half-closes after the input. The server answers what it can, then closes."""
     expected = answer(oracle, data, end=True)
     assert answer(shardis, data, end=True) == expected
     assert answer(shardis, data, cut=len(data) // 2, end=True) == expected
@@ -112,7 +116,7 @@ def test_random_bytes_are_answered_as_by_redis(seed: int, shardis: Shardis, orac
 
 
 def nonsense(seed: int) -> bytes:
-    """Bytes from noise to nearly right, below what a server reads at once."""
+    """Return anything from random noise to nearly valid RESP, small enough for a single read."""
     draw = random.Random(seed)
     kind = seed % 4
     if kind == 0:
@@ -197,18 +201,19 @@ def test_a_slow_reader_that_leaves_is_forgotten(shardis: Shardis) -> None:
 ROUNDS = scaled(4, 10)
 CONNECTIONS = 1000 * ROUNDS
 BATCH = 100
-# The stand-in is so small that what its allocator keeps for a while is a large part of it.
+# A stand-in server (SHARDIS_TEST_COMMAND) is so small that its allocator's cache is a large part of
+# its RSS.
 RSS_SLACK_BYTES = (16 if uses_stand_in() else 1) << 20
 
 
 def test_thousands_of_dropped_connections_leave_nothing_behind(
     server_pool: ServerPool,
 ) -> None:
-    """Each round opens and drops a thousand, in five rude ways; round 1 warms up."""
+    """Each round opens many connections and drops them in five ways. The first is a warm-up."""
     server = server_pool.get(Configuration(shards=2, workers=2))
     draw = random.Random(1)
     after: list[int] = []
-    # A handshake costs both ends 100 times what a plain connection does.
+    # A TLS handshake costs 100 times as much as a plain connection.
     connections = CONNECTIONS // 10 if server_pool.transport == "tls" else CONNECTIONS
     for _ in range(ROUNDS):
         for _ in range(connections // ROUNDS // BATCH):

@@ -1,6 +1,6 @@
-"""What is saved comes back: at the end and the start, by request and by save points.
+"""RDB snapshots: saving at shutdown, on request and at save points, and loading at startup.
 
-The number of shards may be another one then.
+The number of shards may change between the save and the load.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from tests.support.shardctl import shardctl
 pytestmark = pytest.mark.skipif(uses_stand_in(), reason="it is about our processes and files")
 
 WAIT_SECONDS = 20.0
-NEVER = "86400 1"  # a save point that is never reached: data are saved at the end
+NEVER = "86400 1"  # a save point that is never reached, so the server saves only at shutdown
 
 
 class Machine:
-    """One directory, and servers started on it one after the other."""
+    """A data directory on which servers are started one after another."""
 
     def __init__(self) -> None:
         self.server = Shardis()
@@ -68,7 +68,7 @@ def field(server: Shardis, name: str) -> str:
 
 
 def fill(client: RespClient) -> bytes:
-    """Keys of all types in two databases; their digest."""
+    """Write keys of the core types to two databases, and return the digest."""
     assert client.call("DEBUG", "POPULATE", "500") == b"+OK\r\n"
     for number in range(20):
         client.call("RPUSH", f"list{number}", *map(str, range(number + 1)))
@@ -126,7 +126,7 @@ def test_a_shard_that_dies_comes_back_with_its_last_snapshot(machine: Machine, s
 
 @pytest.mark.parametrize("shards", [1, 3])
 def test_a_save_shows_one_moment_of_all_shards(machine: Machine, shards: int) -> None:
-    """Each MSET gives all keys the same number; a file with two of them was cut through one."""
+    """Each MSET sets all keys to one number, so a snapshot with two numbers has a torn MSET."""
     keys = [f"k{number}" for number in range(12)]
     with machine.start(shards, save="") as client:
         client.call("DEBUG", "POPULATE", "20000")
@@ -230,7 +230,7 @@ def test_writes_are_refused_while_nothing_can_be_saved(machine: Machine, shards:
         for command in (("SET", "a", "3"), ("MSET", "a", "3", "b", "3"), ("PING",)):
             assert client.call(*command).startswith(b"-MISCONF Redis is configured to save RDB")
         assert client.call("GET", "a") == b"$1\r\n2\r\n"
-        for keys in (("a",), ("a", "b")):  # in a shard, and maybe over two
+        for keys in (("a",), ("a", "b")):  # a single-shard script, and a possibly cross-shard one
             for script, reply in (
                 ("return redis.call('GET', 'a')", b"$1\r\n2\r\n"),
                 ("return redis.call('SET', 'a', 3)", b"-MISCONF"),
@@ -309,7 +309,7 @@ def test_what_is_exported_is_one_file_that_any_server_imports(
 def test_flushall_is_answered_when_no_start_brings_back_the_data(
     machine: Machine, shards: int
 ) -> None:
-    """A kill within the next quarter of a second brought them back."""
+    """Regression: a kill within 250 ms of FLUSHALL's reply brought the data back."""
     ways = (
         [("FLUSHALL",)],
         [("MULTI",), ("FLUSHALL",), ("SET", "a", 1), ("EXEC",)],
@@ -329,7 +329,7 @@ def test_flushall_is_answered_when_no_start_brings_back_the_data(
 
 @pytest.mark.parametrize("save", ["", NEVER])
 def test_flushall_ends_a_save_in_the_background(machine: Machine, save: str) -> None:
-    """What it would write is gone; with save points an empty file takes its place."""
+    """The save's data is obsolete. With save points, an empty snapshot is written instead."""
     path = machine.directory / "dump.rdb"
     with machine.start(1, save=save) as client:
         client.call("DEBUG", "POPULATE", "100")
@@ -377,7 +377,7 @@ def test_a_save_ends_in_the_directory_where_it_began(
             ignoring=(),
         )
         assert field(machine.server, "rdb_last_bgsave_status") == "ok"
-        for pid in machine.server.shard_pids().values():  # they find it where it is
+        for pid in machine.server.shard_pids().values():  # they must load from the old directory
             os.kill(pid, signal.SIGKILL)
         until(lambda: client.call("DEBUG", "DIGEST") == digest, WAIT_SECONDS, ignoring=())
     assert not list(tmp_path.iterdir())
@@ -387,7 +387,7 @@ def test_a_save_ends_in_the_directory_where_it_began(
 
 
 def test_a_save_fails_if_a_file_of_it_is_deleted(machine: Machine) -> None:
-    """It would be one moment of some shards, and an earlier one of the others."""
+    """Otherwise the snapshot would mix new files of some shards with older files of others."""
     with machine.start(3, save="") as client:
         digest = fill(client)
         assert client.call("SAVE") == b"+OK\r\n"
@@ -408,7 +408,7 @@ def test_a_save_fails_if_a_file_of_it_is_deleted(machine: Machine) -> None:
 
 
 def test_who_gives_up_a_save_does_not_wait_for_a_slow_disk(machine: Machine) -> None:
-    """The disk is a pipe that nobody reads. Twice, as one who gives up may be impatient."""
+    """An unread FIFO simulates the slow disk. FLUSHALL cancels the save, twice in a row."""
     with machine.start(1, save="") as client:
         (pid,) = machine.server.shard_pids().values()
         path = machine.directory / f"temp-{pid}.rdb"
@@ -419,7 +419,7 @@ def test_who_gives_up_a_save_does_not_wait_for_a_slow_disk(machine: Machine) -> 
             assert client.call("BGSAVE") == b"+Background saving started\r\n"
             until(
                 lambda: bool(select.select([disk], [], [], 0)[0]), WAIT_SECONDS, ignoring=()
-            )  # the shard's thread writes
+            )  # until the shard's thread is writing
             for _ in range(2):
                 assert client.call("FLUSHALL") == b"+OK\r\n"
                 assert client.call("SET", "b", "1") == b"+OK\r\n"

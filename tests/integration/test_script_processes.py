@@ -1,4 +1,4 @@
-"""Scripts and functions when a process dies, waits or runs for long; with one shard and several."""
+"""Scripts and functions that run for a long time, or whose process dies or stalls."""
 
 from __future__ import annotations
 
@@ -31,11 +31,12 @@ def key_in(shard: int) -> str:
 
 
 def await_reply(server: Server, answer: bytes, *call: str | int) -> None:
-    """Ask again and again, by new connections, until the answer begins so."""
+    """Repeat `call`, on a new connection each time, until its reply starts with `answer`."""
     replies = []
 
     def has_answered() -> bool:
-        with server.client(timeout=1.0) as client:  # what comes too early waits for the script
+        # A command that arrives before the busy threshold waits for the script, so time out.
+        with server.client(timeout=1.0) as client:
             replies.append(client.call(*call))
         return replies[-1].startswith(answer)
 
@@ -44,7 +45,7 @@ def await_reply(server: Server, answer: bytes, *call: str | int) -> None:
 
 @pytest.fixture
 def lone() -> Iterator[Shardis]:
-    """A server of its own: processes of it are killed."""
+    """A private server, for tests that kill its processes."""
     options = ("--busy-reply-threshold", "50", "--save", "", "--shutdown-timeout", "60")
     server = Shardis(Configuration(shards=SHARDS, extra=options))
     server.start()
@@ -56,7 +57,7 @@ def lone() -> Iterator[Shardis]:
 def test_what_a_script_has_done_is_undone_when_its_worker_dies(
     lone: Shardis, declared: bool
 ) -> None:
-    """It has changed a key in each shard."""
+    """The script has changed a key on every shard when the worker is killed."""
     keys = [key_in(shard) for shard in range(SHARDS)]
     workers = lone.worker_pids()
     with lone.client() as client:
@@ -70,7 +71,7 @@ def test_what_a_script_has_done_is_undone_when_its_worker_dies(
     with lone.client() as client:
         client.send(encode("EVAL", script, len(keys) if declared else 0, *keys))
         await_reply(lone, b"-UNKILLABLE", "SCRIPT", "KILL")
-        time.sleep(0.1)  # it may be at its first key yet; any moment will do
+        time.sleep(0.1)  # it may still be at its first key; any moment will do
         for pid in workers.values():  # either may be running the script
             os.kill(pid, signal.SIGKILL)
     for key in keys:
@@ -106,7 +107,7 @@ def test_shutdown_nosave_ends_a_script_that_can_not_be_killed(
         await_reply(lone, b"-UNKILLABLE", "SCRIPT", "KILL")
         with lone.client() as other:
             other.send(encode("SHUTDOWN", "NOSAVE"))
-            # without an end to the script it would take a minute
+            # If the script were not aborted, shutdown would take a minute.
             until(lambda: lone.ended, SECONDS_MAX, ignoring=())
 
 
@@ -169,7 +170,7 @@ def test_scripts_call_what_the_router_answers(server: Shardis) -> None:
 
 
 def test_a_pipeline_of_scripts_is_answered_to_its_end(server: Shardis) -> None:
-    """Also where one needs another shard, and the client has closed its side meanwhile."""
+    """This holds even if a script needs another shard, and the client has half-closed."""
     here, there = key_in(0), key_in(SHARDS - 1)
     declared = "return redis.call('INCR', KEYS[1])"
     undeclared = "redis.call('SET', ARGV[1], 'x') return redis.call('INCR', KEYS[1])"
@@ -198,7 +199,7 @@ def test_a_pipeline_of_scripts_is_answered_to_its_end(server: Shardis) -> None:
         )
 
 
-ALL_SHARDS = (  # what needs all, or tells all
+ALL_SHARDS = (  # commands that lock or notify every shard
     ("DBSIZE",),
     ("FLUSHALL",),
     ("KEYS", "*"),
@@ -223,7 +224,10 @@ def end_script(server: Server) -> None:
 def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
     server_pool: ServerPool, workers: int
 ) -> None:
-    """What needed it had locked all other shards until then, even if its client had gone."""
+    """Regression: a command that waited for the busy shard kept all other shards locked.
+
+    It did so even after its client had disconnected.
+    """
     options = ("--busy-reply-threshold", "1500")
     server = server_pool.get(Configuration(shards=SHARDS, workers=workers, extra=options))
     stuck_key, key = key_in(0), key_in(1)
@@ -251,7 +255,7 @@ def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
         assert multi.call("SET", stuck_key, 1) == b"+QUEUED\r\n"
         for client, call in zip(waiting, early, strict=True):
             client.send(encode(*call))
-        for client in waiting:  # they had come before the threshold
+        for client in waiting:  # these arrived before the busy threshold
             assert client.read_reply().startswith(b"-BUSY")
         assert multi.call("EXEC").startswith(b"-EXECABORT Transaction discarded because of: BUSY")
         for call in (*several, *ALL_SHARDS):
@@ -268,7 +272,7 @@ def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
         with server.client() as client:
             assert client.call("SCRIPT", "KILL") == b"+OK\r\n"
             assert stuck.read_reply().startswith(b"-ERR Script killed")
-            assert patient.read_reply().endswith(b"$7\r\nelement\r\n")  # it has only waited on
+            assert patient.read_reply().endswith(b"$7\r\nelement\r\n")  # it stayed blocked
             assert client.call("DBSIZE") == b":1\r\n"
             assert client.call("MSET", stuck_key, 1, key, 1) == b"+OK\r\n"
 
@@ -276,7 +280,7 @@ def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
 def test_a_long_script_over_several_shards_keeps_nobody_from_other_keys(
     server_pool: ServerPool,
 ) -> None:
-    """A command that waited for its keys had locked all others meanwhile."""
+    """Regression: a command that waited for the script's keys kept all other keys locked."""
     options = ("--busy-reply-threshold", "1500")
     server = server_pool.get(Configuration(shards=SHARDS, extra=options))
     names = (f"{{{key_in(shard)}}}other" for shard in range(SHARDS))
@@ -298,7 +302,8 @@ def test_a_client_waits_for_its_own_slow_script(own_server, shards: int) -> None
     server = own_server(shards=shards, workers=1, extra=("--busy-reply-threshold", "20"))
     script = "EVAL", "while ARGV[1] do end", 1, "a"
     with server.client() as client:
-        client.pipeline([script] * 3)  # so that it is known to be confined
+        # Teach the server that the script uses only its declared keys.
+        client.pipeline([script] * 3)
         client.send(encode(*script, "forever") + encode("INCR", "a"))
         await_reply(server, b"-BUSY", "GET", "a")
         client.send(encode("INCR", "a") + encode("PING"))

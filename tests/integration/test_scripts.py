@@ -1,12 +1,12 @@
-"""EVAL answers what redis-server does, byte for byte, value for value and error for error.
+"""EVAL's replies and errors are the same as redis-server's, byte for byte.
 
-Each line of tests/data/scripts is a script, which runs on both servers, in RESP2 and RESP3. Its
-keys and arguments stand in front of it: `% keys ; arguments %`. `C` is short for redis.call. Those
-of functions.txt are commands.
+Each line of the files in tests/data/scripts is a script, which runs on both servers, in RESP2 and
+RESP3. A prefix `% keys ; arguments %` gives its keys and arguments, and `C` is short for
+redis.call. The lines of functions.txt are commands instead.
 
-Where Redis 7.0 answers otherwise than 7.2, tests/data/scripts-7.2.json has what 7.2 says. To write
-it anew after a change of the scripts: `python -m tests.integration.test_scripts`, with a
-redis-server 7.0 in PATH and SHARDIS_ORACLE naming one of 7.2.
+Where Redis 7.0 and 7.2 differ, tests/data/scripts-7.2.json has the replies of 7.2. To regenerate it
+after changing the scripts, run `python -m tests.integration.test_scripts`, with redis-server 7.0 in
+PATH and SHARDIS_ORACLE set to a 7.2 binary.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ from tests.support.patience import attempts
 from tests.support.resp_client import encode, parse
 from tests.support.servers import ROOT, Configuration, Oracle, Server, Shardis
 
-# What a script does to the interpreter is gone for the next one. Redis 7.2 answers nothing but
-# "error in error handling" after the first of these, and loses the methods of strings by the third.
+# A script's changes to the interpreter must not affect the next script. In Redis 7.2, every script
+# after the first of these fails with "error in error handling", and the third removes the string
+# methods.
 TRACES = (
     ("setfenv(0, {redis={}}) return 1", b":1\r\n"),
     ("return loadstring('return type(redis.call)')()", b"$8\r\nfunction\r\n"),
@@ -76,7 +77,7 @@ Answers = dict[str, bytes]
 
 
 def play_scripts(server: Server, group: str, resp: int) -> Answers:
-    """What a server answers to all scripts of a group."""
+    """Run every script of `group` with EVAL and EVAL_RO, and return the replies by call."""
     answers = {}
     with server.client(resp=resp) as client:
         client.call("FLUSHALL")
@@ -89,7 +90,7 @@ def play_scripts(server: Server, group: str, resp: int) -> Answers:
 
 
 def play_commands(server: Server, resp: int) -> Answers:
-    """What a server answers to the commands of functions.txt, by number and text."""
+    """Run the commands in functions.txt, and return the replies by command number and text."""
     answers = {}
     with server.client(resp=resp) as client:
         client.call("FLUSHALL")
@@ -128,7 +129,10 @@ def test_what_a_script_does_to_the_interpreter_is_gone_after_it(shardis: Server)
 
 
 def counted(server: Server, script: str) -> set[str]:
-    """What INFO says of the calls and errors of a script; with three shards, it needs several."""
+    """Run `script`, and return the resulting commandstats and errorstats lines, without times.
+
+    With three shards, the keys a, b and c are on different shards.
+    """
     with server.client() as client:
         client.call("FLUSHALL")
         client.call("MSET", "a", "x", "b", "y", "c", "1")
@@ -155,7 +159,7 @@ def test_what_a_script_calls_is_counted(shardis: Server, oracle: Server, script:
 
 
 def slow_calls(server: Server, script: str) -> list[bytes]:
-    """The commands in the slow log after a script, without their arguments."""
+    """Run `script` with every command logged, and return the command names in the slow log."""
     with server.client() as client:
         client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
         client.call("SLOWLOG", "RESET")
@@ -201,21 +205,21 @@ EVERYWHERE = "return redis.call('DBSIZE') * 0"
 
 
 def test_a_script_that_needs_another_shard_is_one_command_all_the_same(shardis: Server) -> None:
-    """It is tried in the shard of its keys, and then runs elsewhere."""
+    """The script is first tried on the shard of its declared keys, then rerun across shards."""
     with shardis.client(resp=3) as client, shardis.client(resp=3) as other:
         client.call("FLUSHALL")
         client.call("MSET", *[word for number in range(20) for word in (f"key:{number}", 1)])
         scan = "local n, at = 0, '0' repeat local found = redis.call('SCAN', at)"
         scan += " n, at = n + #found[2], found[1] until at == '0' return n"
         assert client.call("EVAL", scan, 0) == b":20\r\n"
-        # Nobody who tracks or watches what it has changed there is told in its place.
+        # The first attempt's write is rolled back, also when another client tracks the key.
         other.call("CLIENT", "TRACKING", "ON")
         other.call("GET", "a")
         for turn in range(2):
             changed = f"--{turn}\nredis.call('INCR', KEYS[1]) {EVERYWHERE}"
             assert client.call("EVAL", changed, 1, "a") == b":0\r\n"
         assert client.call("GET", "a") == b"$1\r\n2\r\n"
-        # What was said about the next command holds for it.
+        # CLIENT REPLY SKIP still applies to the script when it is rerun.
         for turn in range(3):
             words = [["CLIENT", "REPLY", "SKIP"], ["EVAL", f"--{turn}\n{EVERYWHERE}", 1, "b"]]
             client.send(b"".join(encode(*command) for command in [*words, ["PING"]]))
@@ -242,7 +246,7 @@ def test_commands_on_scripts_and_functions_answer_as_those_of_redis(
     compare(play_commands(shardis, resp), play_commands(oracle, resp), resp)
 
 
-# With several shards most are rehearsed, with keys that turn out to be needed; some can't be.
+# With several shards, most of these run speculatively to discover their keys. Some cannot.
 PIPELINED = (
     "return redis.call('INCR', KEYS[1])",
     "return redis.call('INCR', KEYS[1])",
@@ -316,7 +320,7 @@ def test_what_scripts_call_is_counted_as_by_redis(
 
 
 def until_busy(server: Server) -> None:
-    """Until a script runs beyond the threshold. A command that comes before waits for its end."""
+    """Wait until the server replies BUSY. Earlier commands block, so each has a short timeout."""
     answer = b""
     for _ in attempts(30, "no BUSY", pause_seconds=0):
         if answer.startswith(b"-BUSY"):
@@ -327,7 +331,7 @@ def until_busy(server: Server) -> None:
 
 @pytest.fixture(params=[1, 3], ids=["one-shard", "three-shards"])
 def impatient(request: pytest.FixtureRequest) -> Iterator[Server]:
-    """A server of its own: a script that nothing can end is left in it."""
+    """A private server with a low busy threshold, for tests that leave an unkillable script."""
     options = ("--busy-reply-threshold", "100")
     server = Shardis(Configuration(shards=request.param, extra=options)).start()
     yield server
@@ -403,7 +407,7 @@ def test_a_transaction_can_ask_all_shards_for_a_script_and_a_digest(shardis: Ser
 
 
 def record() -> None:
-    """Write down what Redis 7.2 answers otherwise than 7.0."""
+    """Write the replies in which Redis 7.2 differs from 7.0 to RECORD."""
     newer = Oracle()
     older = Oracle()
     older.binary = "redis-server"

@@ -29,7 +29,7 @@ SLOTS_BY_KEY = {"b": "0 5460", "c": "5461 10922", "a": "10923 16383"}
 
 
 def tls_settings(directory, name):
-    """A certificate of the test CA for this name alone."""
+    """Issue a certificate for `name` only, and return the CONFIG SET that installs it."""
     files, crt, key = certificates.certificates(), directory / "crt", directory / "key"
     command = (
         f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -noenc -keyout {key} "
@@ -46,7 +46,7 @@ def link_states(node):
 
 @pytest.fixture(scope="module")
 def cluster():
-    """The nodes by TLS port."""
+    """A Redis cluster with TLS, as a dict from TLS port to node."""
     with ExitStack() as stack:
         nodes = {}
         for slots in SLOTS_BY_KEY.values():
@@ -68,7 +68,7 @@ def cluster():
 
 @pytest.fixture
 def resolve(monkeypatch):
-    """Makes NAME lead to these ports in turn."""
+    """A function that makes NAME resolve to each of the given local ports in turn."""
     real = socket.getaddrinfo
 
     def to(ports):

@@ -26,7 +26,8 @@ from tests.support.servers import Configuration, Oracle, Server, Shardis
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
-# The ID of RediSearch's "scdtype00", when it is loaded, and one field of each kind.
+# A module aux record: the ID of RediSearch's "scdtype00", its `when` value, and one field of each
+# type.
 MODULE_AUX = (
     b"\xf7\x81\xb1\xc7\x6d\xca\x97\xb4\xd0\x00\x02\x01"
     b"\x01\x07\x02\x41\x00\x03\xff\xff\xff\xff\x04" + b"\xff" * 8 + b"\x05\x03abc\x05\xc0\x09\x00"

@@ -193,7 +193,7 @@ def test_a_difference_prevents_the_cutover(source: Server, target: Shardis) -> N
         run(target, change)
         assert reason in migrate(source, target, "--yes", code=1)
         assert run(target, "ROLE")[0] == b"slave"
-        assert int(run(source, "DEL missing")) == 0  # neither paused nor fenced
+        assert int(run(source, "DEL missing")) == 0  # the source still accepts writes
 
 
 def test_a_failure_after_the_fence_lifts_it(

@@ -28,7 +28,7 @@ from tests.support.servers import Configuration, Oracle, Shardis, free_ports
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 RANGES = ((0, 5460), (5461, 10922), (10923, 16383))
-TAGS = ("b", "c", "a")  # one for each range
+TAGS = ("b", "c", "a")  # one hash tag for each of RANGES
 
 
 class Cluster:
@@ -104,7 +104,7 @@ def cluster(release: str) -> Iterator[Cluster]:
 
 @contextmanager
 def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
-    """Write to all primaries until they refuse; then the target must have every write."""
+    """Write to all primaries until they refuse. After the block, the target must have it all."""
     failed = threading.Event()
 
     def write(node: Oracle, tag: str) -> int:
@@ -132,7 +132,7 @@ def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
 
 
 def once_synced(monkeypatch: pytest.MonkeyPatch, event: Callable[[], None], times: int = 1) -> None:
-    """Run `event` right after the target has synced."""
+    """Run `event` right after each of the target's first `times` syncs."""
     real, left = migrate_live.sync, iter(range(times))
 
     def sync(*arguments):

@@ -45,7 +45,7 @@ def target(shared):
 
 @pytest.fixture
 def configured():
-    """Starts a target that has a config file."""
+    """A function that starts a target server with the given config file lines."""
     with Fleet() as fleet:
 
         def start(*lines):

@@ -1,4 +1,4 @@
-"""SHARDIS has its own permissions, which also guard the older spellings."""
+"""The SHARDIS command's ACL permissions, which also cover its BGSAVE and SHUTDOWN aliases."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""`shards auto`: which servers have it, what turns it off, and that both survive a restart."""
+"""`shards auto`: when it is enabled, what disables it, and that the mode survives a restart."""
 
 import os
 import signal
@@ -37,7 +37,7 @@ def test_new_data_splits_and_merges_and_a_restart_keeps_its_shape(own_server, ex
     assert summary(server) == ("auto", 1)
     call(server, "DEBUG", "POPULATE", 2000)
     if extra == AOF:
-        call(server, "BGREWRITEAOF")  # POPULATE is not logged
+        call(server, "BGREWRITEAOF")  # POPULATE is not written to the AOF
     for count in (3, 1):
         with Load(server, seed=count):
             reshape(server, count)

@@ -13,7 +13,7 @@ from tests.support.shapes import reshape
 COUNTS = (3, 1)
 KEYS = [b"key:%d" % at for at in range(600)]
 ALLOCATOR_NOISE_BYTES = 32 << 10
-"""The same keys take a few kilobytes more or less after they have been allocated again."""
+"""The same keys can use a few kilobytes more or less after they are reallocated."""
 LIBRARY = (
     "#!lua name=l\nredis.register_function('f', function(k) return redis.call('GET', k[1]) end)"
 )

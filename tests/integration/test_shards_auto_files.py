@@ -1,4 +1,4 @@
-"""What a backup job copies is complete before and after `shards auto` splits or merges."""
+"""The files that a backup job copies are complete before and after `shards auto` resizes."""
 
 import itertools
 import re

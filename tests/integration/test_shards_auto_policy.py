@@ -1,4 +1,4 @@
-"""The policy of `shards auto` drives a real server. Its thresholds are shrunk, and nothing else."""
+"""The policy of `shards auto` drives a real server, with only its thresholds lowered."""
 
 from itertools import count
 
@@ -49,7 +49,7 @@ def test_it_learns_a_queue_splits_and_merges_for_dependent_work(own_server, monk
         client.call("MSET", *(word for n in range(KEYS) for word in (f"k:{n}", 0)))
         found = run_until(lambda: cache_and_queue(client), lambda found: found["shards"] > 1)
         assert "save and load faster" in found["reason"] or "more CPUs" in found["reason"]
-        assert "," not in info(client, "shards")["shape_reason"]  # redis-py would split there
+        assert "," not in info(client, "shards")["shape_reason"]  # redis-py splits at commas
         assert b"jobs.mail. 2x." in client.call("CONFIG", "GET", "key-group")
         client.call("CONFIG", "RESETSTAT")
         cache_and_queue(client)

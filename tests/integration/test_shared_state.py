@@ -1,4 +1,4 @@
-"""No client can tell which state exists once for each process (docs/architecture.md)."""
+"""Clients cannot tell that each process has its own copy of some state (docs/architecture.md)."""
 
 from __future__ import annotations
 
@@ -123,7 +123,11 @@ def refusals():
 
 
 def refused_blocks(server, commands, *, is_queued):
-    """For each call, the replies to a block that is queued before or during the refusal."""
+    """Return the replies to a MULTI block for each of CALLS, while the server refuses writes.
+
+    `commands` is a pair of pipelines that start and end the refusal. With `is_queued`, the blocks
+    are queued before the refusal starts, and only EXEC comes during it.
+    """
     begin, end = commands
     with contextlib.ExitStack() as stack:
         admin = stack.enter_context(server.client())

@@ -1,4 +1,4 @@
-"""Cuckoo filters and the sketches answer as RedisBloom does, across shards too."""
+"""Cuckoo filters and sketches give the same replies as RedisBloom, also across shards."""
 
 from __future__ import annotations
 

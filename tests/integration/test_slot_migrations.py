@@ -1,4 +1,4 @@
-"""CLUSTER MIGRATESLOTS and its kin, as Valkey 9 has them."""
+"""CLUSTER MIGRATESLOTS and related commands, as in Valkey 9."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.resp_client import RespClient, parse
 from tests.support.servers import Configuration, ServerPool, Shardis
 
 pytestmark = pytest.mark.usefixtures("ours_only")
-SLOW = "{s2}"  # of the first node
+SLOW = "{s2}"  # a hash tag on the first node
 SLOT = key_slot(b"{s2}")
 FIELDS = [
     *("name", "operation", "slot_ranges", "target_node", "source_node", "create_time"),
@@ -49,7 +49,7 @@ def migrations(node: RespClient) -> list[dict[str, Any]]:
 
 
 def ended(node: RespClient) -> dict[str, Any]:
-    """The last migration, once it has."""
+    """Wait for the node's latest migration to end, and return its status."""
     for _ in attempts(PATIENCE_SECONDS, lambda: last):
         if (last := migrations(node)[0])["state"] in (b"success", b"failed", b"cancelled"):
             break
@@ -115,7 +115,7 @@ def test_what_has_not_moved_stays_when_it_is_cancelled(
     with server.client() as client:
         for key in (SLOW, f"{SLOW}2"):
             client.call("SET", key, "x" * 5000)
-        # The second key has to wait for an hour, and so have all others.
+        # The rate limit delays the second key by over an hour. Later migrations queue behind it.
         slow = int(client.call("BGSAVE", "MOVE", 1, SLOT, "RATE", 1, "KEYS", 1)[1:])
         again = ("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", ids[1])
         assert nodes[0].call(*again) == b"-ERR I am already migrating slot %d.\r\n" % SLOT

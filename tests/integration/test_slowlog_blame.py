@@ -1,4 +1,4 @@
-"""The slow log has the commands that were slow themselves, and none that only waited."""
+"""The slow log lists commands that were slow to execute, not those that only waited."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def client(connect):
 
 
 def durations(client, *commands):
-    """The slow log's shortest time for each command name, with every command logged."""
+    """Run `commands` with everything logged, and return the shortest time logged for each name."""
     client.pipeline([("CONFIG", "SET", "slowlog-log-slower-than", 0), ("SLOWLOG", "RESET")])
     replies = client.pipeline(commands)
     assert b"-" not in {reply[:1] for reply in replies}

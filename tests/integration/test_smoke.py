@@ -1,4 +1,4 @@
-"""One real server uses each subsystem, and thereby each third-party library, once."""
+"""Use each subsystem of a real server once, and with it each third-party library."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No traffic can starve the barrier that holds all shards for a snapshot."""
+"""No workload can starve the barrier that pauses all shards for a snapshot."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.servers import Server
 
 pytestmark = pytest.mark.usefixtures("ours_only")
 
-A, B, C = "a", "b", "c"  # on three different shards of three
+A, B, C = "a", "b", "c"  # with three shards, each is on a different one
 SPIN = "local n = 0 for i = 1, ARGV[1] do n = n + i end "
 READS = [("SINTER", A, B, C)] * 20
 WRITES = [
@@ -44,7 +44,10 @@ TRAFFIC = {"reads": [READS] * 8, "mixed": [READS, WRITES, SCRIPTS, BLOCKING] * 2
 
 @contextlib.contextmanager
 def traffic(server: Server, pipelines: Sequence[Sequence[tuple]], *errors: bytes) -> Iterator[None]:
-    """Each client keeps two pipelines in flight, so the server is never without requests."""
+    """Run one client for each of `pipelines` during the block. `errors` are allowed prefixes.
+
+    Each client keeps two copies of its pipeline in flight, so the server is never idle.
+    """
     ends = threading.Event()
     begun = threading.Barrier(len(pipelines) + 1)
 

@@ -1,4 +1,4 @@
-"""SORT is replicated as itself, so what it stores must not depend on a process's hash seed."""
+"""SORT is replicated verbatim, so what it stores must not depend on a process's hash seed."""
 
 import pytest
 

@@ -1,6 +1,6 @@
-"""What a server costs before it does anything: time to start, processor when idle, memory.
+"""Startup time, and the CPU and memory usage of an idle server.
 
-bench/limits.py has the limits for the timings.
+The limits for the timings are in bench/limits.py.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def test_an_idle_server_does_not_spin(own_server: Callable[..., Shardis]) -> Non
     server = own_server(shards=1, workers=1)
     with server.client() as client:
         assert client.call("PING") == b"+PONG\r\n"
-        time.sleep(0.5)  # what start left behind
+        time.sleep(0.5)  # let startup work finish
         pids = server.pids()
         before, started = processes.cpu_seconds(pids), time.monotonic()
         time.sleep(IDLE_SECONDS)
@@ -60,7 +60,7 @@ def test_a_port_in_use_is_an_error_at_start(own_server: Callable[..., Shardis]) 
     second = Shardis()
     second.port = first.port
     with contextlib.suppress(ServerError):
-        second.start()  # the PONG may be that of the first
+        second.start()  # the first server may answer the readiness PING
     try:
         assert second.process is not None
         assert second.process.wait(10) != 0

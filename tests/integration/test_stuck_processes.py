@@ -1,4 +1,4 @@
-"""A process that is stopped is seen, said and, if so configured, replaced; nobody waits for it."""
+"""A stopped process is detected, reported and optionally replaced, and blocks no other work."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def info(server: Shardis) -> str:
 
 @pytest.mark.timed
 def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -> None:
-    """INFO said up with 0 keys, and shardctl that no server answers there."""
+    """Regression: INFO showed the shard as up with 0 keys, and shardctl found no server."""
     server = own_server(shards=2, workers=1)
     pid = server.shard_pids()[1]
     with stopped(pid), server.client() as client:
@@ -60,7 +60,7 @@ def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -
 def test_nobody_waits_for_a_stopped_shard_who_does_not_need_it(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """A command that needed all had locked all others until it was resumed."""
+    """Regression: a command for all shards kept the others locked while one was stopped."""
     server = own_server(shards=2, workers=1)
     keys = {slot(key.encode()) * 2 // SLOTS: key for key in map(str, range(10))}
     patient = server.client(timeout=PATIENCE_SECONDS)
@@ -77,7 +77,8 @@ def test_nobody_waits_for_a_stopped_shard_who_does_not_need_it(
 
 def test_a_stopped_worker_is_replaced(own_server: Callable[..., Shardis]) -> None:
     server = own_server(shards=1, workers=2, extra=("--worker-stuck-timeout", "2"))
-    # The first worker answers while the others still start; nobody is looked after until all do.
+    # The first worker serves before the others have started, but supervision begins only once all
+    # are up.
     until(
         lambda: "Ready to accept" in server.log(), TIMEOUT_SECONDS, "it does not start", ignoring=()
     )
@@ -125,14 +126,14 @@ def test_a_long_command_is_no_reason_to_be_killed(own_server: Callable[..., Shar
 
 
 def test_who_can_t_be_told_of_lost_rights_is_ended(own_server: Callable[..., Shardis]) -> None:
-    """Once resumed, a worker might serve clients by the old ones."""
+    """A worker that misses an ACL change is killed, or it could later apply the old rules."""
     server = own_server(shards=1, workers=2, extra=("--worker-stuck-timeout", "0"))
     until(
         lambda: "Ready to accept" in server.log(), TIMEOUT_SECONDS, "it does not start", ignoring=()
     )
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(server.client(timeout=20.0)) for _ in range(12)]
-        for victim in (0, 1):  # all may be clients of one worker
+        for victim in (0, 1):  # all clients may be on the same worker
             pid = server.worker_pids()[victim]
             os.kill(pid, signal.SIGSTOP)
             for client in clients:
@@ -154,7 +155,7 @@ def test_who_can_t_be_told_of_lost_rights_is_ended(own_server: Callable[..., Sha
 
 
 class Streams:
-    """Clients that go on sending whatever they are answered, so that something is always due."""
+    """Clients that send without waiting for replies, so that requests are always in flight."""
 
     def __init__(self, server: Shardis, count: int = 4) -> None:
         self.sockets = [socket.create_connection(("127.0.0.1", server.port)) for _ in range(count)]
@@ -192,7 +193,7 @@ class Streams:
 
 
 def test_a_server_ends_though_its_clients_never_pause(own_server: Callable[..., Shardis]) -> None:
-    """The workers waited for a moment when nothing was due, and were killed in the end."""
+    """Regression: workers waited for a moment with no requests in flight, and had to be killed."""
     server = own_server()
     assert server.process is not None
     with Streams(server):

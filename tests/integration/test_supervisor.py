@@ -1,6 +1,6 @@
-"""The router process with small workers and shards (fakes.py): life, death and the end.
+"""The router with fake workers and shards (fakes.py): startup, crashes and shutdown.
 
-Every server is a process of its own, on a free port of the loopback address.
+Each server runs as a separate process, on a free loopback port.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.support.patience import until
 
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:
-    """A directory with a short name: a unix socket's path has room for 107 bytes."""
+    """A directory with a short path, because Unix socket paths are limited to 107 bytes."""
     with tempfile.TemporaryDirectory(dir="/tmp") as path:
         yield Path(path)
 
@@ -143,11 +143,11 @@ def test_a_wrong_configuration_stops_the_start(words: list[str]) -> None:
         [sys.executable, str(FAKES), *words], capture_output=True, timeout=10, check=False
     )
     assert done.returncode == 1
-    assert done.stderr or done.stdout  # an unreadable file is a line of the log, as in Redis
+    assert done.stderr or done.stdout  # as in Redis, an unreadable file is logged to stdout
 
 
 def test_what_a_client_has_ordered_is_done_though_its_worker_dies(server: Server) -> None:
-    """The router stopped halfway: the third worker was announced, and never started."""
+    """Regression: the router stopped halfway, so the third worker was announced but not started."""
     with socket.create_connection(("127.0.0.1", server.port), 5) as client:
         client.sendall(b"last CONFIG SET io-workers 3\n")
         assert client.recv(100) == b""

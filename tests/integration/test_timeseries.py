@@ -1,4 +1,4 @@
-"""Time series on a server with several shards, where rules link keys of different ones."""
+"""Time series on several shards, with compaction rules that link keys on different shards."""
 
 from __future__ import annotations
 
@@ -100,7 +100,10 @@ def write_as(how, samples):
 
 
 def write_concurrently(server, keys, meanwhile):
-    """Clients of both workers follow one clock, so each closes buckets that others still fill."""
+    """Add samples to `keys` from several clients, calling `meanwhile` until they finish.
+
+    The clients share one timestamp counter, so each closes buckets that others are still filling.
+    """
     clock = count()
 
     def write(how):
@@ -328,7 +331,8 @@ def test_a_replica_learns_that_a_peer_has_expired_before_the_rules_change(own_se
         run(client, "TS.CREATE new; DEBUG SET-ACTIVE-EXPIRE 0")
         follow(replica, primary)
         run(client, f"PEXPIRE {SOURCE} 1")
-        until(lambda: run(client, "TS.QUERYINDEX kind=raw") == [])  # which deletes nothing
+        # A query does not delete the key.
+        until(lambda: run(client, "TS.QUERYINDEX kind=raw") == [])
         run(client, f"TS.CREATERULE new {FAR} AGGREGATION max 10; TS.MADD new 1 7 new 11 1")
         await_sync(primary, replica)
         assert samples(reader, FAR) == [(0, 7)]

@@ -1,4 +1,4 @@
-"""What is particular to TLS; that its clients are served as others is tested with the others."""
+"""TLS-specific behavior. Other test files cover ordinary commands over TLS."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ OK = b"+OK\r\n"
 
 @pytest.fixture
 def server(own_server: Callable[..., Shardis]) -> Shardis:
-    """A server with plain and TLS clients, two workers."""
+    """A server with two workers that accepts both plain and TLS clients."""
     return own_server(shards=2, workers=2, transport="tls")
 
 
@@ -51,7 +51,7 @@ def set_all(client: RespClient, **directives: object) -> bytes:
 
 
 def pings(server: Shardis, context: ssl.SSLContext | None = None) -> bool:
-    """Whether a client with this context is served."""
+    """Return whether a TLS client with `context`, or the default one, can PING the server."""
     try:
         with RespClient(server.tls_port, tls=context or client_context(), timeout=5.0) as client:
             return client.call("PING") == PONG
@@ -136,7 +136,7 @@ def test_certificates_are_reloaded_for_new_connections(server: Shardis, plain: R
         assert set_all(plain, tls_cert_file=bad) == refused
     assert "Failed to load certificate: /nowhere.crt" in server.log()
     assert serial(server) != before
-    # A worker that starts afterwards has the certificate in force.
+    # A worker that starts later uses the current certificate.
     current = serial(server)
     for pid in server.worker_pids().values():
         os.kill(pid, 9)
@@ -167,7 +167,7 @@ def test_tls_is_switched_on_and_off_at_run_time(own_server: Callable[..., Shardi
         assert pings(server)
         assert set_all(client, tls_port=0) == OK
         assert not pings(server)
-    # The same port changes its kind, and back.
+    # Switch the same port from plain to TLS, and back.
     with RespClient(server.port) as client:
         assert set_all(client, port=0, tls_port=server.port) == OK
     server.port, server.tls_port = 0, server.port
@@ -189,7 +189,7 @@ def test_start_without_a_certificate_is_refused(own_server: Callable[..., Shardi
 
 
 class BareClient:
-    """A TLS client that decides itself when to say farewell."""
+    """A TLS client that lets the test decide when to send close_notify."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=10)
@@ -208,7 +208,7 @@ class BareClient:
                 data = self.socket.recv(65536)
                 self.incoming.write(data) if data else self.incoming.write_eof()
             except ssl.SSLZeroReturnError:
-                return b""  # the server's farewell
+                return b""  # the server's close_notify
             else:
                 self.send()
                 return result
@@ -231,10 +231,10 @@ def test_replies_follow_a_client_that_said_farewell(server: Shardis) -> None:
     bare = BareClient(server.tls_port)
     bare.run(lambda: bare.tls.write(encode("GET", "k") * 20 + encode("PING")))
     with pytest.raises(ssl.SSLWantReadError):
-        bare.tls.unwrap()  # sends our part of it
+        bare.tls.unwrap()  # writes the client's close_notify
     bare.send()
     bare.socket.shutdown(socket.SHUT_WR)
-    assert bare.read_to_end() == bulk(value) * 20 + PONG  # and the server's farewell
+    assert bare.read_to_end() == bulk(value) * 20 + PONG  # then the server's close_notify
     bare.socket.close()
 
 

@@ -1,4 +1,4 @@
-"""Certificate rotation and login by certificate, at the main port and at a shard's."""
+"""Certificate rotation and login by certificate, on the main port and on a shard's port."""
 
 from __future__ import annotations
 

@@ -94,7 +94,8 @@ def test_restore_accepts_the_tail_of_zeros_that_a_start_does(tmp_path: Path, sha
     assert incr.read_bytes() == damaged
     with started(ours(tmp_path / "data", *LOGGED, shards=shards, workers=1)) as server:
         assert digest(server) == expected
-    (source / "backup-time").write_text("1\n")  # a backup was fsynced, so its zeros replace data
+    # A backup was fsynced, so zeros in it mean lost data.
+    (source / "backup-time").write_text("1\n")
     assert "corrupt" in run("restore", source, tmp_path / "other").output
 
 
@@ -109,7 +110,7 @@ def test_import_accepts_a_tail_of_zeros(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("counts", [(1, 2, 3), (1, 1, 2), (3, 2, 2), (2, 1, 2), (2, 3, 2)], ids=str)
 def test_a_directory_that_was_resized_online_is_restored(tmp_path: Path, counts) -> None:
-    """The shard counts are those at the start, at the flush and at the end."""
+    """`counts` holds the number of shards at the start, at the flush and at the end."""
 
     def resize(count: int) -> None:
         assert call(server, "CONFIG", "SET", "shards", count) == b"+OK\r\n"

@@ -1,6 +1,6 @@
-"""Commands over several shards that once held keys for ever, held others up, or left a half.
+"""Regression tests for cross-shard commands that deadlocked, stalled others or half-completed.
 
-Each test is bounded in time: what once waited for ever fails by a timeout here.
+Every test has a timeout, so that a deadlock shows up as a failure.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.support.servers import Configuration, Server, ServerPool, Shardis
 from tests.support.soak import scaled
 
 MIB = 1 << 20
-STUCK_SECONDS = 30.0  # who waits for so long would wait for ever
+STUCK_SECONDS = 30.0  # a wait this long counts as a deadlock
 OK = b"+OK\r\n"
 StartServer = Callable[..., Shardis]
 Call = tuple[bytes | str | int, ...]
@@ -41,7 +41,7 @@ def server(server_pool: ServerPool) -> Server:
 
 
 def ask(server: Server, *call: bytes | str | int) -> bytes:
-    """What a client that has nothing to do with the others is answered, within a few seconds."""
+    """Send a command on a new connection with a short timeout, and return its reply."""
     with server.client(timeout=10.0 * server.slowness) as client:
         return client.call(*call)
 
@@ -51,7 +51,7 @@ def ask(server: Server, *call: bytes | str | int) -> bytes:
 
 @pytest.mark.timed
 def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server) -> None:
-    """The parcel is over any limit that a client has."""
+    """The serialized key is larger than any limit that applies to clients."""
     source, target = keys_of(2, 2)
     other = keys_of(2, 4)[3]
     with server.client(timeout=60.0 * server.slowness) as client:
@@ -60,7 +60,7 @@ def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server
         with Bystander(server, other) as bystander:
             assert client.call("RENAME", source, target) == OK
         print("RENAME of 512 MB:", time.perf_counter() - started, "s; worst GET", bystander.worst)
-        # Seconds before. What is left is page faults: 12 to 38 ms where nothing else runs.
+        # Page faults cause the remaining latency: 12 to 38 ms on an idle machine.
         timings.record("GET during a cross-shard move, max ms", bystander.worst)
     assert ask(server, "STRLEN", target) == b":536870901\r\n"
     assert ask(server, "EXISTS", source) == b":0\r\n"
@@ -94,7 +94,7 @@ def test_limits_of_clients_do_not_hold_for_the_server_itself(
 
 
 def test_many_large_keys_are_lent_at_once(server_pool: ServerPool) -> None:
-    """Together they exceed what a client may send before it is closed."""
+    """Together, the keys copied between shards exceed client-query-buffer-limit."""
     extra = ("--client-query-buffer-limit", "1mb", "--proto-max-bulk-len", "1mb")
     server = server_pool.get(Configuration(shards=2, workers=2, extra=extra))
     keys = keys_of(2, 41)
@@ -114,7 +114,7 @@ CROWD = 120
 
 
 async def crowd_beside_renames(server: Server, seconds: float) -> float:
-    """Clients that fill a shard's queues, and one that renames; its longest wait, in seconds."""
+    """Run RENAMEs for `seconds` while CROWD clients flood one shard. Return the longest wait."""
     source, target, *others = keys_of(2, 402)
     others = others[1::2]  # in the target's shard
     busy = b"".join(
@@ -160,17 +160,17 @@ async def crowd_beside_renames(server: Server, seconds: float) -> float:
 def test_a_rename_goes_on_while_all_queues_are_full(
     seconds: float, own_server: StartServer
 ) -> None:
-    """After some hundred renames, all of it stood still."""
+    """Regression: the server deadlocked after a few hundred renames."""
     server = own_server(shards=2, workers=1)
     assert asyncio.run(crowd_beside_renames(server, seconds)) < STUCK_SECONDS
     assert ask(server, "FLUSHALL") == OK
 
 
-# Keys in great number
+# Very many keys
 
 
 def test_a_command_may_have_more_than_a_million_keys(server: Server) -> None:
-    """Beyond 2^20 keys, the command ran in the first shard alone, wherever its keys belong."""
+    """Regression: with over 2^20 keys, a command ran only on the first shard."""
     target, one, other = keys_of(2, 3)[::-1]
     missing = b"{%b}none" % one
     with server.client(timeout=60.0 * server.slowness) as client:
@@ -182,7 +182,7 @@ def test_a_command_may_have_more_than_a_million_keys(server: Server) -> None:
         assert client.call("DEL", target) == b":1\r\n"
 
 
-# What takes as long as it does in Redis
+# Commands with the same complexity as in Redis
 
 
 def milliseconds(client: RespClient, call: Call) -> float:
@@ -193,7 +193,7 @@ def milliseconds(client: RespClient, call: Call) -> float:
 
 
 class Bystander:
-    """A client that reads one key again and again; its worst wait, in milliseconds."""
+    """A client thread that keeps reading one key. `worst` is its highest latency in ms."""
 
     def __init__(self, server: Server, key: bytes) -> None:
         self.worst = 0.0
@@ -222,7 +222,8 @@ ROUNDS = 100
 def compare_sizes(client: RespClient, call: Callable[[list[bytes], int], Call]) -> None:
     """Record the ratio of a command's median latency on large keys to that on small keys.
 
-    Large are the first two of four keys over two shards, small the others; called in turns.
+    The first two of `keys_of(2, 4)` must be the large pair, and the other two the small pair.
+    `call` builds the command from a pair and a round number, and the pairs take turns.
     """
     keys = keys_of(2, 4)
     times = [
@@ -271,7 +272,7 @@ def test_streams_are_read_where_they_are(server: Server) -> None:
         client.call("UNLINK", *keys)
 
 
-# Deaths and ends
+# Crashes and shutdown
 
 ELEMENTS = 10_000
 KILLS = scaled(6, 12)
@@ -319,7 +320,7 @@ def test_a_killed_worker_neither_loses_nor_doubles_an_element(own_server: StartS
 
 
 def test_an_ordered_end_waits_for_transactions_under_way(own_server: StartServer) -> None:
-    """SIGTERM comes while one of the shards is stopped between two hops; its client is answered."""
+    """SIGTERM arrives while an LMOVE waits for a stopped shard. The client still gets its reply."""
     server = own_server(shards=2, workers=1)
     source, target = keys_of(2, 2)
     with server.client(timeout=20) as client:
@@ -338,7 +339,7 @@ def test_an_ordered_end_waits_for_transactions_under_way(own_server: StartServer
 def test_an_exec_that_is_cut_off_between_its_commands_has_not_happened(
     own_server: StartServer, victim: str
 ) -> None:
-    """Its commands run one by one, since DEBUG is not a single shard's: two have, two have not."""
+    """DEBUG makes the commands run one by one. The kill comes after two of the four writes."""
     server = own_server(shards=2, workers=1)
     pids = {"worker": server.worker_pids()[0], "shard": server.shard_pids()[1]}
     first, second, third, fourth = keys_of(2, 4)

@@ -1,6 +1,7 @@
-"""What every data type gets from its registration. A new type needs a sample in type_samples.py.
+"""The behavior that every registered data type must have.
 
-The first tests run each type in shards without processes. The last ones run all on real servers.
+A new type needs a sample in tests/support/type_samples.py. The first tests run each type in an
+in-process shard. The last ones run all types on real servers.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ def shard(sample: Sample, size: int) -> Iterator[Shard]:
 
 
 def execute(shard: Shard, *commands: Command) -> bytes:
-    """The last reply, whatever its size. No command may fail."""
+    """Run `commands`, assert that none fails, and return the last reply, however large."""
     for command in commands:
         reply = Reply(2)
         shard.executor.runner.refresh_time()
@@ -371,7 +372,7 @@ def test_replicas_and_the_aof_follow_moves_and_cross_shard_commands(
     job = int(ask(client, "SHARDIS", "MOVE", 0, slots))
     for _ in range(4):
         commands = all_writes(rng)
-        commands = [one for one in commands if one[0] != "XADD"]  # whose IDs depend on the time
+        commands = [one for one in commands if one[0] != "XADD"]  # XADD's IDs depend on the time
         twins = [[f"{{c}}{word}" if word == one[1] else word for word in one] for one in commands]
         send(client, [*commands, *twins])
     assert finished(client, job)["state"] == "done"

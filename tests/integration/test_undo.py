@@ -1,4 +1,4 @@
-"""shardctl undo beside a running application, from backups that the tests write themselves."""
+"""shardctl undo while an application is running, from backups that the tests write directly."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Scene:
         return self.client.execute_command("DEBUG", "DIGEST")
 
     def flush_after(self, script):
-        """Back up these commands and a FLUSHALL, and return the digest of what was lost."""
+        """Run and back up `script` and a FLUSHALL. Return the digest from before the flush."""
         put(self.backup, snapshot_stem(A, 0, 1000), EMPTY_RDB)
         put_stream(self.backup, A, 0, 1, f"{script}; FLUSHALL")
         self.send(script)
@@ -88,7 +88,7 @@ def either_direction(request, monkeypatch):
 
 
 def before(monkeypatch, owner, name, action):
-    """Run an action just before the next call of a function."""
+    """Run `action` once, with the same positional args, before the next call of `owner.name`."""
     original = getattr(owner, name)
 
     def wrapper(*args, **options):

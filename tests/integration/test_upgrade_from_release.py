@@ -81,7 +81,10 @@ def server(request, released, tmp_path):
 
 
 def upgrade(server, code):
-    """Write, upgrade, and check that whichever version serves afterwards has all the data."""
+    """Write, upgrade, and check that whichever version serves afterwards has all the data.
+
+    `code` is shardctl's expected exit code. Return its JSON output.
+    """
     assert call(server, "MSET", "a", os.urandom(1 << 20), "b", os.urandom(8), "c", 3) == OK
     digest = call(server, "DEBUG", "DIGEST")
     outcome = as_json(server, "upgrade", code=code)

@@ -1,4 +1,4 @@
-"""An upgrade reruns the command line, although the directory that it was typed in may be gone."""
+"""An upgrade reruns the command line, even if the original working directory is gone."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.servers import ROOT, free_ports
 
 @contextlib.contextmanager
 def started_in(directory, *words):
-    """Removes the directory. Yields a function that runs the upgrade."""
+    """Start a server in `directory`, delete the directory, and yield a function that upgrades."""
     directory.mkdir()
     port, log = str(free_ports(1)), directory.with_name("log")
     options = "--port", port, "--bind", "127.0.0.1", "--shards", "1", "--io-workers", "1"

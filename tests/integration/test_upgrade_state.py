@@ -1,4 +1,4 @@
-"""An upgrade keeps runtime settings and users. It used to drop them, the password included."""
+"""An upgrade keeps the settings and users that were changed at run time, passwords included."""
 
 from __future__ import annotations
 
@@ -72,7 +72,10 @@ def test_a_password_set_during_an_upgrade_aborts_it(own_server) -> None:
 
 
 def probed(server: Shardis) -> Acl:
-    """The users and settings of a successor that is handed nothing by this server."""
+    """Return the ACL and settings that a new version gets by querying `server` as a client.
+
+    That is the fallback for an old server that does not hand over its state.
+    """
     config = read_command_line(server.command()[3:])
     acl = Acl(config, full_table())
     address = ("127.0.0.1", server.tls_port or server.port)

@@ -1,6 +1,7 @@
-"""Another process takes the place of a server that runs, and clients lose nothing.
+"""Live upgrades: a new process replaces a running server, and clients lose nothing.
 
-Both run the same program here: what counts is that everything of the old one ends or is handed on.
+Both processes run the same version here. The tests check that everything the old server has is
+either shut down or handed over.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ KEYS = 1000
 
 @pytest.fixture
 def start(own_server: Callable[..., Shardis]) -> Callable[..., Shardis]:
-    """Start servers with these options, which end with the test, whoever runs them by then."""
+    """A function that starts a server, which is stopped after the test even if it was upgraded."""
 
     def begin(*extra: str, shards: int = 2, workers: int = 2) -> Shardis:
         return own_server(shards=shards, workers=workers, extra=extra)
@@ -46,7 +47,7 @@ def start(own_server: Callable[..., Shardis]) -> Callable[..., Shardis]:
 
 
 def upgrade(server: Shardis, code: int = 0) -> Any:
-    """What shardctl upgrade says."""
+    """Run `shardctl upgrade`, expect the exit code `code`, and return its JSON output."""
     return as_json(server, "upgrade", "--grace", 1, code=code)
 
 
@@ -133,7 +134,7 @@ def test_a_version_that_cannot_start_changes_nothing(start) -> None:
         assert client.call("CONFIG", "SET", "dbfilename", "other.rdb") == b"+OK\r\n"
         found = upgrade(server, code=1)
         assert "dbfilename" in found["error"]
-        assert client.call("PING") == b"+PONG\r\n"  # it has not even been disconnected
+        assert client.call("PING") == b"+PONG\r\n"  # the client was not even disconnected
     check(server)
     server.stop()
 
@@ -152,7 +153,7 @@ def test_a_server_that_cannot_save_goes_on(start) -> None:
 def test_a_server_that_cannot_write_its_log_goes_on(
     start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it could not write would be gone."""
+    """The upgrade is refused, because writes that are missing from the AOF would be lost."""
     monkeypatch.setenv("SHARDIS_DISK_TRACE", str(tmp_path))
     server = start(*LOGGED, shards=1)
     with server.client() as client:
@@ -167,7 +168,7 @@ def test_a_server_that_cannot_write_its_log_goes_on(
 def test_the_old_version_goes_on_when_the_new_one_cannot_load(start, extra) -> None:
     server = start(*extra, "--pidfile", "server.pid", "--unixsocket", "server.sock")
     fill(server)
-    if extra:  # the server stores its initial map just after the start
+    if extra:  # the server writes its initial slot map just after startup
         until((server.directory / "shards.slots").exists)
     (server.directory / "shards.slots").write_text("nonsense\n")
     with server.client() as client:

@@ -1,4 +1,4 @@
-"""Users over a server's life: files, other processes, and clients that lose their user."""
+"""ACL users across restarts, renamed commands, and the eviction of large clients."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_renamed_commands_are_known_by_their_new_names_only(
         client.send(b"MULTI\r\nget a 2\r\nfetch a\r\nfetch b\r\nEXEC\r\n")
         assert [client.read_reply() for _ in range(5)][-1] == b"*3\r\n+OK\r\n$1\r\n2\r\n$-1\r\n"
         assert b"Unknown" in client.call("EVAL", "return redis.call('FLUSHALL')", 0)
-        # As in Redis: found by what it is called now, shown by what it was called.
+        # As in Redis, a command is looked up by its new name, but shown under its original name.
         listed = client.call("COMMAND", "LIST")
         assert b"\r\nflushall\r\n" not in listed
         assert b"\r\nconfig|get\r\n" in listed

@@ -1,6 +1,6 @@
-"""Blocking commands at a shard's own port and over TLS, and what happens to those who wait.
+"""Blocking commands on a shard's own port, over every transport, and during crashes and pauses.
 
-What they answer, and in which order, is compared with redis-server in tests/differential.
+tests/differential compares their replies and wake-up order with redis-server.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def test_at_a_shard_s_port(server_pool: ServerPool) -> None:
 
 
 def test_replicas_are_waited_for_at_a_shard_s_port(server_pool: ServerPool) -> None:
-    """There are none: the time passes, or for ever, until somebody ends it."""
+    """There are no replicas, so WAIT blocks until it times out, is unblocked or is disconnected."""
     server = server_pool.get(CLUSTER)
     story = steps(
         "0 WAIT 0 0", "0 WAIT 1 10", "1 NAP 200", "0 WAIT 1 0", "1 CLIENT UNBLOCK {0}",
@@ -157,10 +157,10 @@ def test_who_waits_is_listed_and_does_not_keep_a_pause_or_the_end_waiting(
 def test_a_turn_that_comes_at_the_end_of_a_transaction_that_has_none_of_its_keys(
     server_pool: ServerPool,
 ) -> None:
-    """The keys were locked for the one that waits, and it was never told: they stayed so for ever.
+    """Regression: keys were locked for a blocked client that was never woken, and stayed locked.
 
-    What the EXEC pushes is moved on by a client that waits at that shard; only then is there
-    something for the one that waits at several.
+    EXEC pushes an element, and a BLMOVE blocked on the same shard moves it. Only then is there data
+    for the BLPOP that is blocked on both shards.
     """
     server = server_pool.get(Configuration(shards=2))
     here, there = (key.decode() for key in keys_of(2, 2))
@@ -183,7 +183,9 @@ def test_a_target_that_is_loaded_as_a_string_leaves_the_element_in_the_source(
     server = server_pool.get(Configuration(shards=3, extra=("--auto-unite", "no")))
     with server.client() as mover, server.client() as pusher:
         pusher.call("FLUSHALL")
-        mover.call("BLMOVE", "b", "a", "LEFT", "LEFT", "0.001")  # the first is never delegated
+        # Warm up, because the first BLMOVE is never delegated to a shard (see
+        # docs/internals/blocking.md).
+        mover.call("BLMOVE", "b", "a", "LEFT", "LEFT", "0.001")
         for command in ("SET", "a", 1), ("SAVE",), ("DEL", "a"):
             pusher.call(*command)
         mover.send(encode("BLMOVE", "b", "a", "LEFT", "LEFT", 0))

@@ -1,1 +1,1 @@
-"""What the workers of task queues run: RQ, Celery and huey import it in their own processes."""
+"""Client programs and task definitions that the tests run in separate processes."""

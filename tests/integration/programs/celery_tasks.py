@@ -1,6 +1,7 @@
-"""A Celery application on the server at PROGRAM_PORT; tasks leave marks there, as results would.
+"""A Celery application that uses the server at PROGRAM_PORT.
 
-PROGRAM_CONTROL: its workers can be talked to, which takes them a moment more at the start.
+Some tasks record their runs in the list `marks` on that server. Set PROGRAM_CONTROL to enable
+remote control of the Celery workers, which makes them slightly slower to start.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def add(left: int, right: int) -> int:
 
 @app.task(bind=True, max_retries=3, acks_late=True)
 def fail_twice(self) -> None:  # type: ignore[no-untyped-def]
-    """Fail at first, and leave a mark when it succeeds."""
+    """Retry twice, then append to the list `marks` on the third attempt."""
     if marks().incr("tries") < 3:
         raise self.retry(countdown=0)
     marks().rpush("marks", "at last")
@@ -56,7 +57,7 @@ def fail_twice(self) -> None:  # type: ignore[no-untyped-def]
 
 @app.task(acks_late=True, reject_on_worker_lost=True)
 def die_once(name: str) -> None:
-    """End the process that runs it, the first time."""
+    """Kill the worker process on the first run. On later runs, append `name` to `marks`."""
     if marks().incr("deaths") == 1:
         os.kill(os.getpid(), 9)
     marks().rpush("marks", name)

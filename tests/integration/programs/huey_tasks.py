@@ -26,7 +26,7 @@ def fail_twice() -> str:
 @plain.task()
 @plain.lock_task("only-one")
 def alone() -> int:
-    """How many run at the same time, at most."""
+    """Return the number of instances of this task that are running, which the lock keeps at 1."""
     running = int(plain.storage.conn.incr("running"))
     plain.storage.conn.decr("running")
     return running

@@ -1,4 +1,4 @@
-"""Run a task queue's worker as its users do: by its own command line, in a process of its own."""
+"""Run a task queue's worker in its own process, from the command line, as its users do."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from pathlib import Path
 
 from tests.support.servers import ROOT, Server
 
-WORK_SECONDS = 40.0  # until all is done; a second or two where nothing else runs
+WORK_SECONDS = 40.0  # timeout for all jobs, which take 1-2 s on an idle machine
 END_SECONDS = 20.0
 
 
 class Worker:
-    """A worker's process, its output kept for when something fails."""
+    """A task queue's worker process, whose output is captured for failure reports."""
 
     def __init__(self, server: Server, *words: str, exit_seconds: float = 0) -> None:
         self.exit_seconds = exit_seconds
@@ -39,7 +39,7 @@ class Worker:
             )
 
     def wait(self) -> None:
-        """Until it ends by itself, with code 0."""
+        """Wait for the process to exit by itself, and assert that its exit code is 0."""
         code = self.process.wait(WORK_SECONDS + self.exit_seconds)
         assert code == 0, f"code {code}\n{self.output()}"
 
@@ -47,7 +47,7 @@ class Worker:
         return self.log.read_text(errors="replace")
 
     def end(self) -> None:
-        """As an operator would; then with force."""
+        """Stop the worker with SIGTERM, then kill whatever is left of its process group."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
             with contextlib.suppress(subprocess.TimeoutExpired):
@@ -60,7 +60,7 @@ class Worker:
 
 @contextlib.contextmanager
 def running(*workers: Worker) -> Iterator[None]:
-    """End them all afterwards; show what they said when something fails."""
+    """Stop `workers` when the block ends, and print their output if it raised."""
     try:
         yield
     except BaseException:

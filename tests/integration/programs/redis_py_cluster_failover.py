@@ -1,4 +1,4 @@
-"""redis-py-cluster through a failover: each line of input starts a round of writes."""
+"""A redis-py-cluster client for failover tests. Each line on stdin starts a set of writes."""
 
 import sys
 import time

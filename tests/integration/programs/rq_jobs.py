@@ -1,4 +1,4 @@
-"""Jobs for RQ's workers. Their connection is the worker's own."""
+"""Jobs for RQ's workers. A job that needs the server uses its worker's connection."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ def add(left: int, right: int) -> int:
 
 
 def note(name: str) -> int:
-    """Leave a mark that it was run; how many there are."""
+    """Append `name` to the list `marks`, and return the list's new length."""
     connection = rq.get_current_job().connection
     return int(connection.rpush("marks", name))
 
 
 def fail_until(times: int) -> int:
-    """Fail at first, and succeed when it is run for this time."""
+    """Fail until attempt number `times`, then return the number of attempts."""
     tries = int(rq.get_current_job().connection.incr("tries"))
     if tries < times:
         raise RuntimeError(f"try {tries}")
@@ -27,13 +27,13 @@ def fail_until(times: int) -> int:
 
 
 def wait_for(path: str) -> None:
-    """Stay in flight until a file exists."""
+    """Keep the job running until the file `path` exists."""
     while not os.path.exists(path):
         time.sleep(0.02)
 
 
 def record(folder: str, name: str) -> None:
-    """Note the run outside the server. The job stays in flight while the file `hold` exists."""
+    """Log the run to `folder`/rq.log, after waiting for `folder`/hold to disappear."""
     while os.path.exists(f"{folder}/hold"):
         time.sleep(0.02)
     with open(f"{folder}/rq.log", "a") as log:

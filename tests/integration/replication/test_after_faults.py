@@ -1,4 +1,4 @@
-"""What lets clients and a former primary get past a fault without an operator."""
+"""Clients and replicas recover from a stuck primary or corrupt files without an operator."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_a_replica_replaces_an_aof_that_it_cannot_load(shards: int) -> None:
 
 @pytest.mark.parametrize(("shards", "saves"), [(1, True), (2, True), (2, False)])
 def test_a_replica_replaces_a_snapshot_that_it_cannot_load(shards: int, saves: bool) -> None:
-    """Unless it saves, its snapshot is the file of the full sync, which all shards load."""
+    """Without SAVE, the replica's snapshot is the RDB of the full sync, which all shards load."""
     options = "--health-grace-period", "1", "--save", ""
     with running() as primary, running(*options, shards=shards) as replica:
         assert call(primary, "MSET", "a", 1, "b", 2) == OK

@@ -1,4 +1,4 @@
-"""A replica announces the keyspace events that Redis does, in the same order."""
+"""A replica publishes the same keyspace events as Redis, in the same order."""
 
 from __future__ import annotations
 
@@ -30,7 +30,8 @@ def events(primary: Server, replica: Server, writes: str) -> list[tuple[bytes, b
     with replica.client(PATIENCE_SECONDS) as subscriber, primary.client() as client:
         subscriber.call("PSUBSCRIBE", "*")
         commands = [command.split() for command in writes.split(";")]
-        # Our primary may batch a pipeline, and groups a transaction's unrelated writes by shard.
+        # Send to shardis one command at a time: it may batch a pipeline, and it groups the
+        # unrelated writes of a transaction by shard.
         for some in [commands] if isinstance(primary, Oracle) else [[one] for one in commands]:
             client.pipeline(some)
         assert client.call("SET", "end", 1) == OK
@@ -68,7 +69,10 @@ def test_behind_a_primary_with_other_shards(redis: Server, replica: Server) -> N
 def test_the_keys_of_one_command_keep_their_order(
     redis: Server, replica: Server, options: tuple[str, ...]
 ) -> None:
-    """Alone, in a batch, and step by step: FLUSHDB keeps a block out of batches."""
+    """Each command runs by itself, in a MULTI that is batched, and in one that runs step by step.
+
+    A FLUSHDB in the block keeps it out of batches.
+    """
     commands = [
         *("MSET a 1 b 2 c 3 d 4 a 5 e 6 f 7", "DEL none f d c b", "UNLINK e b a", "DEL a b c"),
         *("MSETNX d 1 c 2 b 3 a 4", "DEL b c d a", "RPUSH a x y", "LMOVE a b LEFT RIGHT"),
@@ -82,7 +86,7 @@ def test_the_keys_of_one_command_keep_their_order(
 
 
 def test_the_commands_of_a_transaction_keep_their_order(redis: Server, replica: Server) -> None:
-    """If the primary has keyspace events on, even without subscribers."""
+    """The order is kept if the primary has keyspace events enabled, even without subscribers."""
     plain = "SET a 1;SET b 2;INCR c;PUBLISH channel m;SADD d 1;INCR a;DEL none;RPUSH e x y;INCR b"
     mixed = "SET b 1;SET a 2;RENAME a c;INCR b;MSET a 1 b 2;INCR c;LMPOP 2 none e LEFT;INCR a;DEL d"
     forms = ["MULTI;{};EXEC", "MULTI;SELECT 1;FLUSHDB;SELECT 0;{};EXEC"]

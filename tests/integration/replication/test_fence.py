@@ -1,4 +1,4 @@
-"""What min-replicas-to-write does when a process stalls or crashes, outside a group."""
+"""min-replicas-to-write when a process stalls or crashes, on a server without sentinels."""
 
 from __future__ import annotations
 
@@ -47,13 +47,17 @@ def primary(pair):
 
 
 def await_fence(primary):
-    """Writes pause before a shard counts as stuck. CONFIG SET reaches the workers after that."""
+    """Wait until shard 1 is stuck and all workers have paused writes.
+
+    The router pauses writes before it reports the shard as stuck, and the CONFIG SET reaches the
+    workers after the pause does.
+    """
     until(lambda: info(primary, "shards")["shard1"].startswith("state=stuck"))
     assert call(primary, "CONFIG", "SET", "min-replicas-max-lag", 3600) == OK
 
 
 def test_a_paused_write_is_refused_once_the_stall_becomes_a_fault(primary):
-    """Otherwise its client would wait through the failover, for as long as the shard is stuck."""
+    """Otherwise the writer would stay blocked through a failover, while the shard is stuck."""
     with primary.client(PATIENCE_SECONDS) as client, stopped(pid_of(primary, "shard1")):
         await_fence(primary)
         client.send(encode("SET", "b", 1))

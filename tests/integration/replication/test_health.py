@@ -1,4 +1,4 @@
-"""A replicated server that is half dead acts dead, and one that is only busy does not."""
+"""A replicated server that has partly failed stops serving. One that is only busy does not."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.support.shardctl import shardctl
 
 GRACE = ("--health-grace-period", "1")
 PONG = b"+PONG\r\n"
-KEYS = ("b", "a")  # of shards 0 and 1
+KEYS = ("b", "a")  # on shards 0 and 1
 SET = "return redis.call('SET', KEYS[1], 'script')"
 
 
@@ -59,7 +59,10 @@ def await_fault(server: Shardis, cause: str) -> bytes:
 
 @contextlib.contextmanager
 def no_fault(server: Shardis) -> Iterator[None]:
-    """Even the briefest fault would disconnect a client that is blocked in a write."""
+    """Assert that the server detects no fault during the block.
+
+    Even the briefest fault would disconnect the client that this keeps blocked in BLPOP.
+    """
     with server.client(PATIENCE_SECONDS) as blocked:
         blocked.send(encode("BLPOP", "{b}canary", 0))
         await_info(server, "clients", blocked_clients=1)
@@ -163,7 +166,7 @@ def test_a_pause_of_all_processes_is_no_fault(primary: Shardis) -> None:
 
 
 def overwrite_start(path: Path, data: bytes) -> None:
-    """Without truncating the file, which a restarting shard may be loading."""
+    """Overwrite a file's first bytes in place, as a restarting shard may be loading it."""
     with path.open("r+b") as file:
         file.write(data)
 
@@ -215,7 +218,7 @@ def test_a_stream_that_is_not_advancing_shows_at_both_ends(
 
 
 def test_saturation_is_no_fault() -> None:
-    """The router, the replicator and a shard get only what a script leaves of one CPU."""
+    """The router, the replicator and shard 0 share one CPU with a busy script, at idle priority."""
     with running(*GRACE, "--busy-reply-threshold", "3000") as server, ManualReplica(server) as one:
         one.sync()
         starved = [server.pid, pid_of(server, "shard0"), pid_of(server, "replicator")]

@@ -1,4 +1,4 @@
-"""A server whose requests wait for a hung disk acts dead. One with a slow disk does not."""
+"""A server stops serving if its requests wait for a hung disk, but not for a slow one."""
 
 import contextlib
 
@@ -35,7 +35,7 @@ def primary(disk):
 
 def test_a_hung_fsync_is_a_fault_on_the_loop_and_on_the_thread(disk, primary):
     def considers_its_disk_fast():
-        """The last fsync ran on the loop, and was too quick to change that."""
+        """Return whether shard 1 ran an fsync on its main thread, fast enough to keep doing so."""
         call(primary, "LATENCY", "RESET")
         assert call(primary, "SET", "a", 0) == OK
         last = [sync for sync in disk.syncs() if "shard-1" in sync.path][-1]
@@ -68,7 +68,7 @@ def test_listeners_leave_a_stuck_primary_but_sentinels_stay(disk, primary):
 
 
 def test_a_slow_disk_is_no_fault(disk, primary):
-    """The save's commit alone takes longer than the grace period."""
+    """The fsyncs that commit the snapshot add up to more than the grace period."""
     assert call(primary, "CONFIG", "SET", "health-grace-period", 3) == OK
     with no_fault(primary), disk.slow(0.9):
         assert call(primary, "MSET", "a", 1, "b", 2) == OK

@@ -1,4 +1,4 @@
-"""A shard that comes back without acknowledged writes must not erase them on the replicas."""
+"""A shard that restarts without some acknowledged writes must not erase them on the replicas."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def primary(servers: tuple[Shardis, Shardis], faults: Path) -> Iterator[Shardis]
     call(primary, "SHARDIS", "ACCEPT-LOSS")
     until(lambda: call(primary, "SET", "a", "reset") == OK)
     await_sync(*servers)
-    # A shortened AOF is rewritten, and the next test must not damage the files meanwhile.
+    # A truncated AOF gets rewritten. Wait for that, before the next test damages the files.
     await_info(primary, "persistence", aof_rewrite_scheduled=0, aof_rewrite_in_progress=0)
 
 
@@ -64,7 +64,7 @@ def write_confirmed(server: Shardis, value: str) -> None:
 
 def assert_protects(servers: tuple[Shardis, Shardis], reason: str) -> None:
     until(lambda: reason in info(servers[0]).get("damaged_reason", ""))
-    # The router publishes INFO just before it sends the refusal to the workers.
+    # INFO shows the damage just before the router tells the workers to refuse commands.
     until(lambda: call(servers[0], "PING").startswith(b"-DAMAGED"))
     assert call(servers[1], "GET", "a") == b"$9\r\nconfirmed\r\n"
 
@@ -174,7 +174,7 @@ def test_an_emptied_base_file(primary, servers) -> None:
 
 
 def test_an_aof_that_has_lost_the_end_of_a_large_record(primary, servers) -> None:
-    """Such a record bypasses the AOF buffer."""
+    """A large record bypasses the AOF buffer."""
     write_confirmed(primary, "confirmed")
     assert call(primary, "SET", "{a}large", bytes(5 << 20)) == OK
     (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")

@@ -18,12 +18,12 @@ SCRIPT = "redis.call('SET', 'a', 1) redis.call('SET', 'b', 1) return redis.call(
 
 
 def run_script(server: Server) -> None:
-    """Commit in undo mode, whose undo log is the only consumer of effects."""
+    """Commit a cross-shard script whose writes are captured only by its undo log."""
     assert call(server, "EVAL", SCRIPT, 2, "a", "b").startswith(b":")
 
 
 def run_watched(server: Server) -> None:
-    """Commit a transaction that removes the only consumer of effects, its own watches."""
+    """Commit a transaction whose UNWATCH removes the only consumer of its write effects."""
     with server.client() as client:
         for command in ("WATCH a b", "MULTI", "SET a 1", "UNWATCH", "SET b 1"):
             assert not client.call(*command.split()).startswith(b"-")

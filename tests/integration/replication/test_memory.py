@@ -1,4 +1,4 @@
-"""A large value costs each end less than three times its size, over all of its processes."""
+"""Replicating a large value takes less than three times its size in memory on each server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A primary that reloads its own files must not send their writes again."""
+"""A primary that reloads its own files must not replicate the loaded writes again."""
 
 from tests.support.replicas import OK, await_sync, call, follow, running
 

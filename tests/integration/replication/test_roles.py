@@ -62,7 +62,7 @@ def ours(shared: Shardis, redis: Server) -> Iterator[Shardis]:
 
 
 def write(server: Server) -> None:
-    """Not idempotent, over all shards, and in a database that the stream has to select."""
+    """Run a non-idempotent transaction on all shards, in database 5 to force a SELECT."""
     commands = [["SELECT", 5], ["MULTI"], *(["INCR", key] for key in "abcdefgh"), ["EXEC"]]
     with server.client(PATIENCE_SECONDS) as client:
         assert client.pipeline(commands)[-1].startswith(b"*8\r\n:")
@@ -84,7 +84,7 @@ def test_failover_swaps_roles_both_ways_without_a_full_sync(ours: Shardis, redis
 
 
 def test_pfcount_changes_a_replica_only_through_its_primary(ours: Shardis, redis: Server) -> None:
-    """A PFCOUNT that FAILOVER pauses runs on a replica, where it must not cache its result."""
+    """A PFCOUNT paused by FAILOVER resumes on a replica, where it must not cache its result."""
     follow(redis, ours)
     call(ours, "PFADD", "visitors", "a", "b")
     await_sync(ours, redis)
@@ -198,7 +198,7 @@ def test_a_chained_replica_gets_the_primarys_bytes(ours: Shardis, redis: Server)
 
 
 def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
-    """The shard may have logged a write that it never published."""
+    """The shard's AOF may contain a write that never reached the replication stream."""
     assert call(ours, "WAITAOF", 1, 0, 0).startswith(b"*2\r\n:1")
     with ManualReplica(ours) as replica:
         replica.sync()
@@ -212,7 +212,7 @@ def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
 
 @pytest.mark.parametrize("process", ["shard0", "replicator"])
 def test_a_new_history_starts_past_every_offset_of_the_old_one(ours: Shardis, process: str) -> None:
-    """Elections and Sentinel compare offsets without their IDs."""
+    """Cluster elections and Sentinel compare offsets and ignore the replication IDs."""
     with ManualReplica(ours) as stale:
         stale.sync()
         pid = pid_of(ours, process)
@@ -323,7 +323,7 @@ def test_a_shard_that_returns_empty_does_not_wipe_the_replica(redis: Server) -> 
         assert not list(primary.directory.rglob("*.rdb"))
         assert call(primary, "PSYNC", "?", -1).startswith(b"-DAMAGED")
 
-        # Redis has no link of its own, so it refuses the sync for now.
+        # Redis refuses the sync for now, because its own link to a primary is down.
         until(lambda: call(primary, "REPLICAOF", "127.0.0.1", redis.port) == OK)
         assert info(primary)["slave_priority"] == "0"
         assert call(primary, "REPLICAOF", "NO", "ONE").startswith(b"-DAMAGED")

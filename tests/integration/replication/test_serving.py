@@ -1,4 +1,4 @@
-"""A primary and replicas that the tests control by hand: resyncs, WAIT, limits and timeouts."""
+"""A primary with replicas that the tests drive by hand: resyncs, WAIT, limits and timeouts."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_replica_resumes_only_within_the_backlog(
 def test_the_stream_selects_its_database_again_after_a_save(
     replica: ManualReplica, writer: RespClient
 ) -> None:
-    """A replica that started from the snapshot applied the following writes to database 0."""
+    """Regression: a replica started from the snapshot applied later writes to database 0."""
     assert writer.pipeline([["SELECT", 5], ["SET", "a", 1]]) == [OK, OK]
     replica.read_through(b"SET")
     until(lambda: writer.call("SAVE") == OK)
@@ -274,7 +274,7 @@ def test_an_announced_address_cannot_add_fields_to_info(primary: Shardis) -> Non
 def test_failover_waits_for_the_last_write_and_can_be_aborted(
     primary: Shardis, replica: ManualReplica, writer: RespClient
 ) -> None:
-    """The replica is up to date but for a write that may still be in a shard's ring."""
+    """The replica lacks only the last write, which may still be in a shard's ring buffer."""
     replica.ack()
     await_ack(primary, replica.offset)
     assert writer.pipeline([["MSET", "a", 1, "b", 1], ["FAILOVER"]]) == [OK, OK]
@@ -329,7 +329,7 @@ def test_redis_cli_downloads_an_rdb_that_redis_loads(primary: Shardis, tmp_path:
 
 @pytest.fixture
 def left_behind(primary: Shardis) -> Iterator[ManualReplica]:
-    """A replica that has read none of a snapshot that another one has received in full."""
+    """A stalled replica: it has read none of a snapshot that a second replica read in full."""
     call(primary, "DEBUG", "POPULATE", 32, "key", len(MEGABYTE))
     call(primary, "CONFIG", "SET", "repl-diskless-sync-delay", 600)
     call(primary, "CONFIG", "SET", "repl-diskless-sync-max-replicas", 2)

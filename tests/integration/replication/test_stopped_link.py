@@ -1,4 +1,4 @@
-"""A replica that has stopped at bad input is not elected, and can be synced again."""
+"""A replica that stopped on a command it cannot apply is not promoted, and can be resynced."""
 
 from __future__ import annotations
 

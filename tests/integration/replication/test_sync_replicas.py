@@ -1,4 +1,4 @@
-"""min-sync-replicas with real processes. tests/sim/test_held_replies.py has the schedules."""
+"""min-sync-replicas with real processes. tests/sim/test_held_replies.py covers interleavings."""
 
 from __future__ import annotations
 
@@ -94,7 +94,10 @@ def lines(text):
 
 
 def escapes(primary, client, pipeline):
-    """Send commands. Returns whether the reply to the last came while the replica is stopped."""
+    """Send `pipeline` while the replica is stopped, and return whether all replies arrived.
+
+    False means that the primary is withholding a reply until the replica acknowledges.
+    """
     held, calls = int(info(primary, "clients")["held_clients"]), lines(pipeline)
     client.send(b"".join(encode(*one) for one in calls))
 
@@ -107,7 +110,7 @@ def escapes(primary, client, pipeline):
 
 LIBRARY = "#!lua name=held\nredis.register_function('f', function() return 1 end)"
 COPY = "EVAL|return redis.call('INCRBY', KEYS[1], redis.call('STRLEN', KEYS[2]))|2"
-WRITES = [  # a setup that is confirmed, and then the pipeline; `a` and `b` are on different shards
+WRITES = [  # (acknowledged setup, pipeline under test); `a` and `b` are on different shards
     ("", "MSET|a|1|b|2"),
     ("", "MSETNX|a|1|b|2"),
     ("SET|a|1", "RENAME|a|b"),

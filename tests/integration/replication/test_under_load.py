@@ -42,7 +42,7 @@ def keys_of(writer: int) -> list[str]:
 
 
 def counters(server: Server) -> list[int]:
-    """Each writer's keys are incremented together, so they must be equal."""
+    """Return each writer's counter. Its keys are incremented together, so they must be equal."""
     found = []
     for writer in range(WRITERS):
         (value,) = {one.value for one in parse(call(server, "MGET", *keys_of(writer))).value}
@@ -52,7 +52,10 @@ def counters(server: Server) -> list[int]:
 
 @contextlib.contextmanager
 def writing(server: Server, *, waits: bool) -> Iterator[list[int]]:
-    """The last confirmed value of each writer. A writer stops at its first failure."""
+    """Run writer threads, and yield a live list of each writer's last acknowledged value.
+
+    With `waits`, a write counts only once WAIT confirms it. A writer stops at its first failure.
+    """
     confirmed, stop = [0] * WRITERS, threading.Event()
 
     def write(writer: int) -> None:

@@ -1,4 +1,4 @@
-"""The life of search indexes in a running server: commands, ACLs, restarts and replication."""
+"""The lifecycle of search indexes in a running server: commands, ACLs, restarts, replication."""
 
 import json
 import threading
@@ -333,7 +333,7 @@ def test_a_replica_follows_and_redis_skips_the_definitions(server):
         assert run(replica, "FT.SYNDUMP al")[:2] == [b"boy", [b"1"]]
         assert "Skipped" not in replica.log(200)
 
-        # A Redis with search as the primary.
+        # Simulate a primary that is a Redis with the search module.
         with closing(ScriptedPrimary(replica)) as primary:
             primary.full_sync(rdb_with())
             stream = [

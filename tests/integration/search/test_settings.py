@@ -45,7 +45,7 @@ def test_a_default_acts_like_the_option(client, option, value, text):
 @pytest.mark.parametrize("name", ["SEARCH", "AGGREGATE"])
 def test_the_result_limit(client, name):
     ask(client, "FT.CONFIG", "SET", f"MAX{name}RESULTS", 2)
-    ask(client, f"FT.{name}", "i", "*", "LIMIT", 1, 2)  # Redis limits the count, not the end
+    ask(client, f"FT.{name}", "i", "*", "LIMIT", 1, 2)  # Redis limits the count, not offset + count
     assert b"exceeds maximum of 2" in client.call(f"FT.{name}", "i", "*", "LIMIT", 0, 3)
 
 

@@ -1,4 +1,4 @@
-"""What one tenant can learn of, or do to, another's index."""
+"""What one tenant can learn about another tenant's index, or do to it."""
 
 import threading
 

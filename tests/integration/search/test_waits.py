@@ -1,4 +1,4 @@
-"""What bounds the time that a query waits, and the time that its cursor is kept."""
+"""Limits on how long a query waits, and on how long its cursor is kept."""
 
 from collections.abc import Iterator
 
