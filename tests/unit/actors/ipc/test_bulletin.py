@@ -1,4 +1,4 @@
-"""Readers of a bulletin get whole values, however the writer interleaves with them."""
+"""Bulletin readers always see complete values, however their reads interleave with the writer."""
 
 from __future__ import annotations
 

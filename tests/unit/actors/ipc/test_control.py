@@ -1,4 +1,4 @@
-"""The control link: framing in any pieces, matching of answers, and the end of the peer."""
+"""The control link: framing of fragmented input, matching replies to requests, and peer exit."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def run(request: pytest.FixtureRequest) -> Runner:
 
 
 async def close(*links: ControlLink) -> None:
-    """Close both ends, and let the loop finish with them."""
+    """Close the links, and let the event loop finish cleaning them up."""
     for link in links:
         link.close()
     for link in links:
@@ -147,7 +147,7 @@ def test_a_request_fails_with_the_text_of_the_other_side(run: Runner) -> None:
 def test_what_is_too_long_fails_and_the_link_goes_on(
     run: Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A shard ended itself when its answer was too long: the link was closed."""
+    """Regression: an oversized reply closed the link, which made the shard exit."""
     monkeypatch.setattr(control, "FRAME_BYTES_MAX", 100)
 
     async def later(length: int) -> bytes:
@@ -234,7 +234,7 @@ def test_a_late_answer_is_dropped(run: Runner) -> None:
 
 
 def test_what_arrives_during_a_request_that_blocks_is_not_overtaken(run: Runner) -> None:
-    """A shard heard "hold" after the "release" that ended it, and held its commands for ever."""
+    """Regression: a shard handled "hold" after the matching "release", and paused forever."""
 
     async def scenario() -> None:
         left, right = socket.socketpair()

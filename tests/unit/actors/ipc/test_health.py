@@ -1,4 +1,4 @@
-"""The state of health, with a simulated clock and kernel."""
+"""Server health detection, with a simulated clock and kernel."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Listening sockets on their way between processes."""
+"""Passing listening sockets between processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All kinds of link, by the same tests: the contract in actors/ipc/mailbox.pxd."""
+"""Every link implementation is tested against the contract in actors/ipc/mailbox.pxd."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ KINDS: dict[str, Callable[[Any, str, bool], Any]] = {
     "zmq": ZmqLink,
     "pyzmq": PyzmqLink,
 }
-# Who binds, who connects. All of them put the same bytes on the socket.
+# (binding kind, connecting kind). All kinds use the same wire format.
 PAIRS = (
     *((kind, kind) for kind in KINDS),
     ("zmtp", "zmq"),
@@ -57,13 +57,16 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pair]:
 
 
 def meet(bound: Any, connected: Any) -> None:
-    """The connecting end speaks first, as workers do: without a peer, messages are dropped."""
+    """Send a first message from the connecting end, as workers do.
+
+    The bound end drops its messages until it has a peer.
+    """
     connected.post(b"hello")
     assert fetch(bound, connected) == b"hello"
 
 
 def fetch(link: Any, peer: Any) -> bytes:
-    """The next message, which may still be under way. Both ends look, as their event loops do."""
+    """Wait for the next message on `link`, polling both ends as their event loops would."""
     for _ in attempts(WAIT_SECONDS, "the message has not come", pause_seconds=0):
         if (message := link.fetch()) is not None:
             break
@@ -103,7 +106,7 @@ def test_a_closed_link_neither_sends_nor_receives(pair: Pair) -> None:
 
 
 def test_many_messages_wait_for_a_slow_receiver(pair: Pair) -> None:
-    """There is no high-water mark: backpressure is counted in bytes, by the dispatcher."""
+    """Links have no high-water mark: the dispatcher applies backpressure by counting bytes."""
     for _ in range(5000):
         pair[0].post(b"x" * 100)
     assert sum(len(fetch(*pair[::-1])) for _ in range(5000)) == 500_000

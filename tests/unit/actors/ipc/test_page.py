@@ -1,4 +1,4 @@
-"""SharedPage: what one process counts, all forked later see."""
+"""SharedPage: counters in shared memory that all forked processes can see."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from actors.ipc.page import FIELDS, ROOM_FOR_WORKERS, SharedPage
 
 
 def in_children(count: int, action: object) -> None:
-    """Run an action in forked processes, and wait for them."""
+    """Run `action(index)` in each of `count` forked processes, and assert that all succeed."""
     pids = []
     for index in range(count):
         pid = os.fork()

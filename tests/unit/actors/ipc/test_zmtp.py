@@ -1,6 +1,6 @@
-"""ZmtpLink against a peer of this test's own: the bytes on the socket, and peers that misbehave.
+"""ZmtpLink against a raw socket: the wire format, and misbehaving peers.
 
-That it keeps the contract of links, also with libzmq at the other end, is in test_mailbox.py.
+test_mailbox.py tests the link contract, including with libzmq at the other end.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ COMMAND = 0x04
 
 
 def frame(body: bytes, flags: int = 0) -> bytes:
-    """A message or command as ZMTP has it, with the shortest length."""
+    """Encode a ZMTP message or command frame, using the shortest length form."""
     if len(body) > 255:
         return bytes([flags | LONG]) + len(body).to_bytes(8, "big") + body
     return bytes([flags, len(body)]) + body
 
 
 def is_due(link: ZmtpLink, seconds: float = 0.0) -> bool:
-    """Whether the link's descriptor is readable, or becomes so in that time."""
+    """Return whether the link's descriptor is readable, waiting up to `seconds`."""
     return is_readable(link.fileno(), seconds)
 
 
 def fetch(link: ZmtpLink) -> bytes:
-    """The next message, waited for as an event loop does."""
+    """Return the next message, waiting on the descriptor as an event loop does."""
     for _ in attempts(PATIENCE_SECONDS, "the message has not come", pause_seconds=0):
         if (message := link.fetch()) is not None:
             break
@@ -49,7 +49,7 @@ def fetch(link: ZmtpLink) -> bytes:
 
 
 class Peer:
-    """A plain socket at the other end of a link that binds."""
+    """A plain socket connected to a bound ZmtpLink."""
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
         self.link = ZmtpLink(f"ipc://{path}/link", True)
@@ -76,7 +76,7 @@ def peer(tmp_path: Path) -> Iterator[Peer]:
 
 @pytest.fixture
 def greeted(peer: Peer) -> Peer:
-    """One whose handshake is done."""
+    """Return a peer that has completed the handshake."""
     peer.send(HELLO)
     assert peer.link.fetch() is None
     assert peer.receive(len(HELLO)) == HELLO
@@ -91,7 +91,7 @@ def test_the_handshake_is_that_of_the_specification() -> None:
 
 
 def test_no_message_goes_before_the_handshake_is_over(peer: Peer) -> None:
-    """libzmq takes it for an unexpected command, and closes."""
+    """libzmq would treat an early message as an unexpected command, and close the connection."""
     peer.link.post(b"m")
     assert peer.link.fetch() is None
     assert peer.receive(len(HELLO)) == HELLO
@@ -123,7 +123,7 @@ def test_messages_may_come_in_any_pieces(messages: list[bytes], cuts: list[int])
         peer = Peer(Path(directory), stack)
         peer.socket.setblocking(False)
         for begin, end in itertools.pairwise(places):
-            while begin < end:  # the socket takes less than a large message at a time
+            while begin < end:  # a large message needs several sends
                 begin += peer.socket.send(stream[begin:end])
                 while (message := peer.link.fetch()) is not None:
                     found.append(message)
@@ -159,7 +159,7 @@ def test_later_minor_versions_and_other_commands_are_understood(peer: Peer) -> N
 
 
 def test_an_announced_length_costs_nothing(greeted: Peer) -> None:
-    """Memory follows what comes, so that the largest length there is can be announced."""
+    """Buffers grow with the bytes received, so even the maximum length allocates nothing."""
     greeted.send(bytes([LONG]) + b"\xff" * 8 + b"x" * 10_000)
     assert greeted.link.fetch() is None
     greeted.socket.close()
@@ -172,7 +172,7 @@ def test_what_a_peer_sent_before_it_died_still_arrives(greeted: Peer) -> None:
     for _ in range(3):
         greeted.link.post(b"into the void")
     assert fetch(greeted.link) == b"last words"
-    for _ in range(2):  # nothing more has come; and nothing more will
+    for _ in range(2):  # nothing is pending, and nothing more will arrive
         assert greeted.link.fetch() is None
     assert not is_due(greeted.link), "a dead peer would keep the event loop busy"
     greeted.link.post(b"to nobody")
@@ -198,7 +198,7 @@ def test_what_the_socket_does_not_take_follows_in_order(greeted: Peer) -> None:
         received = greeted.socket.recv(1 << 18)
         assert received == expected[done : done + len(received)]
         done += len(received)
-        assert greeted.link.fetch() is None  # there is room again
+        assert greeted.link.fetch() is None  # sends more, as the socket has room again
     assert not is_due(greeted.link)
 
 
@@ -229,7 +229,7 @@ def test_the_connecting_end_waits_until_somebody_listens(tmp_path: Path) -> None
 
 def test_nothing_stays_in_the_directory(peer: Peer, tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) != []
-    assert peer.link.fetch() is None  # has accepted: nobody else can come
+    assert peer.link.fetch() is None  # accepts the peer, then stops listening
     assert list(tmp_path.iterdir()) == []
     ZmtpLink(f"ipc://{tmp_path}/other", True).close()
     assert list(tmp_path.iterdir()) == []
@@ -258,7 +258,7 @@ def test_idle_links_give_back_the_buffers_of_a_burst(tmp_path: Path) -> None:
                     break
                 sender.fetch()  # sends more
                 if sender.buffer_bytes > 2 << 20 and receiver.buffer_bytes < 1 << 20:
-                    trim_links()  # which must leave unsent bytes alone
+                    trim_links()  # must keep unsent bytes
             assert message == burst
             assert receiver.fetch() is None
             assert receiver.buffer_bytes < 1 << 20

@@ -1,4 +1,4 @@
-"""Limits of control groups, read from files like those of version 1 and version 2."""
+"""Reading cgroup limits from fake cgroup v1 and v2 files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def many_processors(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def files(root: Path, contents: dict[str, str]) -> tuple[Path, Path]:
-    """A tree of groups, and the file that says which is ours."""
+    """Write `contents` under `root`, and return the cgroup root and the membership file."""
     for name, text in contents.items():
         path = root / name
         path.parent.mkdir(parents=True, exist_ok=True)

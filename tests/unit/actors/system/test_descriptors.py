@@ -1,4 +1,4 @@
-"""The limit of open files: what is reserved of it, and for how many clients it suffices."""
+"""The open file limit: how many descriptors are reserved, and how many clients fit."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Limit = Callable[[int, int], None]
 
 @pytest.fixture
 def limit(monkeypatch: pytest.MonkeyPatch) -> Limit:
-    """Gives this process a soft and a hard limit that it cannot exceed, in appearance only."""
+    """Return a function that sets fake soft and hard limits. The real limits are unchanged."""
     limits = [0, 0]
 
     def setrlimit(_: int, wanted: tuple[int, int]) -> None:
@@ -41,7 +41,7 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> Limit:
 
 
 def test_what_is_reserved_grows_with_the_processes() -> None:
-    """128 were reserved whatever the number of shards, of which each takes four."""
+    """Regression: 128 descriptors were always reserved, although each shard needs four."""
     many = {**SETTINGS, "shards": 48}
     assert reserved_descriptors(many) - reserved_descriptors(SETTINGS) >= 4 * 46
     assert reserved_descriptors({**SETTINGS, "io-workers": 48}) == reserved_descriptors(many)
@@ -91,7 +91,7 @@ def test_a_limit_that_suffices_is_left_alone(limit: Limit) -> None:
 def test_a_server_whose_router_could_not_hold_its_sockets_does_not_start(
     limit: Limit, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """It would serve a few clients, but could never start all of its processes."""
+    """Such a server could serve a few clients, but could never start all of its processes."""
     many = {**SETTINGS, "shards": 64, "io-workers": 64}
     assert reserved_descriptors(many) < 512 < router_descriptors(many)
     limit(512, 512)

@@ -1,4 +1,4 @@
-"""Titles and crash lines, each in a process of its own."""
+"""Process titles and crash reports, each tested in a subprocess."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_title_replaces_the_arguments_and_spares_the_environment(length: int) 
 
 @pytest.mark.parametrize("settings", ["[True]", "[True, True]", "[True, False, True]"])
 def test_a_crash_is_announced_once_and_still_ends_the_process(settings: str) -> None:
-    """Switched on twice, the handler once found itself behind itself, and wrote for ever."""
+    """Regression: when enabled twice, the crash handler chained to itself and logged forever."""
     done = run(
         "import os, signal\n"
         "from actors.system.diagnosis import apply_diagnosis, keep_crash_reports\n"

@@ -1,4 +1,4 @@
-"""The lists of processors that the cpulist directives take."""
+"""Parsing the CPU lists of the cpulist directives."""
 
 import pytest
 
