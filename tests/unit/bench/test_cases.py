@@ -1,4 +1,4 @@
-"""What a preload sends, how many items a draining case needs, and what the reports say of cases."""
+"""Benchmark cases: preload commands, item counts for draining cases, and report verdicts."""
 
 from __future__ import annotations
 

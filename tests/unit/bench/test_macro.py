@@ -1,4 +1,4 @@
-"""The side-by-side benchmark: its arithmetic on made-up samples, and what it does with failures."""
+"""The side-by-side benchmark: its arithmetic on made-up samples, and its failure handling."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from tests.support.patience import attempts, until
 
 
 def result(rows: dict[str, float], failed: dict[str, str] | None = None) -> dict[str, Any]:
-    """Three rounds in which the machine gets slower, each row at a constant ratio to the first."""
+    """Return a benchmark result with three rounds, each slower than the one before.
+
+    `rows` maps each row's name to its relative throughput, which is the same in every round.
+    """
     kinds = itertools.product(rows.items(), range(3), (1, 16, 50), TESTS)
     samples = [
         {
