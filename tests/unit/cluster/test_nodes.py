@@ -1,4 +1,4 @@
-"""The nodes file: identities survive, whatever happens while it is written."""
+"""The nodes file: node IDs survive restarts and failed writes."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def test_what_nodes_have_dropped_survives_a_restart(tmp_path: Path) -> None:
     file.open(PORTS, SLOTS)
     assert file.dropped == dropped
     assert file.open_slots == [(0, 5, 1, 1)]
-    file.resize(PORTS, [(0, 0, 1), (1, 16383, 0)])  # what has another owner is dropped no more
+    file.resize(PORTS, [(0, 0, 1), (1, 16383, 0)])  # a new owner clears the dropped mark
     file.close()
     file.open(PORTS, SLOTS)
     assert file.dropped == {1: 0, 7: 0}
@@ -167,7 +167,7 @@ def test_with_open_slots_a_server_with_logs_keeps_its_shards_and_its_mode(tmp_pa
         NodesFile(path).open(PORTS[:1], SLOTS, logged=True)
     with pytest.raises(NodesFileError, match="migration is unfinished"):
         require_closed(path)
-    file.open(PORTS[:1], [(0, 16383, 0)])  # a snapshot is dealt out anew
+    file.open(PORTS[:1], [(0, 16383, 0)])  # no AOF: the snapshot is redistributed
     assert file.open_slots == []
     file.close()
     require_closed(path)

@@ -1,4 +1,4 @@
-"""The map of the slots on the disk: whole, and believed only if it names each slot once."""
+"""The slot map file is read back as written, and accepted only if it lists each slot once."""
 
 from __future__ import annotations
 

@@ -128,7 +128,7 @@ def test_any_names_give_valid_rules_that_separate_fewer_requests(seed):
 
 
 def test_the_work_is_bounded_whatever_the_sample_holds(monkeypatch):
-    """The router serves nothing else meanwhile."""
+    """Learning blocks the router's event loop, so its cost must be bounded."""
     prefixes_of, counts = learning._prefixes_of, []
 
     def counted(key):

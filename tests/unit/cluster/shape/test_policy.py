@@ -174,7 +174,7 @@ def test_saturated_shards_grow_and_a_smaller_machine_shrinks():
 
 
 class Server:
-    """Follows an advisor, and records when its count changed."""
+    """A fake server that follows an Advisor and records the ticks where its shard count changed."""
 
     def __init__(self, machine=LARGE):
         self.advisor = Advisor(machine)
