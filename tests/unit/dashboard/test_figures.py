@@ -1,4 +1,4 @@
-"""What the page is shown of INFO, and when it warns."""
+"""The stats and alerts that the dashboard derives from INFO."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def look(at: float = 0.0, **changes: Any) -> InfoSample:
 
 
 def warnings(**changes: Any) -> dict[str, str]:
-    """The alerts by name with their levels, a minute after all was quiet."""
+    """Return {alert name: level} for an INFO sample with `changes`, 60 s after a normal sample."""
     before, now = look(0.0), look(60.0, **changes)
     facts = Facts(now, before, 0, shown(now, before, before, {}))
     return {alert["name"]: alert["level"] for alert in alerts(facts)}
@@ -230,7 +230,7 @@ def test_keys_are_read_as_info_writes_them() -> None:
 
 def test_a_server_that_does_not_answer_is_down() -> None:
     with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))  # nobody listens
+        taken.bind(("127.0.0.1", 0))  # bound but not listening
         text = asyncio.run(scrape(Target(port=taken.getsockname()[1]), None)).decode()
     assert "redis_up 0.0" in text
     assert "redis_exporter_last_scrape_error{" in text

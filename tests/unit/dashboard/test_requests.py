@@ -1,4 +1,4 @@
-"""Which requests are taken for those of the dashboard's own page."""
+"""Which HTTP requests the dashboard accepts as coming from its own page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Guessing passwords, and who is signed in."""
+"""Dashboard sessions: throttling of password guesses, and session eviction."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_a_flood_of_wrong_passwords_keeps_out_its_own_address_only(
 
 
 def test_who_has_signed_in_is_not_displaced_by_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each request for the page without a cookie is a visit, and kept a connection for a minute."""
+    """Regression: each request without a cookie opened a session and held a connection for 60 s."""
     resting: list[Session] = []
 
     async def call(self: Session, *words: object) -> bytes:
