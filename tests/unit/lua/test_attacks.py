@@ -1,6 +1,7 @@
-"""Scripts that want to take a server down get an error, within the limits; the next script runs.
+"""Hostile scripts stay within the limits, and the server can still run the next script.
 
-Some are known faults of other servers, by their number; a fault here would end this process.
+Some are known vulnerabilities of other servers, marked with their CVE number. A failure here may
+crash the test process.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ def shard() -> Shard:
 def test_an_attack_ends_in_an_error_or_in_nothing(
     shard: Shard, script: str, error: bytes | None
 ) -> None:
-    """None: whatever it answers, it does no harm."""
+    """`error` is part of the expected error message. If it is None, any reply is accepted."""
     answer = shard.call("EVAL", script, 0)
     if error is not None:
         assert answer.startswith(b"-"), answer[:100]

@@ -42,7 +42,7 @@ UNCONFINED = [
             "'publish', KEYS[1], 1", "'spublish', KEYS[1], 1", "'select', 1", "'move', KEYS[1], 1",
             "'zunionstore', KEYS[1], 1, 'k'", "'georadius', KEYS[1], 0, 0, 1, 'm', 'store', 'k'",
             "'object', KEYS[1], 'k'", "'json.get', KEYS[1]", "'no-such', KEYS[1]",
-            "'rename', KEYS[1], KEYS[2]", "'renamenx', KEYS[1], KEYS[2]",  # a series has links
+            "'rename', KEYS[1], KEYS[2]", "'renamenx', KEYS[1], KEYS[2]",  # time series rules
         )
     ),
     *(

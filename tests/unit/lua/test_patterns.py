@@ -1,4 +1,4 @@
-"""string.find and its relatives answer what those of Lua 5.1 do, which lupa has."""
+"""string.find and related functions return the same results as Lua 5.1, as provided by lupa."""
 
 from __future__ import annotations
 
