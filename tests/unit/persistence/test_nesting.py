@@ -1,4 +1,4 @@
-"""A crash at any step of nesting an AOF, or of moving it back, leaves one complete AOF in force."""
+"""A crash while moving an AOF to or from appendonlydir/shards leaves one complete AOF in use."""
 
 import itertools
 import os

@@ -1,4 +1,4 @@
-"""Logs that are taken back to a moment: all shards alike, with transactions whole."""
+"""Point-in-time restore of AOFs: all shards go back together, and transactions stay atomic."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def stamp(second: int) -> bytes:
 
 
 def part(number: int, data: bytes) -> bytes:
-    """Of a transaction over two shards."""
+    """Return the AOF record of one shard's part in two-shard transaction `number`."""
     return b"#TXN %d 2 %d\r\n%b" % (number, len(data), data)
 
 
@@ -35,7 +35,7 @@ A, B, C = (command("SET", name, "1") for name in "abc")
 
 
 def logs(directory: Path, *shards: list[bytes]) -> list[Path]:
-    """A log for each shard, with these increments."""
+    """Write one AOF per shard from the contents of its incr files. Return the AOF directories."""
     places = []
     for index, increments in enumerate(shards):
         log = log_directory(directory, "appendonlydir", index, len(shards))
@@ -97,7 +97,7 @@ def test_a_file_that_is_cut_short_or_missing_is_found(tmp_path: Path) -> None:
 def test_what_is_restored_or_imported_is_on_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The files that it replaces are deleted, and whoever has it may delete the copy."""
+    """The new files must be fsynced: the old ones are deleted, and the source may be too."""
     synced = set()
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
     data, source = tmp_path / "data", tmp_path / "backup"

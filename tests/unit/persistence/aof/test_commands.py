@@ -1,4 +1,4 @@
-"""What an RDB file holds, as commands; tests/integration/test_appendonly.py has all types."""
+"""Converting an RDB file to commands. tests/integration/test_appendonly.py covers all types."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SIZE = 5000
     ],
 )
 def test_a_large_collection_comes_in_short_pieces(name: str, words: list[Word]) -> None:
-    """The clients of its shard waited until all of it was turned into commands."""
+    """Regression: a shard's clients were blocked while a whole collection was being converted."""
     shard, copy = Shard(), Shard()
     shard.call(name, "large", *(str(word) for word in words))
     shard.call("PEXPIREAT", "large", shard.now_ms + 1000)

@@ -1,4 +1,4 @@
-"""The log's files, without a server; tests/integration/test_appendonly.py has the rest."""
+"""The AOF writer, without a server. tests/integration/test_appendonly.py covers the rest."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.shard import Shard
 
 
 def test_each_file_begins_with_the_time_of_its_cut(tmp_path: Path) -> None:
-    """Without it `restore --at` took a file for one that was written without timestamps."""
+    """Regression: without this, `restore --at` assumed that a file had no timestamps at all."""
     disk = Disk()
     log = Log(Shard().keyspace, disk)
     log.timestamps = True
@@ -29,7 +29,7 @@ def test_each_file_begins_with_the_time_of_its_cut(tmp_path: Path) -> None:
 
 
 def test_always_leaves_nothing_unsynced_in_a_file_that_is_done(tmp_path: Path) -> None:
-    """A sync of the next file was taken for one of both, so that a power failure could lose it."""
+    """Regression: an fsync of the new file counted for the old one, whose tail could be lost."""
     disk = Disk()
     shard = Shard()
     log = Log(shard.keyspace, disk)
@@ -47,7 +47,7 @@ def test_always_leaves_nothing_unsynced_in_a_file_that_is_done(tmp_path: Path) -
 
 
 def test_the_only_part_of_a_transaction_shows_that_it_has_run(tmp_path: Path) -> None:
-    """Its shard died before it had answered, and ran it again: an INCR counted twice."""
+    """Regression: a shard that died before replying redid the transaction, so INCR ran twice."""
     disk = Disk()
     shard = Shard()
     log = Log(shard.keyspace, disk)

@@ -1,4 +1,4 @@
-"""A change of the number of shards counts as a whole or not at all, wherever it is interrupted."""
+"""Resharding the AOFs is atomic, wherever it is interrupted."""
 
 from __future__ import annotations
 

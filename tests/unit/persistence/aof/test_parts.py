@@ -1,4 +1,4 @@
-"""Annotations of a log that are damaged are named, not guessed at."""
+"""Damaged AOF annotations raise an error instead of being guessed at."""
 
 from __future__ import annotations
 

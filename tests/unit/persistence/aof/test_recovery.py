@@ -206,7 +206,11 @@ def test_a_slot_map_fits_from_its_checkpoint_until_it_is_superseded(files):
 
 
 def interrupt_recovery(files, monkeypatch):
-    """Shard 0 is truncated below what shard 2 says was fsynced, and shard 2 is not yet."""
+    """Crash a recovery midway, and return the contents of the AOFs before the damage.
+
+    Shard 0's AOF ends up truncated below the point that shard 2's AOF records as fsynced, because
+    shard 2's AOF has not been truncated yet.
+    """
     earlier = files.contents()
     files.write(1, 1)
     files.write(0, 2)

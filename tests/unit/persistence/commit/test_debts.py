@@ -1,4 +1,4 @@
-"""What dead shards owe outlives the worker that has noted it."""
+"""The pending transaction outcomes of a dead shard outlive the worker that recorded them."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ def test_what_a_process_noted_before_its_death_is_there_and_nothing_half_noted()
 
 
 def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_not() -> None:
-    """It ran a part twice when it died again after a rewrite, while a worker was stopped."""
+    """Regression: a shard redid a subtransaction that it had already applied.
+
+    This happened when it died again after an AOF rewrite, while a worker was stopped.
+    """
     settlement = InDoubtResolver([], [], kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
     debts = settlement.debts[0]
     debts.owe(1, 77, 5, 0, b"PING")

@@ -1,4 +1,4 @@
-"""The checksum of dumps against an independent implementation of the same polynomial."""
+"""The CRC64 of RDB files and DUMP payloads, compared with an independent implementation."""
 
 from __future__ import annotations
 

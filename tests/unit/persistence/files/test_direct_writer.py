@@ -1,4 +1,4 @@
-"""The file has exactly the bytes written, whatever the file system makes of direct I/O."""
+"""DirectWriter writes exactly the given bytes, whether or not the file system has direct I/O."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_the_file_has_the_bytes_written(
 def test_a_disk_error_is_raised(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str, number: int
 ) -> None:
-    """The kernel reports a failed sync only once, so the last fsync would not."""
+    """The kernel reports a failed sync only once, so the final fsync would not show the error."""
     with (tmp_path / "file").open("wb") as file, monkeypatch.context() as patch:
         writer = DirectWriter(file.fileno())
         writer.write(bytes(9 * BLOCK))

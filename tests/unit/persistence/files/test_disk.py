@@ -1,4 +1,4 @@
-"""The thread that writes files: jobs in, outcomes out, with a disk that fails."""
+"""The background thread that writes files: its jobs and their results, with disk failures."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def trace(tmp_path: Path) -> Iterator[Path]:
 
 
 def outcomes(disk: Disk, results: list[int], count: int) -> list[int]:
-    """The outcomes once there are so many."""
+    """Collect finished jobs until `results` has `count` entries, and return it."""
     while len(results) < count:
         readable = is_readable(disk, SECONDS_MAX)
         assert readable, "the disk does not answer"
@@ -134,7 +134,7 @@ def test_a_file_that_cannot_be_replaced_stays(trace: Path, tmp_path: Path, call:
     with pytest.raises(OSError, match="No space") as raised:
         replace_file(path, b"after")
     assert raised.value.errno == errno.ENOSPC
-    # Only a directory that can't be synced leaves open which of both a power loss would leave.
+    # If only the directory fsync fails, the rename has happened but may not survive a power loss.
     assert path.read_bytes() == (b"after" if call == "directory" else b"before")
     assert not (tmp_path / "temp-file").exists()
 
@@ -143,6 +143,6 @@ def test_a_short_write_is_completed(trace: Path, tmp_path: Path) -> None:
     (trace / "faults").write_text("write 0 file\n")
     with pytest.raises(OSError, match="No space") as raised:
         replace_file(tmp_path / "file", bytes(range(64)))
-    assert raised.value.errno == errno.ENOSPC  # its last byte can't be halved
+    assert raised.value.errno == errno.ENOSPC  # each write is halved, so the last byte fails
     written = [data for kind, _, _, data in trace_records(trace) if kind == "written"]
     assert b"".join(written) == bytes(range(63))

@@ -1,4 +1,4 @@
-"""Which errors of a directory fsync count."""
+"""Which errors of a directory fsync are raised, and which are ignored."""
 
 from __future__ import annotations
 

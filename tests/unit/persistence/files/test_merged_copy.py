@@ -1,4 +1,4 @@
-"""Which data a start loads, after kill -9 at any step of a save, a restore or a start."""
+"""Which data the server loads after kill -9 at any step of a save, a restore or a startup."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def save(
 
 
 def save_as_released(directory: Path, value: str) -> None:
-    """It keeps unknown lines, and never touches the top-level file."""
+    """Save as released versions do: keep unknown manifest lines, and ignore dir/dbfilename."""
     before = layout.read_manifest(directory) or layout.Manifest(SLOTS)
     snapshot_set.commit(directory, NAME, replace(before, saving=write_shards(directory, value)))
 
@@ -90,7 +90,10 @@ def start(directory: Path, name: str = NAME, *, copy: bool = True) -> str:
 
 
 def is_killed(work: Callable[[], object], step: int) -> bool:
-    """Run it in a child that gets SIGKILL before its nth change to the file system."""
+    """Run `work` in a child that is killed just before its `step`th file system change.
+
+    Return False if `work` finished first.
+    """
     if pid := os.fork():
         code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         assert code in (0, -signal.SIGKILL)

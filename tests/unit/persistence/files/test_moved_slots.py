@@ -1,4 +1,4 @@
-"""Whose slots were which at an earlier moment: persistence/files/slot_files.roll_back_map."""
+"""Reconstructing past slot ownership: roll_back_map in persistence/files/slot_files.py."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NOW = (((100, 199),), ((0, 99), (200, LAST)))
 
 @contextmanager
 def files_limited_to(size: int) -> Iterator[None]:
-    """Writes fail as on a full disk: what fits is written."""
+    """Limit files to `size` bytes. As on a full disk, a write stores what fits and then fails."""
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, limits[1]))
     try:
@@ -31,7 +31,10 @@ def files_limited_to(size: int) -> Iterator[None]:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Shard 0 had slots 0 to 199 until 10; 50 to 99 came back, and left again at 20."""
+    """Return a data directory with a history of slot moves.
+
+    Slots 0-99 left shard 0 at second 10. Slots 50-99 came back at 15, and left again at 20.
+    """
     durable.replace_file(tmp_path / slot_files.SLOT_MAP, slot_files.slot_map(NOW))
     slot_files.record_moves(tmp_path, 10, [(0, 99, 0)])
     slot_files.record_moves(tmp_path, 15, [(50, 99, 1)])
@@ -79,7 +82,7 @@ def test_the_history_tells_how_many_shards_each_second_needs(directory: Path) ->
         ({}, [5], []),
         ({0: 1, 10: 2}, [5, 9], [(5, maxsize)]),
         ({0: 1, 10: 2, 20: 1}, [5], [(5, 10), (20, maxsize)]),
-        ({0: 1, 10: 2, 20: 1}, [15], [(20, maxsize)]),  # rewritten while it was split
+        ({0: 1, 10: 2, 20: 1}, [15], [(20, maxsize)]),  # rewritten while there were two shards
         ({0: 1, 10: 2, 20: 1, 30: 2}, [5, 29], [(5, 10), (20, maxsize)]),
         ({0: 2, 10: 3, 20: 2}, [5, 6], [(6, 10), (20, maxsize)]),
     ],
@@ -115,7 +118,7 @@ def test_what_logs_do_not_reach_is_forgotten(directory: Path) -> None:
 
 
 def test_a_line_that_did_not_fit_is_left_out(directory: Path) -> None:
-    """The next one was appended to the half of it, and nobody could go back any more."""
+    """Regression: the next line was appended to the partial one, which broke every rollback."""
     path = directory / slot_files.MOVED_SLOTS
     before = path.read_text()
     with files_limited_to(len(before) + 5), pytest.raises(OSError, match="File too large"):
@@ -128,7 +131,7 @@ def test_a_line_that_did_not_fit_is_left_out(directory: Path) -> None:
 
 
 def test_a_map_that_fits_only_in_part_leaves_the_old_one(directory: Path) -> None:
-    """A disk that gets full takes the beginning, and says so only when it is asked for the rest."""
+    """A nearly full disk accepts a short write, and reports the error only on the next one."""
     path = directory / slot_files.SLOT_MAP
     before = path.read_text()
     with files_limited_to(4096), pytest.raises(OSError, match="File too large"):

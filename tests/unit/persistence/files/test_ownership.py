@@ -1,4 +1,4 @@
-"""Finding the users of a data directory that /proc does not show."""
+"""Detecting other servers that use a data directory but are not visible in /proc."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server that is on its way out delays the next one, and does not block it."""
+"""A server that is exiting delays the startup of the next one, but does not make it fail."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from persistence.files.ownership import DirectoryInUse, DirectoryLocks, owning
 
 
 class Clock:
-    """Releases the locks of `holder` at a given time."""
+    """A fake clock that releases the locks of `holder` when it reaches `release_at`."""
 
     def __init__(self) -> None:
         self.now, self.release_at, self.holder = 0.0, 0.0, DirectoryLocks()
@@ -52,7 +52,7 @@ def test_a_router_holds_the_lock_a_little_longer_than_its_shards_live(
 
 
 def test_a_killed_shard_is_exiting_until_its_last_thread_has_ended(tmp_path, monkeypatch) -> None:
-    """The main thread is a zombie at once. The last one frees the memory, then closes the AOF."""
+    """The main thread becomes a zombie first. The last thread frees memory and closes the AOF."""
     for thread in ("77", "78"):
         (tmp_path / "77/task" / thread).mkdir(parents=True)
     (tmp_path / "77/stat").write_text("77 (shardis-s0) Z 1 77 77 0 -1 4195340 0\n")

@@ -1,4 +1,4 @@
-"""RDB lengths, on both sides of each change of form."""
+"""RDB length encoding, on both sides of each format boundary."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Which files `open_snapshot` gives while other snapshots of several shards are made."""
+"""`open_snapshot` returns the files of a single snapshot, even during a multi-shard save."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ SHARDS = (((0, 99),), ((100, 16383),))
 
 
 def write(directory: Path, saving: int) -> layout.Manifest:
-    """What the shards write, which does not count yet."""
+    """Write each shard's file for save number `saving`, and return the uncommitted manifest."""
     for index in range(len(SHARDS)):
         folder = directory / f"shard-{index}"
         folder.mkdir(exist_ok=True)
@@ -23,7 +23,7 @@ def write(directory: Path, saving: int) -> layout.Manifest:
 def test_files_that_are_read_together_are_of_one_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A save that ended while the first shard's file was copied gave the others' keys anew."""
+    """Regression: a save that finished during a copy mixed the files of two snapshots."""
     snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 1))
     with snapshot_set.open_snapshot(tmp_path, "dump.rdb") as files:
         snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 2))
@@ -33,7 +33,7 @@ def test_files_that_are_read_together_are_of_one_snapshot(
     plain_open = Path.open
 
     def open_slowly(path: Path, *args: str, **more: str) -> object:
-        """The next save counts before the second file is opened."""
+        """Commit another save just before the second file is opened."""
         if path.parent.name == "shard-1" and not opened:
             opened.append(path)
             snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 3))

@@ -1,4 +1,4 @@
-"""RDB files in, keys out: the frame of the file, what is refused, and what is left out."""
+"""The RDB loader: file structure, rejected input, and skipped content."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_the_use_of_keys_is_kept() -> None:
 
 @pytest.mark.parametrize("trim", ["XTRIM s MINID 3", "XADD s MINID 3 4-0 f v"])
 def test_a_stream_whose_first_node_has_only_deleted_entries_is_loaded(trim: str) -> None:
-    """The last one was deleted before, so the node did not go as a whole; as in Redis."""
+    """As in Redis, trimming keeps such a node if its last entry had already been deleted."""
     shard = Shard()
     shard.keyspace.set_limits({"stream-node-max-entries": 3})
     for id in ("1-0", "2-0", "3-0"):
@@ -94,7 +94,7 @@ def test_a_stream_whose_first_node_has_only_deleted_entries_is_loaded(trim: str)
 
 
 def test_a_stream_with_wide_flags_can_be_trimmed() -> None:
-    """Nobody writes a small number in eight bytes, but it is allowed. A change makes it shorter."""
+    """An eight-byte encoding of a small number is unusual but valid. Updating it shrinks it."""
     writer = Writer(Random(0))
     entries = [each for ms in (b"0", b"1", b"2") for each in (b"2", ms, b"0", b"v", b"4")]
     packed = writer.listpack([b"3", b"0", b"1", b"f", b"0", *entries])
@@ -155,7 +155,7 @@ def test_what_is_damaged_is_refused_by_name(data: bytes, reason: str) -> None:
 
 @pytest.mark.parametrize("digits", [400, 5000])
 def test_nonsense_that_a_file_says_of_itself_is_passed_over(tmp_path: Path, digits: int) -> None:
-    """Python can't read numbers of so many digits, or make a float of them."""
+    """These numbers have too many digits for Python to parse, or to convert to a float."""
     path = tmp_path / "dump.rdb"
     path.write_bytes(save(filled().keyspace, aux=[(b"used-mem", b"9" * digits)]))
     keyspace = Keyspace(16, bytes(16), 1)
@@ -182,7 +182,7 @@ def test_oldest_versions_have_no_checksum() -> None:
 @pytest.mark.parametrize("kind", [12, 17], ids=["ziplist", "listpack"])
 @pytest.mark.parametrize("first", [b"-inf", b"0", b"-1"])
 def test_a_packed_score_of_minus_zero_keeps_its_sign(kind: int, first: bytes) -> None:
-    """Ties and -inf made a sorted set look unsorted, and rebuilding it dropped the sign."""
+    """Regression: ties and -inf made a sorted set look unsorted, and the rebuild lost the sign."""
     writer = Writer(Random(1))
     packed = (writer.ziplist if kind == 12 else writer.listpack)([b"a", first, b"b", b"-0"])
     shard = load(sealed(bytes([kind]) + b"\x01z" + writer.string(packed)))
