@@ -1,7 +1,7 @@
-"""COMMAND DOCS: the notation of its files, and that the files say what Redis 7.2 says.
+"""COMMAND DOCS: the syntax of its source files, and their agreement with Redis 7.2.
 
-The interface facts (arguments, versions, flags) are held against digests of redis-server 7.2.6's
-own replies; see tests/support/docs_shape.py.
+Arguments, versions and flags are compared with digests of redis-server 7.2.6's replies. See
+tests/support/docs_shape.py.
 """
 
 from __future__ import annotations
@@ -219,7 +219,7 @@ def test_internal_subcommands_are_not_shown() -> None:
 
 
 def test_nothing_is_read_before_the_first_question() -> None:
-    """A server starts without the documentation: neither its files nor its module."""
+    """Startup neither reads the documentation files nor imports their module."""
     program = (
         "import sys\n"
         f"sys.addaudithook(lambda event, args: event == 'open' and {str(FOLDER)!r} in str(args[0])"

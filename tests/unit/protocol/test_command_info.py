@@ -1,6 +1,6 @@
-"""COMMAND INFO of sample declarations: by the rules, and byte for byte as a live server writes it.
+"""COMMAND INFO for sample declarations: derived fields, and exact agreement with redis-server.
 
-The samples are commands that did not change between Redis 7.0 and 7.2, so either is an oracle.
+The sample commands did not change between Redis 7.0 and 7.2, so either version can be the oracle.
 """
 
 import socket
@@ -139,7 +139,7 @@ def info(command: Command | None, resp: int) -> bytes:
 
 
 def ask(connection: socket.socket, *args: bytes) -> bytes:
-    """The reply's bytes; an ECHO after the command shows where they end."""
+    """Send a command and return its raw reply. A trailing ECHO marks where the reply ends."""
     request = b"".join(b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args)
     end = b"$7\r\nthe-end\r\n"
     connection.sendall(b"*%d\r\n%s*2\r\n$4\r\nECHO\r\n%s" % (len(args), request, end))
@@ -157,7 +157,7 @@ def test_the_reply_is_that_of_the_server(redis_port: int, command: Command, resp
         answer = ask(connection, b"COMMAND", b"INFO", command.name.lower().encode())
     answer = answer.removeprefix(b"*1\r\n")
     if command.subcommands:
-        # The order of subcommands is that of the server's hash table: any will do.
+        # Redis lists subcommands in hash table order, so accept any order.
         count = b"*%d\r\n" % len(command.subcommands)
         head = info(command, resp).partition(count + b"*10\r\n")[0]
         assert answer.startswith(head + count)

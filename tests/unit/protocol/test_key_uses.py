@@ -1,4 +1,4 @@
-"""Commands whose use of keys no key spec can say: as redis-server tells it for the same words."""
+"""Commands whose key flags depend on their arguments, compared with redis-server."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_the_keys_and_their_uses_are_those_of_redis(
 ) -> None:
     name, words = call
     if name == "MIGRATE" and b"redis_version:7.0" in server.call("INFO", "server"):
-        assume("keys" not in words)  # 7.0 ignores KEYS after a key, 7.2 finds fault with it
+        assume("keys" not in words)  # after a key, 7.0 ignores KEYS and 7.2 rejects it
     assert uses(name, words) == uses_in_redis(server, [name, *words])
 
 

@@ -1,4 +1,4 @@
-"""Choosing the values of knobs, and reporting their sides."""
+"""Knobs (thresholds that tests can shrink): choosing values, and reporting which paths ran."""
 
 import pytest
 

@@ -1,4 +1,7 @@
-"""Which appends to a series with rules need a transaction. This process is a worker and a shard."""
+"""Which appends to a time series with compaction rules need a transaction.
+
+The test process acts as both worker and shard.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Numbers in the exact forms that redis-server reads and writes."""
+"""Parsing and formatting numbers exactly as redis-server does."""
 
 import pytest
 

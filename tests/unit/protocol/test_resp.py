@@ -1,7 +1,7 @@
-"""The request scanner: well-formed input, and the table of malformed input.
+"""The request scanner: well-formed input, and a table of malformed input.
 
-The table is compared with a live redis-server too, where one is installed. It closes the
-connection behind a protocol error, so every row gets a connection of its own.
+The table is also checked against redis-server, if it is installed. Redis closes the connection
+after a protocol error, so each row uses a new connection.
 """
 
 import socket
@@ -30,7 +30,7 @@ def encode(*args: bytes) -> bytes:
         (encode(b"A") + encode(b"B", b"c") + b"PING\r\n", [[b"A"], [b"B", b"c"], [b"PING"]]),
         (b"*0\r\n*-1\r\n*-10\r\n\r\n\n  \r\nPING\n", [[b"PING"]]),
         (encode(*[b"%d" % i for i in range(5000)]), [[b"%d" % i for i in range(5000)]]),
-        # What is after a payload, and after the CR of a header, is skipped unseen.
+        # The two bytes after a payload, and the byte after a header's CR, are not checked.
         (b"*1\rX$4\rYPINGZZ", [[b"PING"]]),
         (b"*2\r\n$1\r\na\r\n", []),
         (b"*", []),
@@ -55,7 +55,7 @@ def test_commands_are_found_in_well_formed_input(data: bytes, commands: list[lis
         (b'A foo"bar baz"', [b"A", b"foobar baz"]),
         (b"A it\\ s", [b"A", b"it\\", b"s"]),
         (b"A \xff\xfe", [b"A", b"\xff\xfe"]),
-        (b"A\vB C", [b"A\vB", b"C"]),  # a vertical tab ends no word, it only separates them
+        (b"A\vB C", [b"A\vB", b"C"]),  # a vertical tab is skipped only between arguments
         (b"\v\fA", [b"A"]),
         (b'"A"\vB', [b"A", b"B"]),
         (b'A "x"\t', [b"A", b"x"]),
@@ -230,7 +230,7 @@ def test_wanted_is_what_is_left_of_the_bulk() -> None:
 )
 @pytest.mark.timed
 def test_small_pieces_take_linear_time(head: bytes, piece: bytes, pieces: int, tail: bytes) -> None:
-    """A scanner that looked at old bytes again would need minutes here."""
+    """A scanner that rescanned old input would take minutes here."""
     scanner = Scanner()
     began = time.process_time()
     scanner.feed(head)

@@ -12,7 +12,7 @@ xmodem = crcmod.predefined.mkPredefinedCrcFun("xmodem")
 
 
 def test_the_crc_is_that_of_two_other_implementations_for_every_length() -> None:
-    # Every length passes through another mix of the eight-, four-, two- and one-byte steps.
+    # Each length uses a different mix of the eight-, four-, two- and one-byte steps.
     random_source = random.Random(1)
     for length in range(1, 300):
         key = random_source.randbytes(length).replace(b"{", b"x")
@@ -32,7 +32,7 @@ def test_known_keys_have_their_published_slots(key: bytes, slot: int) -> None:
     [
         (b"{user1000}.following", b"user1000"),
         (b"{user1000}.followers", b"user1000"),
-        (b"foo{}{bar}", b"foo{}{bar}"),  # the first tag is empty: the whole key counts
+        (b"foo{}{bar}", b"foo{}{bar}"),  # the first tag is empty: hash the whole key
         (b"foo{{bar}}zap", b"{bar"),
         (b"foo{bar}{zap}", b"bar"),  # only the first tag
         (b"foo{bar", b"foo{bar"),

@@ -1,4 +1,4 @@
-"""The compiled command table: names to ids, arguments to keys."""
+"""The compiled command table: looking up command IDs by name, and finding keys in arguments."""
 
 from dataclasses import replace
 
@@ -172,8 +172,8 @@ def test_a_container_knows_only_its_subcommands(sub: bytes) -> None:
         ("GEORADIUS g 1 2 3 m STORE", [1]),
         ("GEORADIUS g STORE 2 3 m ASC", [1]),
         ("TAIL x KEYS a b", [3, 4]),
-        ("TAIL KEYS KEYS a b", [3, 4]),  # backward: the last one counts
-        ("TAIL KEYS a", []),  # argument 1 is not looked at
+        ("TAIL KEYS KEYS a b", [3, 4]),  # the search runs backward, so the last KEYS wins
+        ("TAIL KEYS a", []),  # the search stops before argument 1
         ("SORT k", [1]),
         ("SORT k BY STORE GET x STORE d", [1, 7]),
         ("SORT k STORE a STORE b", [1, 5]),
@@ -209,7 +209,7 @@ def test_keys_are_found(line: str, keys: list[int] | None) -> None:
         ("GET", KEYS_RANGE, (1, 1, 1)),
         ("MSET", KEYS_RANGE, (1, -1, 2)),
         ("BLPOP", KEYS_RANGE, (1, -2, 1)),
-        ("RENAME", KEYS_RANGE, (1, 2, 1)),  # two specs side by side are one range
+        ("RENAME", KEYS_RANGE, (1, 2, 1)),  # adjacent specs merge into one range
         ("BITOP", KEYS_RANGE, (2, -1, 1)),
         ("EVAL", KEYS_DECLARED, (0, 0, 0)),
         ("ZUNIONSTORE", KEYS_DECLARED, (1, 1, 1)),

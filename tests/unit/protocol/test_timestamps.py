@@ -1,4 +1,4 @@
-"""Two times in one integer."""
+"""Timestamps that pack the expiry clock and the wall clock into one integer."""
 
 from __future__ import annotations
 
