@@ -1,4 +1,4 @@
-"""The collector polls a busy stream less often, but never makes WAIT or a full ring wait."""
+"""The collector polls a busy stream less often, but never delays WAIT or a full ring buffer."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ QUICK, SLOW = collector.POLL_SECONDS, collector.POLL_SECONDS * collector.BUSY_PO
 
 
 class Rig:
-    """One ring, and an event loop whose timer the test fires."""
+    """A collector with one ring buffer, and a mock event loop whose timer the test fires."""
 
     def __init__(self, directory: str) -> None:
         self.emitted = bytearray()
@@ -43,7 +43,7 @@ class Rig:
         return command
 
     def poll_after(self, size: int, times: int = 1) -> float:
-        """Fire the timer after each write. Returns the last delay."""
+        """Fire the timer after each of `times` writes of `size` bytes. Return the last delay."""
         for _ in range(times):
             command = self.write(size)
             self.fire()

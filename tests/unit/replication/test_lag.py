@@ -1,4 +1,4 @@
-"""The fence follows what a replica lacks, not when it last spoke."""
+"""A replica's lag is the age of the first write that it lacks, not the age of its last ACK."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The stream and the full sync over real sockets and rings, with all shards in this process."""
+"""The replication stream and full sync over real sockets and ring buffers, in one process."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Member(Shard):
 
 
 class Rig:
-    """Plays the router. `whole` gets the writes of all shards."""
+    """A fake router with three shards. `whole` is a reference shard that gets every write."""
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
