@@ -1,4 +1,4 @@
-"""Key positions spec by spec agree with the native table, which routes by them."""
+"""`key_positions` finds the same keys as the native command table, which is used for routing."""
 
 from __future__ import annotations
 
@@ -43,6 +43,6 @@ def test_both_find_the_same_keys(name: str, words: list[bytes]) -> None:
     found = None if positions is None else [index for index, _ in positions]
     native = NATIVE.keys(declared.id, args)
     if found and native is None and name == "STREAMED":
-        assert (len(args) - found[0]) % 2  # ids are missing
+        assert (len(args) - found[0]) % 2  # the stream keys and IDs are unbalanced
         return
     assert found == native or (not found and not native)

@@ -1,4 +1,4 @@
-"""The rules for users, described as Redis 7.2 describes them, and the files they come from."""
+"""ACL rules, their description as in Redis 7.2, and loading them from files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def acl(*lines: str, **values: str) -> Acl:
     return Acl(config, TABLE)
 
 
-# What ACL GETUSER of Redis 7.2.6 shows as commands.
+# The expected values are the "commands" field of ACL GETUSER in Redis 7.2.6.
 @pytest.mark.parametrize(
     ("rules", "commands"),
     [

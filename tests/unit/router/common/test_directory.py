@@ -1,4 +1,4 @@
-"""The private directory: nobody else's start takes it away."""
+"""The server's private directory is never removed by another server's startup."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STARTS = 60
 
 @pytest.fixture
 def base() -> Iterator[Path]:
-    """A folder whose path is short enough: tmp_path would be passed over."""
+    """Yield a directory with a short path. The server would skip tmp_path as too long."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         yield Path(folder)
 
@@ -40,7 +40,7 @@ def start_often(base: str, failures: multiprocessing.queues.Queue[str]) -> None:
 
 
 def test_concurrent_starts_leave_each_other_s_directory_alone(base: Path) -> None:
-    """37 of 2,400 starts failed or lost theirs, which was looked at before it was locked."""
+    """Regression: in 37 of 2,400 starts, another start removed a directory before it was locked."""
     context = multiprocessing.get_context("fork")
     failures = context.Queue()
     starters = [

@@ -1,4 +1,4 @@
-"""What is said of machines that a test describes, as the kernel would, in files."""
+"""The system checks, run against fake kernel files."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_a_machine_that_is_well_set_up_is_good(tmp_path: Path, config: Config) -
 def test_what_a_machine_does_not_tell_is_skipped(tmp_path: Path, config: Config) -> None:
     good, text = report(config.values, Machine(tmp_path))
     assert good, text
-    assert text.count("skipped") == len(CHECKS) - 1  # there is always some memory
+    assert text.count("skipped") == len(CHECKS) - 1  # the memory check is never skipped
 
 
 @pytest.mark.parametrize("name", CHECKS)

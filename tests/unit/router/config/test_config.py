@@ -1,7 +1,7 @@
-"""Configuration: files and arguments, CONFIG GET, SET and REWRITE, with Redis's texts.
+"""Configuration: files, arguments, and CONFIG GET, SET and REWRITE with Redis's messages.
 
-tests/differential/test_config.py compares with redis-server; here is what is ours alone, and
-what must hold without one.
+tests/differential/test_config.py compares with redis-server. This file covers the behavior that is
+specific to shardis, and what must be tested even when redis-server is not installed.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ ROOT = Path(__file__).resolve().parents[4]
 
 @pytest.fixture(autouse=True)
 def _stay_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`dir` moves the process."""
+    """Restore the working directory after each test, because setting `dir` changes it."""
     monkeypatch.chdir(tmp_path)
 
 
@@ -164,7 +164,7 @@ def test_get_matches_several_patterns_and_keeps_the_clients_spelling() -> None:
     [
         (["hz", "1", "nosuch", "1"],
          "ERR Unknown option or number of arguments for CONFIG SET - 'nosuch'"),
-        (["databases", "5", "nosuch", "1"],  # the first problem wins, as redis-server shows
+        (["databases", "5", "nosuch", "1"],  # the first problem wins, as in redis-server
          FAILED % ("databases", "can't set immutable config")),
         (["nosuch", "1", "databases", "5"],
          "ERR Unknown option or number of arguments for CONFIG SET - 'nosuch'"),
@@ -203,7 +203,7 @@ def test_set_is_all_or_nothing_with_redis_texts(words: list[str], text: str) -> 
 
 
 def test_our_own_immutable_directives_may_be_set_to_what_they_are() -> None:
-    # Redis's suite sets all that CONFIG GET shows, but what it knows to be immutable.
+    # Redis's test suite sets every directive in CONFIG GET *, except the known immutable ones.
     config = Config()
     before = config.snapshot()
     for directive in OWN:
@@ -225,7 +225,7 @@ def test_ways_to_end_that_do_not_ask_for_a_save_are_accepted(words: str) -> None
 def test_set_changes_several_values() -> None:
     config = Config()
     change(config, "hz", "900", "save", "", "timeout", "7", "maxmemory-clients", "0%")
-    assert config.show("hz") == "500"  # moved into its range, as Redis does
+    assert config.show("hz") == "500"  # clamped, as in Redis
     assert (config["save"], config["timeout"]) == ("", 7)
     change(config, "client-output-buffer-limit", "replica 10 20 30")
     assert config.show("client-output-buffer-limit") == (
@@ -389,7 +389,7 @@ LINES = st.lists(
 ).map("\n".join)
 
 
-@settings(deadline=None)  # other builds share the machine
+@settings(deadline=None)  # timing is unreliable on a shared machine
 @given(LINES)
 def test_rewriting_twice_changes_nothing_more(old: str) -> None:
     config = Config()
@@ -399,7 +399,7 @@ def test_rewriting_twice_changes_nothing_more(old: str) -> None:
     ]
     once = rewritten(old, new)
     twice = rewritten(once, new)
-    # Redis takes the end of the last line for the begin of an empty one, but not for ever.
+    # As in Redis, the final newline may be read as an extra empty line, but only once.
     assert twice.rstrip("\n") == once.rstrip("\n")
     assert rewritten(twice, new) == twice
 
@@ -448,7 +448,7 @@ def test_checking_the_system_ends_with_its_result(capsys: pytest.CaptureFixture[
     ids=lambda p: p.name,
 )
 def test_shipped_files_are_valid(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # What a file is for may still be refused; its syntax must be right.
+    # A file may enable a feature that is refused. Check only its syntax.
     monkeypatch.setattr("router.config.values.NOT_ACTED_ON", {})
     Config().load(path.read_text())
 
@@ -510,7 +510,10 @@ WRONG = (
 @pytest.mark.parametrize("value", WRONG)
 @pytest.mark.parametrize("name", [*sorted(one.name for one in OWN), "databases"])
 def test_a_wrong_value_of_our_own_directives_is_a_line_at_the_start(name: str, value: str) -> None:
-    """`worker-cpulist 99` and `0-x` ended in tracebacks: what is accepted has to work."""
+    """A value must either work or be rejected with a config error.
+
+    Regression: `worker-cpulist 99` and `worker-cpulist 0-x` caused tracebacks.
+    """
     said = ""
     try:
         config = read_command_line([f"--{name}", value])
@@ -524,7 +527,7 @@ def test_a_wrong_value_of_our_own_directives_is_a_line_at_the_start(name: str, v
 
 
 def test_a_redis_server_can_go_on_with_a_file_that_was_rewritten(tmp_path: Path) -> None:
-    """`bind` was deleted, `save ""` appended and 0640 became 0644 with Debian's file."""
+    """Regression: rewriting Debian's file dropped `bind`, added `save ""` and changed the mode."""
     path = tmp_path / "redis.conf"
     path.write_text("bind 127.0.0.1 -::1\nport 6390\ndir ./\n")
     path.chmod(0o640)
@@ -538,7 +541,7 @@ def test_a_redis_server_can_go_on_with_a_file_that_was_rewritten(tmp_path: Path)
 
 @pytest.mark.parametrize("line", ["bind 127.0.0.1 -::1"])
 def test_our_default_is_written_down_when_somebody_has_chosen_it(tmp_path: Path, line: str) -> None:
-    """Else a redis-server would begin with its own: all interfaces."""
+    """Otherwise redis-server, given this file, would use its own default: all interfaces."""
     path = tmp_path / "redis.conf"
     path.write_text("port 6390\n")
     config = read_command_line([str(path)])
@@ -592,7 +595,10 @@ def test_what_a_file_says_of_saving_stays(tmp_path: Path) -> None:
 
 
 def test_a_shard_begins_with_the_defaults_of_the_directives() -> None:
-    """It cannot see the table, which is above it; tests and tools make shards without a file."""
+    """Settings duplicates the defaults, because the shard layer cannot import the directives.
+
+    Tests and tools rely on them when they create shards without a config file.
+    """
     defaults = {one.name: one.default_value() for one in DIRECTIVES}
     begun, configured = Settings({}), Settings(defaults)
     names = [name for name in vars(begun) if name != "client_output_buffer_limit"]
@@ -625,7 +631,7 @@ def test_files_and_upgrades_keep_more_than_64_samples() -> None:
 
 
 def test_min_sync_replicas_is_refused_in_cluster_mode():
-    """A shard's own port would answer without holding its replies."""
+    """A shard's own port would send replies without waiting for the replicas."""
     config = Config()
     config.values["cluster-enabled"] = True
     assert config.prepare([(b"min-sync-replicas", b"0")]) == {"min-sync-replicas": 0}

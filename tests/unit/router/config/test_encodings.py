@@ -1,4 +1,4 @@
-"""Config and ACL files as editors on other systems save them."""
+"""Config and ACL files in the text encodings that editors on other systems use."""
 
 from pathlib import Path
 

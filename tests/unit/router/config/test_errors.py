@@ -1,4 +1,4 @@
-"""One start reports all that is wrong with a config file."""
+"""Startup reports all the errors in a config file at once."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What a member concludes from its survey of the group."""
+"""What a member of a Sentinel group concludes from polling the other members and the sentinels."""
 
 import asyncio
 from types import SimpleNamespace
@@ -47,7 +47,7 @@ class Member:
         self.elections = Elections(config, self.replication, supervisor, tracker, queries, int)
 
     def survey(self):
-        """Returns why the guarantee is inactive."""
+        """Poll the group, and return why the `min-sync-replicas` guarantee is inactive, or None."""
 
         async def ask():
             self.elections._voters.review()

@@ -1,4 +1,4 @@
-"""Positions across restarts, and the starts that compare them."""
+"""A group member's replication position across restarts, and how startup compares positions."""
 
 from dataclasses import replace
 
@@ -82,7 +82,7 @@ def test_a_corrupt_record_is_refused(data):
 
 
 LEGACY = {name: value for name, value in member(None).items() if name != "member_position"}
-STARTS = {  # the named server's position and keys, another member, and whether it resumes
+STARTS = {  # (named primary's position, it has keys, another member's INFO, the primary resumes)
     "emptied later": (at(7, 20), False, member(at(7, 10)), True),
     "emptied in a later epoch": (at(8, 0), False, member(at(7, 10)), True),
     "replica stored last": (at(7, 10), True, member(at(7, 20, confirmed=10)), True),
@@ -120,7 +120,7 @@ def test_the_named_server_does_not_wait_for_every_member(answers, needs_replica)
 
 
 LOST, BLANK = named(None, keys=False), member(None, keys=False)
-SUCCESSIONS = {  # this replica's position, the named server, the third, and whether it stands in
+SUCCESSIONS = {  # (replica's position, named primary's INFO, third's INFO, the replica takes over)
     "newest": (at(7, 20), LOST, member(at(7, 19)), True),
     "named rolled back": (at(7, 20), named(at(7, 19)), BLANK, True),
     "the only one with data": (None, LOST, BLANK, True),

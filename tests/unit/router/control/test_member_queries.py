@@ -1,4 +1,4 @@
-"""A member's queries behind a slow nameserver."""
+"""A group member's queries to other servers when DNS lookups are slow."""
 
 import asyncio
 

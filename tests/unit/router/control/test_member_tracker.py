@@ -1,4 +1,4 @@
-"""When a member trusts the position in its file."""
+"""When a group member trusts the replication position that it has stored on disk."""
 
 import asyncio
 import errno
@@ -15,7 +15,7 @@ STORED = Position(7, 100, 100, "old")
 
 
 async def opened(directory, group="main", sentinels="a:1 b:1"):
-    """A member that has loaded a snapshot at STORED."""
+    """Return the Tracker of a member that has loaded a snapshot at position STORED."""
     config = {"sentinel-group": group, "sentinel-addresses": sentinels, "dir": str(directory)}
     config |= {"appenddirname": "aof", "appendfilename": "a.aof"}
     replication = SimpleNamespace(damaged="", loaded_at=STORED)

@@ -1,4 +1,4 @@
-"""What the meter of `shards auto` makes of sampled requests."""
+"""How the `shards auto` meter classifies sampled requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The shared configuration of a group, among members without processes."""
+"""The shared configuration of a Sentinel group, tested with in-memory members."""
 
 from __future__ import annotations
 

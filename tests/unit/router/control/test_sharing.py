@@ -1,4 +1,4 @@
-"""The exchange of the shared configuration, among members whose network is a dict."""
+"""How group members exchange the shared configuration, over a fake network."""
 
 from __future__ import annotations
 

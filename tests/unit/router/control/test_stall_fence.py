@@ -18,7 +18,7 @@ OWN, OTHER = ("10.0.0.1", 6379), ("10.0.0.2", 6379)
 
 
 class Primary:
-    """A healthy primary with no processes of its own."""
+    """A StallFence in a healthy fake primary that has no child processes."""
 
     def __init__(self, *, in_group=True):
         self.pause, self.standing, self.asked = ClientPause(), Standing(), asyncio.Queue()

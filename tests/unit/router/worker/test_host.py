@@ -1,4 +1,4 @@
-"""The host's slow paths: commands over several shards, whose deaths the test decides."""
+"""The worker's slow path for cross-shard commands, including shard crashes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 
 
 class PlayedHost(Host):
-    """A host whose shards the test plays."""
+    """A Host (worker context) whose shards are simulated by the test."""
 
     def __init__(self) -> None:
         self.virtual = VirtualLoop(Clock())  # type: ignore[abstract]
@@ -42,7 +42,7 @@ class PlayedHost(Host):
         link.close()
 
     def topology(self, epochs: dict[int, int]) -> None:
-        """Shards that are up, with their epochs."""
+        """Install a topology in which only the shards in `epochs` (shard -> epoch) are up."""
         self.version += 1
         slots = [(0, 5460, 0), (5461, 10922, 1), (10923, 16383, 2)]
         shards = [(shard, epochs.get(shard, 9), shard in epochs) for shard in range(3)]
@@ -63,7 +63,7 @@ class PlayedHost(Host):
         return self.played[shard].runs()
 
     def answer(self, shard: int, data: bytes) -> bytes:
-        """Answer the one run that this shard has; what it asked."""
+        """Reply with `data` to the only run sent to `shard`, and return the raw request."""
         (run,) = self.runs(shard)
         self.played[shard].answer(reply_to(run, data))
         self.tick()
@@ -74,7 +74,7 @@ class PlayedHost(Host):
 def host() -> Iterator[PlayedHost]:
     host = PlayedHost()
     yield host
-    for task in tuple(host.tasks):  # or the collector would unwind it during another test
+    for task in tuple(host.tasks):  # or the GC would unwind it during another test
         task.get_coro().close()
 
 
@@ -86,7 +86,7 @@ def client_of(host: PlayedHost, *commands: list[bytes | str | int]) -> Client:
 
 
 def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHost) -> None:
-    """Its parts on the other shards were executed, although the client was told LOADING."""
+    """Regression: the command ran on the other shards, although the client got LOADING."""
     host.topology({0: 1, 2: 1})
     keys = [host.key(shard) for shard in range(3)]
     client = client_of(
@@ -97,7 +97,7 @@ def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHos
 
 
 def test_nothing_behind_a_lost_write_is_executed(host: PlayedHost) -> None:
-    """The pipeline went on before its client was disconnected."""
+    """Regression: the pipeline continued before the client was disconnected."""
     client = client_of(host, ["RENAME", host.key(1), host.key(0)], ["SET", host.key(2), "v"])
     hop(host, 0, CLOCK, b":0\r\n")
     hop(host, 1, CLOCK, b"$6\r\nparcel\r\n")
@@ -121,7 +121,7 @@ def test_a_lost_read_of_a_split_command_is_loading(host: PlayedHost) -> None:
     assert not host.tasks
 
 
-CLOCK = b":1700000000000\r\n"  # what a shard answers to a lock
+CLOCK = b":1700000000000\r\n"  # a shard's reply to a lock request
 REFUSED = b"-REFUSED\r\n"
 OK = b"+OK\r\n"
 
@@ -131,12 +131,12 @@ def words(raw: bytes) -> list[list[bytes]]:
 
 
 def answered(host: PlayedHost, shard: int, reply: bytes) -> list[list[bytes]]:
-    """Answer the one run that waits at a shard; its commands."""
+    """Reply to the only run sent to `shard`, and return the run's commands."""
     return words(host.answer(shard, reply))
 
 
 def answered_call(host: PlayedHost, shard: int, reply: bytes) -> bytes:
-    """Answer a SHARDIS.CALLS that has one call (protocol/calls.pxd); that call in RESP."""
+    """Reply to a SHARDIS.CALLS with one call (protocol/calls.pxd). Return that call in RESP."""
     result = struct.pack("=QQQqB", len(reply), 0, 0, 0, 0) + reply
     ((name, calls, *_),) = answered(host, shard, bulk(result))
     assert name == b"SHARDIS.CALLS"
@@ -148,12 +148,12 @@ def array(*items: bytes) -> bytes:
 
 
 def with_reply(reply: bytes, used: bytes = b"*0\r\n", *given: bytes) -> bytes:
-    """What home answers to SHARDIS.WITH: no key was looked at in vain."""
+    """Return the executing shard's reply to SHARDIS.WITH, with no keyspace misses."""
     return array(bulk(reply), used, b":0\r\n", *map(bulk, given))
 
 
 def hop(host: PlayedHost, shard: int, *data: bytes) -> list[list[list[bytes]]]:
-    """Answer the runs that have come to a shard; the commands of each."""
+    """Reply to each run sent to `shard` with one item of `data`. Return each run's commands."""
     runs = host.runs(shard)
     for run, reply in zip(runs, data, strict=True):
         host.played[shard].answer(reply_to(run, b"" if run.flags & REPLY_OFF else reply))
@@ -221,7 +221,7 @@ def test_keys_that_are_only_read_are_shared_and_told_of_their_use(host: PlayedHo
 
 
 def short_keys(host: PlayedHost, count: int) -> list[bytes]:
-    """Keys of the first shard, whose names take less room than what is around them in RESP."""
+    """Return `count` keys of shard 0 that are shorter than their RESP framing."""
     keys = (i.to_bytes(2) for i in itertools.count())
     return list(
         itertools.islice((key for key in keys if host.shard_client.shard_of(key) == 0), count)
@@ -229,7 +229,10 @@ def short_keys(host: PlayedHost, count: int) -> list[bytes]:
 
 
 def test_a_request_for_locks_never_goes_by_the_bulk_link(host: PlayedHost) -> None:
-    """It came late there, shards saw requests in different orders, and waited for one another."""
+    """Regression: lock requests arrived late on that link, so shards disagreed on their order.
+
+    This caused deadlocks.
+    """
     pairs = [word for key in [host.key(1), *short_keys(host, 6000)] for word in (key, "1")]
     client_of(host, ["MSETNX", *pairs])
     request, looks = host.runs(0)
@@ -270,7 +273,7 @@ def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -
 
 
 def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> None:
-    """They were locked until it did, for a client that may have gone."""
+    """Regression: they stayed locked until the stuck shard recovered, even if the client left."""
     client = client_of(host, ["FLUSHDB"], ["PING"])
     asked, prepared = host.runs(0)
     for shard in (1, 2):
@@ -286,7 +289,7 @@ def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> N
     host.tick()
     assert client.take() == LOADING
     assert host.runs(1) == []
-    host.played[0].answer(reply_to(asked, CLOCK))  # it turns again
+    host.played[0].answer(reply_to(asked, CLOCK))  # the shard recovers
     host.played[0].answer(reply_to(prepared, b""))
     host.tick()
     assert answered(host, 0, OK) == [[b"SHARDIS.RELEASE"]]
@@ -306,7 +309,7 @@ def test_a_client_gets_no_reply_when_the_deciding_shard_dies(host: PlayedHost) -
 
 
 def test_a_command_that_asks_for_more_keys_is_run_again(host: PlayedHost) -> None:
-    """Each of them was lent with a command of its own, while all shards stood still."""
+    """Regression: each extra key was fetched by its own command, with all shards locked."""
     source, wanted = host.key(0), host.key(1)
     client = client_of(host, ["SORT", source, "BY", "w_*"])
     hop(host, 0, CLOCK, b":1\r\n")
@@ -346,7 +349,7 @@ def test_a_client_that_leaves_is_forgotten_when_its_command_ends(host: PlayedHos
 def test_a_bug_in_a_command_is_an_error_reply(
     host: PlayedHost, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The client waited for ever."""
+    """Regression: the client never got a reply."""
 
     async def broken(*args: object) -> bytes:
         raise ZeroDivisionError
@@ -370,7 +373,7 @@ def test_who_leaves_while_it_begins_to_track_is_no_tracker(host: PlayedHost) -> 
 
 
 def is_changed(host: PlayedHost, client: Client) -> bool:
-    """Whether EXEC says so when the shards know of no change."""
+    """Run an EXEC for which the shards report no changed keys, and return whether it aborts."""
     client.session.push(encode("MULTI") + encode("CLIENT", "INFO") + encode("EXEC"))
     for _ in range(3):
         host.tick()
@@ -391,7 +394,7 @@ def watch(host: PlayedHost, client: Client, shard: int) -> None:
 def test_a_watch_that_a_shard_has_forgotten_is_not_made_good_by_the_next_one(
     host: PlayedHost,
 ) -> None:
-    """The new shard knew the client by its second WATCH, and of no change: an update was lost."""
+    """Regression: a shard restart dropped a WATCH, and a second WATCH hid that from EXEC."""
     client = client_of(host)
     watch(host, client, 1)
     host.topology({0: 1, 1: 2, 2: 1})
@@ -414,7 +417,7 @@ def test_a_watched_key_that_has_moved_is_not_watched_by_the_next_watch(host: Pla
 
 
 def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedHost) -> None:
-    """After a worker crash it logs nothing, so recovery must not wait for its record."""
+    """Such a shard logs nothing after a worker crash, so recovery must not wait for its record."""
     client = client_of(host)
     watch(host, client, 1)
     commands = ["MULTI"], ["CLIENT", "NO-EVICT", "OFF"], ["SET", host.key(0), "v"], ["EXEC"]
@@ -429,7 +432,7 @@ def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedH
 
 
 def test_an_exec_publishes_under_its_own_locks_while_a_slot_migrates(host: PlayedHost) -> None:
-    """On another shard it could wait for a FLUSHDB that waits for those locks."""
+    """On another shard, PUBLISH could deadlock with a FLUSHDB that waits for the EXEC's locks."""
     host.dispatcher.open_slots = {0: 1}
     client_of(host, ["MULTI"], ["SET", host.key(2), "v"], ["PUBLISH", "x", "y"], ["EXEC"])
     hop(host, 2, CLOCK)
@@ -439,7 +442,7 @@ def test_an_exec_publishes_under_its_own_locks_while_a_slot_migrates(host: Playe
 
 
 def test_an_exec_is_aborted_when_a_shard_dies_before_the_commit(host: PlayedHost) -> None:
-    host.coordinator.part_bytes_max = 0  # so that the host runs it
+    host.coordinator.part_bytes_max = 0  # force the slow path
     client = client_of(host, ["MULTI"], ["DEL", host.key(0)], ["DEL", host.key(1)], ["EXEC"])
     hop(host, 0, CLOCK)
     hop(host, 1, CLOCK)
@@ -471,7 +474,7 @@ def test_commands_wait_during_a_brief_load(host, still_loading, reply):
 
 
 def test_a_write_is_dropped_if_its_client_leaves_during_a_load(host):
-    """redis-py repeats it after each timeout, and every copy ran when an upgrade ended."""
+    """Regression: redis-py retries after each timeout, and every copy ran when an upgrade ended."""
     host.dispatcher.set_refusals(True, b"", loads_briefly=True)
     client = client_of(host, ["INCR", "a"])
     client.session.end_input()

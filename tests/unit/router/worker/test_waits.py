@@ -1,4 +1,4 @@
-"""A command's own time is that without its waits, however many of them there are at once."""
+"""A command's duration excludes its waits, and overlapping waits count once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rounds of MONITOR's feed, with processes that are only what they say over their links."""
+"""The MONITOR stream, with fake processes that only exchange control messages."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ class Client:
 
 
 class Processes:
-    """Stands for the supervisor; what is said has to fit a message."""
+    """A fake supervisor. Messages are encoded and decoded, so the frame size limit applies."""
 
     def __init__(self, *processes: Monitors) -> None:
         self.workers: Sequence[Monitors] = processes
         self.shards: Sequence[Monitors] = ()
-        self.busy: Monitors | None = None  # it answers when nobody waits for that any more
+        self.busy: Monitors | None = None  # a process that replies after the timeout
         self.owed: list[Callable[[], None]] = []
 
     def is_deaf(self, process: Monitors) -> bool:
@@ -93,7 +93,7 @@ def shown(client: Client) -> list[bytes]:
 
 
 def test_a_shard_that_was_busy_is_heard_later() -> None:
-    """Whatever its long script had called was lost."""
+    """Regression: MONITOR lost the commands that a long script had called."""
     worker, shard = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
     client: Any = Client()
     worker.clients.append(client)
@@ -118,7 +118,7 @@ def test_a_shard_that_was_busy_is_heard_later() -> None:
 
 
 def test_a_line_may_be_longer_than_a_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    """MONITOR ended the worker of a client that set 16 MiB of binary data."""
+    """Regression: with MONITOR on, setting 16 MiB of binary data crashed the client's worker."""
     monkeypatch.setattr(control, "FRAME_BYTES_MAX", PART_BYTES + 1000)
     one, other = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
     client: Any = Client()

@@ -1,4 +1,4 @@
-"""What BGSAVE answers while something else is under way; the texts are redis-server's."""
+"""BGSAVE's replies while another operation is running. The messages match redis-server's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""How long the barrier waits; tests/integration/test_snapshot_point.py has the real traffic."""
+"""Timeouts of the barrier that pauses all shards for a snapshot.
+
+tests/integration/test_snapshot_point.py tests it under real traffic.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from router.control.supervisor.child import Child, Role
 
 
 class Shard:
-    """Reports this progress, and grants the hold when that runs out."""
+    """A fake shard that reports each queue length in `progress`, and then grants the pause."""
 
     def __init__(self, progress: Iterable[int | None]) -> None:
         self.progress = iter(progress)

@@ -1,4 +1,4 @@
-"""When a server with an append-only file may end, or give its place to another."""
+"""When a server with an AOF may shut down, or hand over to an upgraded server."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}
 
 
 def server(settle: Callable[[Rewriter], None]) -> tuple[Rewriter, Mock]:
-    """One whose only shard does this when it is told to settle its log."""
+    """Return a Rewriter and a mock server whose only shard calls `settle` on "settle-log"."""
 
     async def ask(message: dict[str, Any]) -> None:
         if message["op"] == "settle-log":
@@ -43,7 +43,7 @@ def no_replicas() -> Any:
 
 
 def can_write(rewriter: Rewriter) -> None:
-    """Also what expires while no command may write, as the disk is nearly full."""
+    """Simulate a successful flush, including the DELs of expired keys on a nearly full disk."""
 
 
 def cannot_write(rewriter: Rewriter) -> None:
@@ -51,7 +51,7 @@ def cannot_write(rewriter: Rewriter) -> None:
 
 
 def cannot_sync(rewriter: Rewriter) -> None:
-    """The shard says so before it answers."""
+    """Simulate a failed fsync, which the shard reports before it replies."""
     rewriter.fsync_failed()
 
 
@@ -68,7 +68,7 @@ def cannot_sync(rewriter: Rewriter) -> None:
 def test_a_server_ends_when_its_log_has_all(
     settle: Callable[[Rewriter], None], flags: list[str], ends: bool
 ) -> None:
-    """After a sync had failed it ended, though nobody knew what the log lacked."""
+    """Regression: the server exited after a failed fsync, although the AOF might lack writes."""
 
     async def end() -> bool:
         rewriter, admin = server(settle)

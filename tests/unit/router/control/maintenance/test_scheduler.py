@@ -119,7 +119,7 @@ class Stopped(BaseException):
 
 
 class StopsAt(Scheduler):
-    """Records what is running when a given operation asks to begin."""
+    """A scheduler that raises Stopped when `last` begins, and saves the running set in `outer`."""
 
     def __init__(self, last):
         super().__init__()
@@ -133,7 +133,7 @@ class StopsAt(Scheduler):
 
 
 def components(scheduler, monkeypatch):
-    """The real ones, around processes and files that agree to everything."""
+    """Build the real components, on top of mock processes and files that accept every request."""
     config, shard = MagicMock(), Child(Role.SHARD, 0, ready=True, link=AsyncMock())
     config.__getitem__.side_effect = lambda name: {"dir": "/nowhere"}.get(name, False)
     supervisor = AsyncMock(shards=[shard], client_holders=[], is_loading=False, plan=Mock())
@@ -192,7 +192,7 @@ def move(server):
     return server.moves._move_batch(Mock(state="moving", is_optional=False, target=0), 0, [0])
 
 
-CALLS = [  # each with the operations that it nests, from the outermost
+CALLS = [  # each call, with the operations that it nests, outermost first
     ("SAVE", lambda server: server.saver.save()),
     ("SAVE", lambda server: server.saver.save_in_background()),
     ("SAVE_FLUSHED", lambda server: server.saver._save_empty(1)),

@@ -1,4 +1,4 @@
-"""Which process trees end with the server."""
+"""Detecting whether the container ends when the server does, from its process tree."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from router.control.process import container
 
-# Processes in the order of their start: the parent's PID, the session, and the command line.
+# Each case lists the processes in start order, as "parent PID, session, command line".
 CASES = {
     "init": (["0 1 tini -- server", "1 1 server"], "tini"),
     "init and script": (["0 1 tini", "1 1 /bin/sh start.sh", "2 1 server"], "tini"),

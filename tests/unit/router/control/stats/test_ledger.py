@@ -1,4 +1,4 @@
-"""Totals go on when processes end: answers of processes that exist as a number and an epoch."""
+"""Cumulative stats survive process restarts. The processes are fakes with an index and an epoch."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_processes_that_are_fewer_leave_what_they_had_counted() -> None:
 
 
 def test_latencies_are_those_of_the_shards_that_are_there() -> None:
-    """INFO showed one more shard for good after their number was reduced."""
+    """Regression: INFO kept showing a removed shard after the shard count was reduced."""
     fanout = MagicMock(ask_shards=AsyncMock(return_value=[[(511, 1)], [(1023, 2)]]))
     fanout.supervisor.shards = [child(0), child(1)]
     stats = ServerStats(Config(), TABLE.table, fanout)

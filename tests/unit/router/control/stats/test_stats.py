@@ -1,4 +1,4 @@
-"""Figures of several processes added up, with processes that gave none."""
+"""Summing the stats of several processes, including those that did not reply."""
 
 from __future__ import annotations
 

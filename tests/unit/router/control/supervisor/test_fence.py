@@ -1,4 +1,4 @@
-"""What becomes of the transactions of a worker that has died."""
+"""Resolving the in-doubt transactions of a dead worker."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from router.control.supervisor.fence import Report, end_transactions, verdict
 
 
 class Shard:
-    """A control link to a shard that reports this, and dies at a request (0: the first)."""
+    """A fake control link to a shard that replies with `report`.
+
+    The shard dies on request number `dies_at`, counting from 0.
+    """
 
     def __init__(self, report: Report, dies_at: int = 9) -> None:
         self.report = report
@@ -55,7 +58,7 @@ def test_locks_are_kept_until_all_have_executed_their_parts() -> None:
 
 @pytest.mark.parametrize("dies_at", [0, 1])
 def test_if_a_shard_dies_as_well_the_logs_decide(dies_at: int) -> None:
-    """Nothing is let go before."""
+    """No locks are released until the AOFs have decided the outcome."""
     shards = [Shard({1: 77}), Shard({1: 0}, dies_at)]
     assert ended(*shards) is None
     assert all(message["op"] != "end-transactions" for shard in shards for message in shard.heard)

@@ -1,4 +1,4 @@
-"""Children are reaped without blocking, and leave no descriptor behind."""
+"""Children are reaped without blocking, and leak no descriptors."""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""What a start waits for; tests/integration/test_supervisor.py has real processes."""
+"""What startup waits for. tests/integration/test_supervisor.py uses real processes."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from router.control.supervisor.supervisor import LoadFailed, StartError, Supervi
 
 
 async def pass_on() -> None:
-    """Let the others run until they wait."""
+    """Let the other tasks run until they block."""
     for _ in range(20):
         await asyncio.sleep(0)
 
 
 class Start:
-    """Two shards that load their data, and have to agree about them."""
+    """A supervisor with two fake shards that are still loading their data."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, workers: int = 0) -> None:
         plan = Mock(shards=2, workers=workers, slots=[], nodes=[])
@@ -32,7 +32,7 @@ class Start:
             shard.process, shard.loading = Mock(), True
 
     def end(self, shard: Child) -> None:
-        """As `_died` leaves it."""
+        """Mark the shard as exited, as `Supervisor._died` does."""
         shard.unloadable, shard.loading = shard.loading, False
         shard.process, shard.ready = None, False
         shard.changed.set()
@@ -46,7 +46,7 @@ class Start:
 def test_a_start_ends_with_any_shard(
     monkeypatch: pytest.MonkeyPatch, index: int, is_loaded: bool
 ) -> None:
-    """It looked at the first one only, which waited for the log of one that had ended."""
+    """Regression: startup watched only shard 0, which waited forever for a dead shard's AOF."""
 
     async def scenario() -> None:
         start = Start(monkeypatch)
@@ -80,7 +80,10 @@ def test_a_start_ends_when_all_shards_have_their_data(monkeypatch: pytest.Monkey
 
 
 def test_shards_come_and_go_while_workers_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first worker's clients got LOADING when one was added; one that died was the end."""
+    """Regression: while workers were starting, adding a shard caused LOADING errors.
+
+    A shard that died in that period aborted the startup.
+    """
 
     async def scenario() -> None:
         start = Start(monkeypatch, workers=1)

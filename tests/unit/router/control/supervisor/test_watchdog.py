@@ -1,4 +1,4 @@
-"""The watchdog with children that never were processes: what it sees, says and does."""
+"""The watchdog, with fake child processes: what it detects, logs and does."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STALE_LOOKS = SILENT_MS // LOOK_MS - 1
 
 
 class FakeLink:
-    """A control link whose other end answers when told to."""
+    """A control link whose requests stay pending until the test calls `answer`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -65,7 +65,7 @@ class FakeSupervisor:
 class Scene:
     def __init__(self, **timeouts: int) -> None:
         self.now_ms = 1
-        self.runs = False  # whether processes use processor time
+        self.runs = False  # whether the processes use CPU time
         self.vitals = Vitals(lambda: self.now_ms, self.sample)
         self.supervisor = FakeSupervisor(Health(self.vitals))
         self.dog = Watchdog(

@@ -1,4 +1,4 @@
-"""A fiber's clock counts the time that it runs, however it was resumed."""
+"""A fiber's clock counts its running time, whether it was resumed with a result or an exception."""
 
 import asyncio
 import contextlib

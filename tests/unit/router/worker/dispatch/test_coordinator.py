@@ -1,4 +1,4 @@
-"""Commands cut up by their keys, as the coordinator drives them; the test plays the shards."""
+"""How the coordinator splits multi-key commands across shards. The test acts as the shards."""
 
 from __future__ import annotations
 
@@ -55,14 +55,14 @@ def words(run: Run) -> list[bytes]:
 
 
 def take(rig: Rig, shard: int, flags: int) -> Run:
-    """The one run that has come to a shard, which has these flags."""
+    """Return the only run (batch of one client's commands) sent to `shard`, checking its flags."""
     (run,) = rig.shards[shard].runs()
     assert run.flags == flags
     return run
 
 
 def answer(rig: Rig, shard: int, flags: int, data: bytes, **more: Any) -> list[bytes]:
-    """Answer the one run that has come to a shard; what it asks for."""
+    """Reply with `data` to the only run sent to `shard`, and return the run's arguments."""
     run = take(rig, shard, flags)
     rig.shards[shard].answer(reply_to(run, data, **more))
     rig.tick()
@@ -91,7 +91,7 @@ def test_a_write_is_prepared_everywhere_before_it_is_committed_anywhere(rig: Rig
     rig.tick()
     commits = [take(rig, shard, COMMIT) for shard in (0, 1)]
     assert {commit.transaction for commit in commits} == {
-        # The first one's number, of a transaction with two participants (persistence/aof/log).
+        # Transaction 1, with two participants in the low 12 bits (persistence/aof/log.pxd).
         (run.transaction[0], 1 << 12 | 2, 1_700_000_000_005)
     }
     assert client.take() == b""
@@ -135,7 +135,7 @@ def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> Non
 
 
 def order_all(rig: Rig) -> Journal:
-    """There are no shard ports: what the worker notes before it sends."""
+    """Configure the coordinator as without shard ports, and return the worker's intent log."""
     journal = Journal(1 << 12)
     rig.dispatcher.coordinator.orders_all = True
     rig.dispatcher.journal = journal
@@ -251,7 +251,7 @@ def test_a_shard_that_is_down_refuses_the_whole_command(rig: Rig) -> None:
 
 
 def test_nobody_else_waits_for_a_shard_that_does_not_turn(rig: Rig) -> None:
-    """What waits for it is refused, and lets go of what it has locked or asked for elsewhere."""
+    """Commands that wait for a stuck shard fail, and release their locks on the other shards."""
     coordinator = rig.dispatcher.coordinator
     lock = LOCK | RUN_PREPARE
     clients = [rig.client(), rig.client()]
@@ -402,7 +402,7 @@ def test_no_more_than_the_limit_are_open(rig: Rig) -> None:
 
 
 def read_much(rig: Rig) -> list[bytes]:
-    """An MGET of 300,000 bytes from two shards; its keys."""
+    """Run an MGET that reads 300,000 bytes from two shards, and return its keys."""
     rig.dispatcher.coordinator.orders_all = True
     both = [rig.key(0), rig.key(1)]
     rig.send(rig.client(), ["MGET", *both])
@@ -432,7 +432,7 @@ def test_few_are_open_whose_replies_are_large(rig: Rig) -> None:
 
 
 def test_others_do_not_wait_for_room_for_large_replies(rig: Rig) -> None:
-    """After one large MGET, all commands over shards ran one at a time until the next MGETs."""
+    """Regression: one large MGET made all cross-shard commands run one at a time for a while."""
     coordinator = rig.dispatcher.coordinator
     coordinator.reply_bytes_max = 200_000
     both = read_much(rig)
@@ -443,7 +443,7 @@ def test_others_do_not_wait_for_room_for_large_replies(rig: Rig) -> None:
 
 
 def test_buffers_go_that_no_transaction_has_needed_for_a_while(rig: Rig) -> None:
-    """A worker kept for ever what its largest burst had needed."""
+    """Regression: a worker kept the buffers of its largest burst forever."""
     coordinator = rig.dispatcher.coordinator
     coordinator.orders_all = True
 
@@ -460,7 +460,7 @@ def test_buffers_go_that_no_transaction_has_needed_for_a_while(rig: Rig) -> None
     ask(3)
     assert coordinator.trim() == 0
     ask(1)
-    assert 200_000 <= coordinator.trim() < 600_000  # those of two
+    assert 200_000 <= coordinator.trim() < 600_000  # the buffers of two transactions
     assert 100_000 <= coordinator.trim() < 300_000
     assert coordinator.trim() == 0
 
@@ -514,7 +514,7 @@ def test_a_shard_that_dies_before_its_large_value_has_come(rig: Rig) -> None:
 
 
 def test_a_part_of_less_than_a_mebibyte_stays_on_the_main_link(rig: Rig) -> None:
-    """It was the host's, which takes many times as long for thousands of keys."""
+    """Regression: such a command took the slow path, which is far slower for thousands of keys."""
     client = rig.client()
     keys = [key for shard in (0, 1) for key in islice(rig.keys(shard), 5000)]
     rig.send(client, ["MSET", *(word for key in keys for word in (key, "value"))])
@@ -593,7 +593,7 @@ def test_the_time_for_which_commands_wait_for_one_another_counts_once(rig: Rig) 
         rig.send(client, ["EXISTS", rig.key(0), rig.key(1)])
     while time.perf_counter_ns() < began + 2_000_000:
         rig.tick()
-    for _ in clients:  # the second one's runs are sent when the first one's are answered
+    for _ in clients:  # the second client's runs are sent after the replies to the first's
         for shard in rig.shards[:2]:
             for run in shard.runs():
                 shard.answer(reply_to(run, b":1\r\n"))
@@ -619,7 +619,7 @@ def test_counts(rig: Rig) -> None:
     "data",
     [
         b"",
-        CLOCK + b":1\r\n",  # no array
+        CLOCK + b":1\r\n",  # not an array
         CLOCK + b"*2\r\n$1\r\na\r\n$1\r\nb\r\n",
         CLOCK + b"*1\r\n$5\r\na\r\n",
         CLOCK + b"*1\r\n:5\r\n",
@@ -673,7 +673,7 @@ def test_a_commit_whose_answer_cannot_be_right(rig: Rig, data: bytes) -> None:
 
 
 def strangers() -> list[tuple[int, int]]:
-    """What is wrong in a part: its client by so much, its sequence by so much."""
+    """Return the (client, sequence) offsets by which a shard's reply is made wrong."""
     return [(0, 1), (0, 2), (0, 4), (1, 0), (1000, 0)]
 
 
@@ -730,7 +730,7 @@ def test_an_exec_over_shards_is_prepared_everywhere_and_answered_in_order(rig: R
         assert at == len(run.raw)
         rig.shards[shard].answer(reply_to(run, CLOCK))
         rig.tick()
-    # Errors and aggregates are replies as any other.
+    # Errors and arrays are treated like any other reply.
     answers = {0: b"*2\r\n:1\r\n*0\r\n", 1: b"-ERR no number\r\n+OK\r\n", 2: b":1\r\n"}
     for shard, data in answers.items():
         assert answer(rig, shard, COMMIT | RUN_MULTI, data) == [b"SHARDIS.COMMIT"]

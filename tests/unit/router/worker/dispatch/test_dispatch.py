@@ -1,4 +1,4 @@
-"""The worker's dispatcher, over sessions whose shards the test plays."""
+"""The worker's dispatcher, with real sessions. The test acts as the shards."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_long_pipelines_are_cut_into_runs(rig: Rig) -> None:
     assert [run.sequence - COUNTER_START for run in runs] == [0, 1, 2]
 
 
-# Deaths
+# Shard crashes
 
 
 def test_unanswered_reads_of_a_dead_shard_get_loading_in_their_order(rig: Rig) -> None:
@@ -232,7 +232,7 @@ def test_answers_of_an_old_incarnation_are_dropped(rig: Rig) -> None:
 def test_an_answer_that_nobody_waits_for_ends_that_link_and_no_other(
     rig: Rig, client: int, sequence: int
 ) -> None:
-    """It ended the worker, with all its clients."""
+    """Regression: such a reply crashed the worker, disconnecting all of its clients."""
     reader, writer, other = rig.client(), rig.client(), rig.client()
     rig.send(reader, ["GET", rig.key(0)])
     rig.send(writer, ["SET", rig.key(0), "x"])
@@ -261,7 +261,7 @@ def test_a_message_that_is_cut_off_ends_its_link(rig: Rig, cut: int) -> None:
     assert client.take() == LOADING
 
 
-# Clients that have gone, and what is sent to them unasked
+# Disconnected clients, and push messages
 
 
 def test_a_shard_hears_of_a_client_that_has_gone_after_its_commands(rig: Rig) -> None:
@@ -270,7 +270,7 @@ def test_a_shard_hears_of_a_client_that_has_gone_after_its_commands(rig: Rig) ->
     client.close_session(client.session)
     rig.tick()
     (run,) = rig.shards[0].runs()
-    assert rig.shards[0].gone == []  # the command after it may have been executed
+    assert rig.shards[0].gone == []  # not cancelled: the client's next command may have run
     (other,) = rig.shards[1].runs()
     assert rig.shards[1].gone == [run.client]
     assert rig.shards[2].runs() == []
@@ -298,7 +298,7 @@ def told(text: bytes) -> bytes:
 
 
 def subscriber(rig: Rig) -> Client:
-    """A client that hears `news`; all shards know."""
+    """Return a RESP3 client whose subscription to `news` all shards have confirmed."""
     client = rig.client()
     session = client.session
     session.resp = 3
@@ -306,7 +306,7 @@ def subscriber(rig: Rig) -> Client:
     assert subscriptions is not None
     subscriptions.sorts = False
     subscriptions.change(session, b"subscribe", [b"news"], Reply(3))
-    subscriptions.by_kind[0][b"news"][session] = None  # all shards know
+    subscriptions.by_kind[0][b"news"][session] = None  # as if all shards had confirmed
     session.complete_barrier(b"")
     return client
 
@@ -320,7 +320,7 @@ def test_a_message_comes_after_what_its_shard_has_answered(rig: Rig) -> None:
     rig.shards[1].answer(reply_to(fast, b"$1\r\n1\r\n"))
     rig.shards[1].link.post(forward(1, b"news", b"after"))
     rig.tick()
-    assert client.take() == told(b"before")  # nothing of its shard waits for its turn then
+    assert client.take() == told(b"before")  # no reply of shard 1 was queued ahead of it
     rig.shards[0].answer(reply_to(slow, b"$1\r\n0\r\n"))
     rig.shards[0].answer(reply_to(last, b"$1\r\n2\r\n"))
     rig.shards[1].link.post(forward(1, b"news", b"idle"))
@@ -331,7 +331,7 @@ def test_a_message_comes_after_what_its_shard_has_answered(rig: Rig) -> None:
 
 
 def test_a_message_comes_after_what_several_shards_have_answered(rig: Rig) -> None:
-    """It came before the last of them: a cache kept a value that had changed."""
+    """Regression: an invalidation overtook such a reply, so a client cached a stale value."""
     client = subscriber(rig)
     rig.dispatcher.coordinator.orders_all = True
     slow, fast = ["MGET", rig.key(0), rig.key(2)], ["MGET", rig.key(0), rig.key(1)]
@@ -351,7 +351,7 @@ def test_a_message_comes_after_what_several_shards_have_answered(rig: Rig) -> No
 
 @pytest.mark.parametrize("reason", ["a shard has died", "all is flushed"])
 def test_clients_forget_everything_after_what_waits_for_its_turn(rig: Rig, reason: str) -> None:
-    """They were told before it came, and kept values that nobody tracks any more."""
+    """Regression: the invalidation overtook a queued reply, whose value then stayed cached."""
     client = rig.client()
     client.session.resp = 3
     client.session.trackers.set(client.session, {"on"}, Tracker(0, None, []))
@@ -468,7 +468,7 @@ def test_a_large_reply_to_a_client_that_has_left_is_dropped(rig: Rig, bulk_first
     rig.shards[1].answer(reply_to(run, b"$-1\r\n"))
     rig.tick()
     assert rig.taken() == 0
-    # `client.session` still lives here, but its slot is free: nothing may be looked up by it.
+    # `client.session` is still alive, but its slot is free, so nothing may be looked up by slot.
     rig.shards[0].bulk.post(b"x" * 70_000)
     rig.tick()
 
@@ -500,7 +500,10 @@ def test_a_shard_hears_what_was_read_of_its_replies_on_both_links(rig: Rig) -> N
 
 
 def half_answered(rig: Rig, shard: int, behind: int | None = None) -> Client:
-    """A client that waits for the bulk of a reply whose place has been announced."""
+    """Return a client whose large reply from `shard` is announced but has not arrived.
+
+    If `behind` is a shard, the client first sends it a GET that stays unanswered.
+    """
     client = rig.client()
     if behind is not None:
         rig.send(client, ["GET", rig.key(behind)])
@@ -512,7 +515,7 @@ def half_answered(rig: Rig, shard: int, behind: int | None = None) -> Client:
 
 
 def test_a_death_disconnects_who_waits_for_a_large_reply_of_that_shard_only(rig: Rig) -> None:
-    """All who waited for any shard's large reply used to be disconnected (simulation, seed 771)."""
+    """Regression: clients waiting for large replies from other shards were disconnected too."""
     own = half_answered(rig, 0)
     other = half_answered(rig, 1)
     rig.dispatcher.shard_down(0)
@@ -524,7 +527,7 @@ def test_a_death_disconnects_who_waits_for_a_large_reply_of_that_shard_only(rig:
 
 
 def test_a_death_leaves_no_large_reply_behind_other_replies(rig: Rig) -> None:
-    """A block in the ring, not yet in the output, was freed and then still sent."""
+    """Regression: a large reply that was still queued behind another was freed and then sent."""
     client = half_answered(rig, 0, behind=1)
     rig.dispatcher.shard_down(0)
     assert client.closed
@@ -549,22 +552,25 @@ def test_bulk_numbers_begin_anew_with_an_incarnation(rig: Rig) -> None:
     assert client.take() == b"$3\r\nnew\r\n"
 
 
-# Commands that a shard gives back
+# Commands that a shard hands back to the worker
 
 
 def give_back(rig: Rig, client: Client, *commands: Sequence[bytes | str | int]) -> Part:
-    """Send these behind a GET on shard 0, and have shard 1 give its one back; the GET's answer."""
+    """Send a GET to shard 0 and then `commands`, and have shard 1 hand its command back.
+
+    Return shard 0's reply to the GET, for the caller to deliver.
+    """
     rig.send(client, ["GET", rig.key(0)], *commands)
     (read,), (run,) = rig.shards[0].runs(), rig.shards[1].runs()
     data = encode(*commands[0], 123) if b"BLPOP" in run.raw else b""
     rig.shards[1].answer(reply_to(run, data, elsewhere=True))
     rig.tick()
-    assert not rig.barriers  # what it does must not be seen by what was sent before it
+    assert not rig.barriers  # the earlier GET must not see the command's effects
     return reply_to(read, b"$1\r\nv\r\n")
 
 
 def test_a_script_that_needs_more_runs_when_all_before_it_is_answered(rig: Rig) -> None:
-    """That of a client whose commands are looked at one by one had run at once."""
+    """Regression: with MONITOR on or a restricted ACL user, the script ran immediately."""
     rig.dispatcher.set_feed(True)
     client = rig.client()
     answer = give_back(rig, client, ["EVAL", "return 1", 1, rig.key(1)], ["PING"])
@@ -579,7 +585,7 @@ def test_a_script_that_needs_more_runs_when_all_before_it_is_answered(rig: Rig) 
 
 @pytest.mark.parametrize("name", ["EVAL", "BLPOP"])
 def test_who_has_gone_keeps_the_place_until_all_is_answered(rig: Rig, name: str) -> None:
-    """The next client had got the place, and with it the answer to a command of the old one."""
+    """Regression: the next client reused the session slot, and got the old client's reply."""
     rig.dispatcher.set_feed(True)
     client = rig.client()
     call = {"EVAL": ["EVAL", "return 1", 1, rig.key(1)], "BLPOP": ["BLPOP", rig.key(1), 0]}[name]
@@ -613,7 +619,10 @@ def test_the_reply_of_a_command_that_came_back_is_still_not_wanted(rig: Rig) -> 
 
 
 def test_a_large_script_is_forgotten_once_it_has_run(rig: Rig) -> None:
-    """It is kept in case that its shard gives it back; it once was until the client's next one."""
+    """The worker keeps a script in case the shard hands it back.
+
+    Regression: it was kept until the client's next script.
+    """
     client = rig.client()
     tracemalloc.start()
     try:
@@ -647,7 +656,10 @@ def test_a_very_large_command_holds_back_its_own_client_only(rig: Rig) -> None:
 
 
 def test_a_very_large_reply_is_reported_for_what_it_counts(rig: Rig) -> None:
-    """As much as the shard has counted it for, or what else is unread would be forgotten."""
+    """The worker must acknowledge the same capped size that the shard has counted.
+
+    Acknowledging more would also cancel out other unread replies.
+    """
     client = rig.client()
     rig.send(client, ["GET", rig.key(0)])
     (run,) = rig.shards[0].runs()
@@ -661,7 +673,7 @@ def test_a_very_large_reply_is_reported_for_what_it_counts(rig: Rig) -> None:
 
 @pytest.mark.parametrize("size", [40_000, 900_000])
 def test_sessions_are_held_back_while_a_shard_has_too_much_in_flight(rig: Rig, size: int) -> None:
-    """Also by large commands, which used not to count."""
+    """Regression: large commands did not count toward the limit."""
     command = encode("SET", rig.key(0), b"v" * size)
     each = MIB // len(command) or 1
     clients = [rig.client() for _ in range(80 * MIB // (each * len(command)))]

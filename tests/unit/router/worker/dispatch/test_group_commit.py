@@ -1,4 +1,4 @@
-"""Which clients share a sync under `appendfsync always`; the test plays the shard and the clock."""
+"""Which clients share an fsync under `appendfsync always`. The test fakes the shard and clock."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from tests.support.envelopes import replies
 from tests.support.rig import Client, Rig, reply_to
 
 SYNC_NS = 1_000_000
-"""What the shard takes to answer."""
+"""How long the shard takes to fsync and reply."""
 
 
 class Disk:
-    """A shard that syncs before each answer, and its clients."""
+    """A fake shard that fsyncs before each reply, and its clients."""
 
     def __init__(self, clients: int) -> None:
         self.now = 0
@@ -19,18 +19,18 @@ class Disk:
         self.rig.dispatcher.clock = lambda: self.now
         self.clients = [self.rig.client() for _ in range(clients)]
         self.position = 0
-        for _ in range(2):  # then the worker knows
+        for _ in range(2):  # so that the worker sees that replies wait for an fsync
             self.write(self.clients[0])
             assert self.sync() == 1
         self.rig.flushes_later = 0
 
     def write(self, *clients: Client) -> None:
-        """Each writes in a turn of its own."""
+        """Send a SET from each client, each in a separate event loop iteration."""
         for client in clients:
             self.rig.send(client, ["SET", "key", "value"])
 
     def sync(self) -> int:
-        """Answer what has come; how many clients that was."""
+        """Reply to all pending requests after one fsync, and return how many there were."""
         runs = self.rig.shards[0].runs()
         self.now += SYNC_NS
         self.position += 100
@@ -43,7 +43,7 @@ class Disk:
 def test_two_groups_of_clients_become_one() -> None:
     disk = Disk(10)
     disk.write(*disk.clients)
-    assert disk.sync() == 1  # the first one, as nobody was to be waited for
+    assert disk.sync() == 1  # the first write had nothing to wait for
     disk.write(disk.clients[0])
     assert disk.sync() == 10
     for _ in range(3):
@@ -61,13 +61,16 @@ def test_two_groups_stay_two_if_all_take_longer_to_come_than_a_sync() -> None:
     assert disk.sync() == 5
     disk.write(*first[:2])
     assert disk.rig.shards[0].runs() == []
-    disk.now += SYNC_NS // 2  # half of them should have come
+    disk.now += SYNC_NS // 2  # half of the clients should have written by now
     disk.rig.tick()
     assert disk.sync() == 7
 
 
 def test_a_message_that_answers_nobody_is_no_reason_to_wait() -> None:
-    """The worker died of a division by zero, as a shard takes a message before its large value."""
+    """Regression: the worker crashed with a division by zero on a message without replies.
+
+    A shard sends one when it accepts a request whose large value has not arrived yet.
+    """
     disk = Disk(2)
     disk.write(disk.clients[0])
     assert len(disk.rig.shards[0].runs()) == 1
@@ -101,7 +104,7 @@ def test_a_client_that_does_not_come_is_not_waited_for_long() -> None:
 
 
 def test_who_has_waited_in_vain_tries_that_less_and_less_often() -> None:
-    """Two groups that never write before the other one is answered."""
+    """Two groups of clients alternate: neither writes until the other has its replies."""
     disk = Disk(3)
     here, there = disk.clients[:1], disk.clients[1:]
     disk.write(*here)

@@ -1,4 +1,4 @@
-"""Commands that may need slots which change their shard wait; the test plays the shards."""
+"""Commands that may need a migrating slot are paused. The test acts as the shards."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def rig() -> Rig:
 
 
 def mask(*keys: bytes) -> bytes:
-    """The slots of these keys, a byte for each."""
+    """Return a mask with one byte per slot, set for the slots of these keys."""
     held = bytearray(SLOTS)
     for key in keys:
         held[slot(key)] = 1
@@ -25,7 +25,7 @@ def mask(*keys: bytes) -> bytes:
 
 
 def names(rig: Rig) -> list[bytes]:
-    """What has come to the shards."""
+    """Return the name of the first command of each run that the shards have received."""
     return [run.raw.split(b"\r\n")[2] for shard in rig.shards for run in shard.runs()]
 
 
@@ -65,11 +65,11 @@ def test_only_writes_wait_where_a_value_is_copied_that_always_changes(rig: Rig) 
     for client, write in zip(clients, writes, strict=True):
         rig.send(client, write)
         assert client.session.paused, write
-    rig.dispatcher.hold_slots(mask(held))  # at last it is given its new owner
+    rig.dispatcher.hold_slots(mask(held))  # the cutover pauses reads too
     reader = rig.client()
     rig.send(reader, ["GET", held])
     assert reader.session.paused
-    rig.dispatcher.hold_slots(slots)  # not yet
+    rig.dispatcher.hold_slots(slots)  # the cutover is postponed
     assert [client.session.paused for client in (*clients, reader)] == [True] * 3 + [False]
     rig.dispatcher.hold_slots(None)
     assert not any(client.session.paused for client in (*clients, reader))

@@ -1,4 +1,4 @@
-"""Merging replies of shards: against a small RESP writer and reader that know only values."""
+"""Merging the replies of several shards, checked against a simple RESP encoder and decoder."""
 
 from __future__ import annotations
 

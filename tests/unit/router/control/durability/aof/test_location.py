@@ -1,4 +1,4 @@
-"""Where logs are found after CONFIG SET dir; tests/integration/test_appendonly.py moves them."""
+"""Locating the AOFs after CONFIG SET dir. tests/integration/test_appendonly.py moves them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def config(directory: Path, appendonly: bool = True) -> Any:
 
 
 def found_from(directory: Path, appendonly: bool = True) -> Path:
-    """Where a server that starts there looks for its logs."""
+    """Return the directory in which a server started in `directory` looks for its AOFs."""
     place = AofLocation(config(directory, appendonly))
     try:
         place.find()
@@ -42,7 +42,7 @@ def found_from(directory: Path, appendonly: bool = True) -> Path:
 
 
 def started_in(directory: Path) -> tuple[AofLocation, Any]:
-    """The place of a server that has started there, and its configuration."""
+    """Return the AofLocation and the config of a server started in `directory`."""
     values = config(directory)
     place = AofLocation(values)
     place.find()
@@ -75,7 +75,7 @@ def test_logs_are_found_from_every_directory_in_which_the_server_may_start(
 
 
 def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list[Path]) -> None:
-    """A server that was started there for other data went on in the logs of the first one."""
+    """Regression: an unrelated server started in that directory used the first server's AOFs."""
     a, b, _ = directories
     place, values = started_in(a)
     change_dir(place, values, b)
@@ -85,7 +85,7 @@ def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list
 
 
 def test_old_logs_go_on_leading_to_the_new_ones(directories: list[Path]) -> None:
-    """A server that started there would have old data."""
+    """Without a pointer to the new AOFs, a server started there would load stale data."""
     a, b, c = directories
     values = config(a)
     place = AofLocation(values)
@@ -102,7 +102,7 @@ def test_the_first_directory_leads_to_logs_that_moved_twice(directories: list[Pa
     for directory in (b, c):
         change_dir(place, values, directory)
         place.move(directory)
-    for directory in (b, c):  # the note in b has gone after that
+    for directory in (b, c):  # this removes the pointer file in b
         change_dir(place, values, directory)
     place.let_go()
     assert found_from(a) == c
@@ -117,7 +117,7 @@ def test_no_note_stays_when_logging_ends(directories: list[Path]) -> None:
 
 
 def test_logs_that_are_in_use_are_followed_by_nobody(directories: list[Path]) -> None:
-    """Two servers wrote to them."""
+    """Regression: two servers wrote to the same AOFs."""
     a, b, _ = directories
     place, values = started_in(a)
     change_dir(place, values, b)
@@ -144,7 +144,7 @@ def test_without_logs_nothing_leads_elsewhere(directories: list[Path]) -> None:
 def test_a_start_without_the_log_warns_if_that_is_newer(
     directories: list[Path], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Who had switched it on at run time thought that a restart had lost data."""
+    """Regression: after enabling the AOF only at run time, a restart appeared to lose data."""
     log = directories[0] / "log"
     log.mkdir()
     (log / "x.aof.manifest").write_text("file x.aof.1.incr.aof seq 1 type i\n")
@@ -166,7 +166,7 @@ def test_a_copy_does_not_write_to_the_logs_of_the_original(directories: list[Pat
 
 
 def test_logs_that_have_gone_are_missed(directories: list[Path]) -> None:
-    """An empty server would look as if all were well."""
+    """Starting with an empty dataset would hide the loss."""
     a, b, _ = directories
     AofLocation(config(a)).stay(b)
     a.rmdir()

@@ -1,4 +1,4 @@
-"""What each shard is told to do with its log when all start, when one does, and when they die."""
+"""How the router directs AOF recovery: at startup, when one shard restarts, and after crashes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from persistence.commit.debts import Owed
 from router.control.durability.aof.recovery import Recovery
 from router.control.supervisor.child import Child, Role
 
-COMMAND = [5, 0, b"PING"]  # of a part: time, database, RESP
+COMMAND = [5, 0, b"PING"]  # a subtransaction: time, database, RESP
 
 
 def number(transaction: int, participants: int) -> int:
@@ -18,7 +18,7 @@ def number(transaction: int, participants: int) -> int:
 
 
 class Debts:
-    """What dead shards owe; `over` waits for what is under way."""
+    """A fake InDoubtResolver. `owed` has each shard's pending outcomes; `over` awaits `settled`."""
 
     def __init__(self) -> None:
         self.owed: dict[int, Owed] = {}
@@ -37,7 +37,7 @@ class Debts:
 
 
 class Start:
-    """The shards of one server, whose leader finds their AOFs at writes 10, 11 and so on."""
+    """Fake shards at startup. The recovery leader reports AOF positions 10, 11 and so on."""
 
     def __init__(self, shards: int = 2) -> None:
         self.shards = [Child(Role.SHARD, index) for index in range(shards)]

@@ -1,4 +1,4 @@
-"""What a cut and a backup wait for; tests/integration/test_appendonly.py has the rest."""
+"""AOF rewrites and backups. tests/integration/test_appendonly.py covers the rest."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ async def begin_generation(rewriter: Rewriter) -> None:
 
 
 def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) -> None:
-    """CLUSTER SETSLOT did not wait: the backup's map had an owner whose log lacks the keys."""
+    """Regression: CLUSTER SETSLOT did not wait for a backup.
+
+    The backup's slot map then named an owner whose AOF lacked the keys.
+    """
 
     async def scenario() -> None:
         begun, linked = asyncio.Event(), asyncio.Event()
@@ -69,7 +72,11 @@ def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) ->
 
 
 class Shards:
-    """Two shards that do as they are told; `die` does something before one of them answers."""
+    """Two fake shards that record the requests they get in `told`.
+
+    Shard 1 dies on the request named by `dies_at`, and restarts immediately if `is_back` is set.
+    The AOF is switched off on the request named by `switched_at`.
+    """
 
     def __init__(self, directory: Path = Path("/nowhere")) -> None:
         self.shards = [Child(Role.SHARD, index, ready=True) for index in range(2)]
@@ -115,9 +122,10 @@ class Shards:
 @pytest.mark.parametrize("at", ["rewrite-prepare", "hold", "settle-log"])
 @pytest.mark.parametrize("is_back", [False, True])
 def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> None:
-    """The shard was alone in the new one: its parts of transactions were dropped at the next start.
+    """Regression: the restarted shard was the only one in the new AOF generation.
 
-    If it was back at once, it did not go on in a new file, and what that has counted twice.
+    The next startup then dropped its subtransactions. If it restarted immediately, it did not
+    switch to a new incr file, and the writes in the old one were applied twice.
     """
     shards = Shards()
     shards.dies_at, shards.is_back = at, is_back
@@ -128,7 +136,7 @@ def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> No
 
 
 def test_a_log_that_is_switched_off_before_the_cut_has_none() -> None:
-    """The shards logged on, into files that nobody wanted."""
+    """Regression: the shards kept appending to AOF files that were no longer wanted."""
     shards = Shards()
     shards.switched_at = "hold"
     with pytest.raises(SaveError):
@@ -166,7 +174,7 @@ def test_a_cut_begins_an_era() -> None:
 
 
 async def rewrite(shards: Shards) -> None:
-    """From the beginning to the end."""
+    """Start an AOF rewrite and wait for it to end."""
     await shards.rewriter.start()
     async with shards.scheduler.run(Operation.SAVE):
         pass
@@ -174,7 +182,7 @@ async def rewrite(shards: Shards) -> None:
 
 @pytest.mark.parametrize("fails_at", ["saved", "rewrite-finish", "rewrite-commit"])
 def test_a_rewrite_that_fails_in_one_shard_leaves_no_base_in_others(fails_at: str) -> None:
-    """The base of the other one stayed on the full disk, and there was never room for the next."""
+    """Regression: the other shard's base file stayed on the full disk, so every retry failed."""
     shards = Shards()
     shards.dies_at = fails_at
     asyncio.run(rewrite(shards))
@@ -187,7 +195,10 @@ def test_a_rewrite_that_fails_in_one_shard_leaves_no_base_in_others(fails_at: st
 def test_logs_in_two_directories_come_together_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, is_start: bool
 ) -> None:
-    """The rewrite that was to move them had failed: who deleted the new directory lost them."""
+    """A rewrite is scheduled if an earlier one failed while moving the AOFs to a new `dir`.
+
+    Regression: the files stayed split, and deleting the new directory lost data.
+    """
 
     def is_rewritten_again() -> bool:
         shards = Shards(tmp_path)
@@ -212,7 +223,7 @@ def test_logs_in_two_directories_come_together_again(
 
 
 def test_a_backup_that_fails_leaves_no_links(tmp_path: Path) -> None:
-    """They kept old logs on the disk, as long as it lasted."""
+    """Regression: the leftover hard links kept old AOF files on disk forever."""
     shards = Shards(tmp_path)
 
     async def link(shard: Child, message: dict[str, Any]) -> None:
@@ -263,7 +274,7 @@ def test_a_backup_in_a_transaction_does_not_wait_for_a_rewrite(tmp_path: Path) -
 
 
 def test_a_start_deletes_a_backup_that_was_never_copied(tmp_path: Path) -> None:
-    """Whoever was to delete it has been killed; what somebody has put there himself stays."""
+    """A killed tool leaves its temporary backup behind. Directories made by the operator stay."""
     for name in ("temp-20260101T000000-1", "monday"):
         make_directory(tmp_path / "backups" / name / "appendonlydir")
     Shards(tmp_path).rewriter.settle()
@@ -271,7 +282,7 @@ def test_a_start_deletes_a_backup_that_was_never_copied(tmp_path: Path) -> None:
 
 
 def loads_log(directory: Path) -> bool:
-    """What a start with `appendonly yes` does."""
+    """Return whether a server started with `appendonly yes` would load the AOF."""
     config: Any = {
         "appendonly": True,
         "dir": str(directory),
@@ -288,7 +299,7 @@ def loads_log(directory: Path) -> bool:
 def test_a_log_without_a_base_yet_leaves_what_is_youngest(
     tmp_path: Path, saved: int | None, is_log: bool
 ) -> None:
-    """With no snapshot the server began empty, and deleted the old log with all there was."""
+    """Regression: without a snapshot, the server started empty and deleted the old AOF."""
     log, manifest = tmp_path / "appendonlydir", Manifest("appendonly.aof")
     log.mkdir()
     increment = log / manifest.add_increment().name
@@ -304,7 +315,7 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
 
 
 def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Path) -> None:
-    """The note of its beginning was left there, and true again with another number of shards."""
+    """Regression: a stale first-rewrite marker took effect again when the shard count changed."""
     manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
     manifest.parent.mkdir()
     log_layout.mark_first_rewrite(tmp_path, [manifest])
@@ -315,7 +326,7 @@ def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Pa
 
 
 def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
-    """A kill between two shards left one with its log of long ago, or took the others' as well."""
+    """Regression: a kill between two shards' commits mixed old and new AOFs, or discarded both."""
     paths = [tmp_path / f"shard-{index}" / "appendonly.aof.manifest" for index in range(2)]
     for path in paths:
         path.parent.mkdir()
@@ -335,7 +346,10 @@ def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
 def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
     tmp_path: Path, renamed: int
 ) -> None:
-    """A crash left new bases under the old map, or beside old ones, and loading deleted keys."""
+    """Regression: a crash mixed new base files with the old slot map or old base files.
+
+    Loading them deleted keys.
+    """
     paths = [
         path_of(tmp_path / f"shard-{index}" / "appendonlydir", "appendonly.aof")
         for index in range(2)
@@ -361,7 +375,7 @@ def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
 def test_logs_of_another_number_of_shards_count_no_more_once_new_ones_have_begun(
     tmp_path: Path,
 ) -> None:
-    """A later start with that number found them where its own would be."""
+    """Regression: a later startup with the old shard count loaded the stale AOFs."""
     old = tmp_path / "appendonlydir"
     paths = [tmp_path / f"shard-{index}" / "appendonlydir" / "name.manifest" for index in range(2)]
     for folder in (old, *(path.parent for path in paths)):
@@ -375,4 +389,4 @@ def test_logs_of_another_number_of_shards_count_no_more_once_new_ones_have_begun
     assert [path.read_text() for path in paths] == ["new", "new"]
     assert not old.exists()
     assert (tmp_path / "before-resharding/appendonlydir/log").read_text() == "of one shard"
-    log_layout.install_first_rewrite(tmp_path)  # again is once
+    log_layout.install_first_rewrite(tmp_path)  # idempotent

@@ -1,4 +1,4 @@
-"""The merge's child process: what it reports, and what it keeps open."""
+"""The child process that merges snapshot files: its result, and the descriptors it keeps open."""
 
 from __future__ import annotations
 

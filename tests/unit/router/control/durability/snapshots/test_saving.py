@@ -1,4 +1,4 @@
-"""Which failures of a save count as such; tests/integration/test_saving.py has the rest."""
+"""Save failures and scheduling. tests/integration/test_saving.py covers the rest."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_writes_are_refused_if_the_disk_fails_not_if_a_command_is_slow(
 
 
 def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After FLUSHALL nothing counts as changed: writes were refused for good."""
+    """Regression: FLUSHALL left no changes to trigger a retry, so writes were refused forever."""
     config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
     saver = Saver(config, Mock(shards=[Mock(pid=1)]), Scheduler(), Refusals(), Mock())  # type: ignore[arg-type]
     monkeypatch.setattr(saver, "_cut", AsyncMock(return_value=1))
@@ -82,7 +82,7 @@ def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPa
     ],
 )
 def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: str) -> None:
-    """All writes hung, and so did the save at SIGTERM, as nobody else could let them go."""
+    """Regression: a cancelled save left the shards paused, so writes and the SIGTERM save hung."""
     told: list[str] = []
 
     async def scenario() -> None:
@@ -133,7 +133,7 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
 
 
 class OneIsDown:
-    """Two shards; the second one loads its data, or dies before it answers to this."""
+    """A Saver with two fake shards. Shard 1 dies on the request `dies_at`, or else is loading."""
 
     def __init__(self, directory: Path, dies_at: str = "") -> None:
         self.shards = [Child(Role.SHARD, index, ready=True) for index in range(2)]
@@ -166,7 +166,7 @@ class OneIsDown:
 
 @pytest.mark.parametrize("dies_at", ["", "hold", "save", "saved"])
 def test_writes_are_not_refused_since_a_shard_is_down(tmp_path: Path, dies_at: str) -> None:
-    """While one shard loaded for minutes, all clients of all others got MISCONF."""
+    """Regression: while one shard loaded for minutes, writes to all other shards got MISCONF."""
     server = OneIsDown(tmp_path, dies_at)
 
     async def save() -> None:
@@ -181,7 +181,7 @@ def test_writes_are_not_refused_since_a_shard_is_down(tmp_path: Path, dies_at: s
 
 
 def test_a_reload_that_fails_lets_all_shards_go(tmp_path: Path) -> None:
-    """DEBUG RELOAD on a full disk: nobody could read or write any more."""
+    """Regression: after DEBUG RELOAD on a full disk, all reads and writes hung."""
     server = OneIsDown(tmp_path, dies_at="saved")
     with pytest.raises(SaveError):
         asyncio.run(reload(server.saver, Mock(), Scheduler(), save=True, flush=True, replace=False))
@@ -210,13 +210,13 @@ def test_save_points_wait_for_a_shard_that_is_down(
 
 
 async def pass_on() -> None:
-    """Let the others run until they wait."""
+    """Let the other tasks run until they block."""
     for _ in range(20):
         await asyncio.sleep(0)
 
 
 class Moving:
-    """A server of which slots move all the time: one batch follows another at once."""
+    """A Saver and a Rewriter in a server that migrates batches of slots back to back."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(save_points, "SAVE_POINT_SECONDS", 0)
@@ -242,7 +242,7 @@ class Moving:
         self.saver._scheduler.end(Operation.REWRITE)
 
     async def move(self, batches: int) -> int:
-        """How often something was written meanwhile."""
+        """Migrate `batches` batches, and return how many saves or rewrites have started."""
         for _ in range(batches):
             async with self.saver._scheduler.run(Operation.MOVE_SLOTS):
                 await asyncio.sleep(0)
@@ -253,7 +253,7 @@ class Moving:
 def test_slots_that_move_do_not_keep_all_from_being_written(
     monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    """Nothing was saved while slots moved, which may take hours."""
+    """Regression: nothing was saved during a slot migration, which can take hours."""
 
     async def scenario() -> None:
         moving = Moving(monkeypatch)
@@ -276,7 +276,7 @@ def test_the_last_save_does_not_wait_for_one_that_was_due(
         async with moving.saver._scheduler.run(Operation.MOVE_SLOTS):
             writer.scheduled = True
             running = asyncio.create_task((timer_of(writer) if what == "saver" else writer).run())
-            await pass_on()  # it waits for its turn
+            await pass_on()  # the scheduled save or rewrite is now queued
             ending = asyncio.create_task(moving.saver.save_final(AsyncMock()))
             await asyncio.sleep(0)
         await ending
@@ -288,7 +288,7 @@ def test_the_last_save_does_not_wait_for_one_that_was_due(
 
 
 class Flushed:
-    """A server with one shard, whose files are written when the test says so."""
+    """A Saver with one fake shard, whose saves finish only once the test sets `written`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(save_points, "SAVE_POINT_SECONDS", 0)
@@ -320,7 +320,7 @@ class Flushed:
 
 
 def test_flushall_waits_for_the_empty_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two that come together need one file, and the next one another."""
+    """Two concurrent FLUSHALLs share one save, and a later one needs another."""
 
     async def scenario() -> None:
         server = Flushed(monkeypatch)
@@ -371,7 +371,10 @@ def test_flushall_waits_if_the_timer_starts_the_save_first(
 def test_not_all_clients_wait_for_what_others_do_after_flushall(
     monkeypatch: pytest.MonkeyPatch, saves: bool
 ) -> None:
-    """All waited while the old data were rewritten, and others for the answers to them."""
+    """Regression: FLUSHALL blocked all clients until a running save or rewrite had finished.
+
+    That operation could itself be waiting for one of the blocked replies.
+    """
 
     async def scenario() -> None:
         server = Flushed(monkeypatch)
@@ -400,7 +403,7 @@ def test_not_all_clients_wait_for_what_others_do_after_flushall(
 def test_the_empty_file_is_written_though_the_worker_dies_that_asked_for_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The shard went on with it, and the next save failed."""
+    """Regression: the shard continued the abandoned save, and the next save failed."""
 
     async def scenario() -> None:
         server = Flushed(monkeypatch)

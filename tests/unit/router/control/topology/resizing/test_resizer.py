@@ -1,4 +1,4 @@
-"""A shard that dies while it comes; tests/integration/test_growing.py has the rest."""
+"""Adding a shard: crashes and concurrent changes. See also tests/integration/test_growing.py."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from router.control.topology.resizing.resizer import ResizeError, Resizer
 
 
 def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
-    """It was one of the shards for good, and never started again."""
+    """Regression: the dead shard stayed in the shard list forever, and was never restarted."""
     shard = Child(Role.SHARD, 2, ready=True, joined=False)
     told: list[str] = []
 
@@ -62,7 +62,7 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
 
 
 def test_a_shard_that_is_dead_when_it_joins_is_started(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its death had not counted, as nobody used it then."""
+    """Its exit triggered no restart, because the shard had not joined yet."""
 
     async def scenario() -> None:
         supervisor = Supervisor(Mock(shards=2, workers=1, slots=[], nodes=[]))
@@ -82,7 +82,7 @@ def test_a_shard_that_is_dead_when_it_joins_is_started(monkeypatch: pytest.Monke
 
 
 def test_others_are_configured_while_a_new_shard_waits_for_a_save() -> None:
-    """Whatever CONFIG SET was to change waited until all was saved."""
+    """Regression: every CONFIG SET was blocked until the save had finished."""
 
     async def scenario() -> None:
         configurator: Any = Configurator.__new__(Configurator)

@@ -1,4 +1,4 @@
-"""Open slots without processes; tests/integration/test_open_slots.py has the rest."""
+"""Migrating and importing slots. tests/integration/test_open_slots.py uses real processes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ STILL_OPEN = (1, 9000, 0, 1)
 
 
 def test_a_slot_that_has_its_new_owner_is_not_open_after_a_crash(tmp_path: Path) -> None:
-    """Killed between the two files: no start could have another number of shards, for good."""
+    """Regression: a kill between writing the slot map and the nodes file left the slot open.
+
+    The server could then never start with a different shard count.
+    """
     path = str(tmp_path / "nodes.conf")
     file = NodesFile(path)
     file.open(PORTS, BEFORE)
@@ -65,7 +68,7 @@ def test_a_worker_that_is_stuck_is_not_asked() -> None:
 
 
 def test_no_slot_is_opened_while_a_shard_is_to_go() -> None:
-    """Its keys went with the shard."""
+    """Regression: the slot's keys were lost when the shard was removed."""
     shards = [SimpleNamespace(index=index, leaving=index == 1) for index in range(3)]
     moves: Any = SimpleNamespace(
         owners=owners_of(BEFORE), target_of=lambda slot: None, ownership=SimpleNamespace()

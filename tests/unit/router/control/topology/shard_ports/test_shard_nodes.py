@@ -1,4 +1,4 @@
-"""The nodes of cluster mode while their number changes."""
+"""Adding and removing shard nodes in cluster mode."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def fail(*_: object) -> None:
 def test_a_node_that_the_file_cannot_name_has_no_port(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its port stayed open, and clients that connected there hung; the next node got another."""
+    """Regression: the port stayed open, so clients hung there and the next node got another one."""
     config = configured(tmp_path)
     port = config["port"]
     plan: Any = Mock(slots=[(0, 8191, 0), (8192, 16383, 1)], shard_listeners={})
@@ -65,7 +65,7 @@ def test_a_node_that_the_file_cannot_name_has_no_port(
 def test_a_node_that_has_gone_is_no_member_though_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What comes after it when a shard goes was skipped: workers still knew the shard."""
+    """Regression: the write error skipped the rest of the removal, so workers kept the shard."""
     config = configured(tmp_path)
     plan: Any = Mock(slots=[(0, 16383, 1)], shard_listeners={1: []})
     members, successor = ShardNodes(), ShardNodes()

@@ -1,4 +1,4 @@
-"""When slots whose keys scripts use together are brought to one shard."""
+"""When the slots of keys that scripts use together are moved to one shard."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from router.control.topology.slot_migration.move_job import Job
 
 
 class Moves:
-    """All moves end at once."""
+    """A fake SlotMover whose moves complete immediately."""
 
     def __init__(self) -> None:
         self.owners = [0] * (SLOTS // 2) + [1] * (SLOTS // 2)

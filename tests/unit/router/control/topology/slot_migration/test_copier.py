@@ -1,4 +1,4 @@
-"""Copying a slot whose keys are locked every time the router looks."""
+"""Copying a slot whose keys are locked every time the router polls."""
 
 import asyncio
 from types import SimpleNamespace

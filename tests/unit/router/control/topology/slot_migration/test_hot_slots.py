@@ -1,4 +1,4 @@
-"""Which keys are found to be used together again and again."""
+"""Detecting keys that are frequently used together."""
 
 from __future__ import annotations
 

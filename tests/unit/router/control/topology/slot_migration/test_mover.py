@@ -1,4 +1,4 @@
-"""What is wished of slots that move, without any that do: no shard answers here."""
+"""Queuing, batching and pacing of slot migrations, without real shards."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from router.control.topology.slot_migration.mover import SlotMover
 
 
 class Idle(SlotMover):
-    """One that never comes to move anything."""
+    """A SlotMover that queues moves but never runs them."""
 
     def __init__(self) -> None:
         shards = [SimpleNamespace(joined=True, leaving=False) for _ in range(2)]
@@ -41,7 +41,7 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
         assert [wishes.target_of(slot) for slot in range(6)] == [1] * 5 + [None]
         with pytest.raises(MoveError, match="5 moves are already queued"):
             wishes.begin([5], 1)
-        for job in wishes.jobs[:4]:  # these end
+        for job in wishes.jobs[:4]:  # finish the first four
             job.state = "done"
             job.has_ended.set()
             wishes._waiting.popleft()
@@ -53,7 +53,7 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_no_shard_goes_while_a_slot_is_open() -> None:
-    """It may have been opened just before, and the last shard may have its keys."""
+    """The slot may have been opened just before the removal, with keys on the removed shard."""
     wishes = Idle()
     wishes.ownership.is_open = lambda slot: slot == 5
     nothing = AsyncMock()
@@ -66,7 +66,7 @@ def test_no_shard_goes_while_a_slot_is_open() -> None:
 def test_others_may_save_while_slots_are_copied_slowly(
     monkeypatch: pytest.MonkeyPatch, used: int, empty: list[int]
 ) -> None:
-    """Nothing was saved until hundreds of slots were copied, which took an hour."""
+    """Regression: no save could run until hundreds of slots were copied, which took an hour."""
     counts = [0] * 100 + [50] * 100 + [10_000] + [0] * (SLOTS - 201)  # the rest is empty
     a_key = used // sum(counts)
 
@@ -88,7 +88,7 @@ def test_others_may_save_while_slots_are_copied_slowly(
 
 
 class Copying(Idle):
-    """One whose source has 1000 bytes each time it is asked; `last` says when that is all."""
+    """A SlotMover whose fake source returns 1000 bytes per read, and is done at read `last`."""
 
     def __init__(self, last: int) -> None:
         super().__init__()
@@ -129,7 +129,10 @@ def test_copying_is_as_slow_as_it_is_to_be() -> None:
 
 
 def test_what_is_left_is_known_at_once_however_slowly_it_is_copied() -> None:
-    """It rested after the last keys: what changed then was copied while commands waited."""
+    """Regression: the rate limiter slept after the last keys instead of before the next ones.
+
+    Keys that changed during that sleep were copied while clients were paused.
+    """
 
     async def copy() -> None:
         wishes = Copying(1)

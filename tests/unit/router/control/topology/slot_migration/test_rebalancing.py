@@ -1,4 +1,4 @@
-"""When slots move by themselves, and that each shard has about its share in the end."""
+"""Automatic rebalancing: when it moves slots, and that the shards end up roughly even."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_it_begins_after_the_delay_and_ends_well_below_the_threshold() -> None:
 
 
 class Moves:
-    """All moves end at once."""
+    """A fake SlotMover whose moves complete immediately."""
 
     def __init__(self, owners: list[int], keys: list[int]) -> None:
         self.owners = owners
