@@ -1,4 +1,4 @@
-"""What is said about a machine that can't build: before the build, and with what to install."""
+"""The pre-build check reports what the machine lacks, and what to install."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ ROOT = Path(__file__).resolve().parents[3]
 def check(
     *arguments: str, modules: Path | None = None, **environment: str
 ) -> subprocess.CompletedProcess[str]:
-    """Run it with these variables; `modules` hides modules of the standard library."""
+    """Run scripts/check_machine.py with extra environment variables.
+
+    `modules` is a directory whose files shadow standard library modules.
+    """
     path = {"PYTHONPATH": str(modules)} if modules else {}
     return subprocess.run(
         [sys.executable, str(ROOT / "scripts" / "check_machine.py"), *arguments],
@@ -29,7 +32,7 @@ def check(
 
 @pytest.fixture
 def without_venv(tmp_path: Path) -> Path:
-    """A Python as Debian has it without python3-venv."""
+    """Return a directory that breaks ensurepip, as on Debian without python3-venv."""
     folder = tmp_path / "modules"
     folder.mkdir()
     (folder / "ensurepip.py").write_text("raise ImportError('No module named ensurepip')\n")
@@ -51,7 +54,7 @@ def test_a_python_without_venv_is_told_what_to_install(without_venv: Path) -> No
     done = check(".venv", modules=without_venv)
     assert done.returncode == 1
     assert "install python3-venv" in done.stderr
-    assert check("", modules=without_venv).returncode == 0  # who uses no environment needs none
+    assert check("", modules=without_venv).returncode == 0  # no venv was requested
 
 
 def test_a_missing_compiler_is_named() -> None:
@@ -74,7 +77,7 @@ def test_a_compiler_without_headers_says_which(tmp_path: Path) -> None:
 
 
 def test_a_compiler_of_several_words_is_called_by_all_of_them(tmp_path: Path) -> None:
-    """A wrapper like ccache compiles nothing by itself, and was found to be broken."""
+    """Regression: only the first word of CC was run, so a wrapper like ccache looked broken."""
     wrapper = script(tmp_path / "wrapper", 'exec "$@"')
     assert check(CC=f"{wrapper} {shutil.which('cc') or 'cc'}").returncode == 0
 

@@ -1,4 +1,4 @@
-"""Which of the functions that Cython really generates get a lower optimization level."""
+"""Which functions in real Cython output get a lower optimization level."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""What is published depends on nothing but the files in it."""
+"""A release archive depends only on the files in it, not on their order or metadata."""
 
 import io
 import os
