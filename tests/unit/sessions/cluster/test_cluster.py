@@ -1,4 +1,4 @@
-"""What a cluster looks like to a client: addresses, states, formats."""
+"""The cluster as clients see it: addresses, node states and reply formats."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_node_that_stays_away_fails_after_the_timeout() -> None:
     made.update(SLOTS, [(0, 1, True), (1, 2, False)], 5000)
     assert "master,fail? - 5000 5000 2 disconnected" in made.describe(1, Client(), 5500)
     assert not made.is_down(5500)
-    made.update(SLOTS, [(0, 1, True), (1, 3, False)], 5900)  # still the same absence
+    made.update(SLOTS, [(0, 1, True), (1, 3, False)], 5900)  # still the same outage
     assert made.is_down(6001)
     assert "master,fail -" in made.describe(1, Client(), 6001)
     assert b"cluster_state:fail\r\n" in made.info(6001)

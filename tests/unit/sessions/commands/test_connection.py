@@ -1,4 +1,4 @@
-"""SESSION commands, called as a session calls them, with replies as a client reads them."""
+"""Connection commands that run in the session: handler calls and their raw replies."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parents[4]
 
 
 def accounts_without_log() -> Accounts:
-    """A log entry would need the whole session to describe it."""
+    """Return Accounts with a mock ACL log, because a real entry needs a real session."""
     accounts = Accounts(NativeTable(TABLE))
     accounts.denials = Mock()
     return accounts
@@ -30,7 +30,7 @@ def accounts_without_log() -> Accounts:
 
 @dataclass
 class FakeSession:
-    """As much of a session as these handlers see."""
+    """The parts of a session that these handlers use."""
 
     id: int = 7
     slot: int = 0

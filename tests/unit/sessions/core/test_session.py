@@ -1,4 +1,4 @@
-"""A session alone: bytes in, replies out, over a dispatcher whose shards the test plays."""
+"""A session without sockets: requests in, replies out. The test acts as the shards."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ def test_a_query_buffer_beyond_the_limit_closes_the_connection(rig: Rig) -> None
 def test_the_read_that_completes_an_argument_counts_towards_the_limit(
     rig: Rig, length: int, is_closed: bool
 ) -> None:
-    """Its CRLF counts, but the commands that follow in the same read do not."""
+    """The argument's CRLF counts, but the commands that follow in the same read do not."""
     rig.dispatcher.set_limits(512 << 20, 1000)
     client, data = rig.client(), encode("ECHO", b"x" * length) + encode("PING") * 100
     client.session.push(data[:500])
@@ -251,7 +251,7 @@ def test_output_may_be_taken_in_pieces(rig: Rig) -> None:
     rig.shards[0].answer(reply_to(rig.shards[0].runs()[0], b"$-1\r\n"))
     rig.tick()
     whole = client.take()
-    assert whole == expected  # what the driver of these tests takes at once
+    assert whole == expected  # the test driver takes all output at once
     session.push(encode("ECHO", "c" * 100) + b"PING\r\n")
     pieces = []
     while piece := session.take_output(7):
@@ -286,7 +286,7 @@ def test_an_idle_session_gives_its_buffers_back_and_works_on(rig: Rig) -> None:
         assert client.take() == b"$30000\r\n" + b"x" * 30_000 + b"\r\n" + b"$-1\r\n" * 4
         for _ in range(10):
             rig.dispatcher.trim_idle()
-    # Nothing that is still needed goes: half a command, and an answer that is waited for.
+    # Trimming must keep a partial command and a pending reply.
     client.session.push(encode("GET", rig.key(0)) + b"*1\r\n$4\r\nPI")
     rig.tick()
     for _ in range(10):
@@ -299,7 +299,7 @@ def test_an_idle_session_gives_its_buffers_back_and_works_on(rig: Rig) -> None:
 
 
 def test_the_time_of_a_command_is_counted_once(rig: Rig) -> None:
-    # It was added twice: usec of commandstats was about twice the time in the slow log.
+    # Regression: it was added twice, so commandstats showed double the time in the slow log.
     monitor = Monitor(itertools.count().__next__)
     monitor.slower_than_us = 0
     monitor.entries = deque()

@@ -1,4 +1,4 @@
-"""What a process does about its clients: passwords, pauses, silence, limits, descriptions."""
+"""Client management in one process: passwords, pauses, idle timeouts, limits and CLIENT LIST."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_waiting_input_and_output_are_shown(rig: Rig) -> None:
     client.session.push(b"*2\r\n$3\r\nGET\r\n$100\r\n" + b"x" * 50)
     client.session.push(b"")
     shown = fields(client.session.describe())
-    assert shown["qbuf"] == "50"  # as in Redis, without what has been taken from it
+    assert shown["qbuf"] == "50"  # as in Redis, parsed bytes are not counted
     assert int(shown["tot-mem"]) > int(shown["qbuf"]) + int(shown["qbuf-free"])
 
 
@@ -153,14 +153,14 @@ def test_a_pause_holds_writes_in_their_place(rig: Rig) -> None:
     rig.tick()
     assert rig.dispatcher.client_figures()["paused_clients"] == 0
     runs = rig.shards[0].runs()
-    assert [len(run.commands) for run in runs] == [2, 1]  # first come first
+    assert [len(run.commands) for run in runs] == [2, 1]  # in arrival order
     rig.shards[0].answer(*(reply_to(run, b"+OK\r\n" * len(run.commands)) for run in runs))
     rig.tick()
     assert client.take() == b"+OK\r\n+OK\r\n+PONG\r\n"
 
 
 def test_who_leaves_during_a_pause_has_written_nothing(rig: Rig) -> None:
-    """Also for a driver in Python: over TLS it was executed after the pause."""
+    """Regression: with a Python driver, as used for TLS, the write ran after the pause."""
     client = rig.client()
     rig.dispatcher.set_pause(True, False)
     rig.send(client, ["INCR", rig.key(0)])
@@ -205,7 +205,7 @@ def test_a_paused_client_may_leave(rig: Rig) -> None:
 
 
 class Timers:
-    """An event loop's timers, of which the test decides when they are due."""
+    """Fake event loop timers that run only when the test calls `fire`."""
 
     def __init__(self) -> None:
         self.due: list[Callable[[], object]] = []
@@ -240,7 +240,7 @@ def test_a_pause_is_acknowledged_when_what_ran_before_is_answered(rig: Rig) -> N
         await done
         rig.send(client, ["SET", rig.key(0), "w"])
         assert rig.shards[0].runs() == []
-        timers.fire()  # it ends by itself
+        timers.fire()  # the pause expires
         rig.tick()
         assert len(rig.shards[0].runs()) == 1
 
@@ -303,7 +303,7 @@ def test_a_skipped_barrier_is_silent_and_the_next_command_is_not(rig: Rig) -> No
 
 
 def test_pushes_wait_while_a_command_is_tried_and_not_while_it_waits(rig: Rig) -> None:
-    """It may wait for ever: what came before it began to was kept until its end."""
+    """Regression: pushes that arrived before a command blocked were held until it finished."""
     client = rig.client()
     rig.send(client, ["BLMOVE", rig.key(0), rig.key(1), "LEFT", "LEFT", 0])
     ((session, _, _),) = rig.barriers
@@ -317,7 +317,7 @@ def test_pushes_wait_while_a_command_is_tried_and_not_while_it_waits(rig: Rig) -
         session.show(b"+and\r\n")
         rig.tick()
         assert client.take() == b"+and\r\n"
-        session.waits_for_keys = False  # it is tried again
+        session.waits_for_keys = False  # the command is retried
     session.complete_barrier(b"$1\r\nx\r\n")
     rig.tick()
     assert client.take() == b"$1\r\nx\r\n"
@@ -432,7 +432,7 @@ def test_before_auth_no_more_is_answered_than_redis_keeps_for_a_client(
     for _ in range(100):
         one.session.push(command * 20)
         rig.tick()
-    assert not one.closed  # who reads may go on
+    assert not one.closed  # a client that reads its replies stays connected
 
 
 def test_who_has_said_auth_once_may_be_slow_again_after_reset(rig: Rig) -> None:
@@ -444,7 +444,7 @@ def test_who_has_said_auth_once_may_be_slow_again_after_reset(rig: Rig) -> None:
 
 
 def test_a_read_of_many_large_replies_ends_at_the_hard_limit(rig: Rig) -> None:
-    """COMMAND is short to ask for and long to answer, and needs no shard."""
+    """COMMAND has a short request and a long reply, and needs no shard."""
     rig.dispatcher.set_output_limits([(1_000_000, 0, 0)] * 3)
     client = Lazy(rig, 1)
     before = rig.dispatcher.counts.commands

@@ -28,7 +28,7 @@ class World:
         self.done = self.loop.create_future()
 
     def on_event(self, callback, events: int = select.EPOLLIN | select.EPOLLET) -> None:
-        """Level-triggered, the event keeps the reactor busy for ever."""
+        """Signal an eventfd that `callback` watches. If level-triggered, it fires forever."""
         self.reactor.watch(self.event, events, callback)
         os.eventfd_write(self.event, 1)
 
@@ -37,7 +37,7 @@ class World:
             self.done.set_result(None)
 
     def run(self) -> None:
-        """Fail if only the timeout woke the loop."""
+        """Run the loop until `done` is set. Fail if only the timeout woke it."""
         began = self.loop.time()
         self.loop.run_until_complete(asyncio.wait_for(self.done, PATIENCE_SECONDS))
         assert self.loop.time() - began < PATIENCE_SECONDS - 1
@@ -106,7 +106,7 @@ def test_an_exception_in_the_reactor_counts_as_a_failed_callback(world: World) -
     world.on_event(lambda: 1 / 0)
     world.run()
     assert isinstance(world.done.result()["exception"], ZeroDivisionError)
-    assert "handle" in world.done.result()  # which ends a worker
+    assert "handle" in world.done.result()  # such an error makes a worker exit
 
 
 def test_spinning_stops_when_it_finds_nothing(world: World) -> None:

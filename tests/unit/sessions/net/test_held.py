@@ -1,4 +1,7 @@
-"""Held replies over real sockets; the test plays the shards and the replicator."""
+"""Replies that are held until replicas confirm the write, over real sockets.
+
+The test acts as the shards and the replicator.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ class Primary(Rig):
         self.tick()
 
     def write(self, reply):
-        """Returns its ticket."""
+        """Run a SET that gets `reply`, and return the write count to pass to `confirm`."""
         self.peer.sendall(encode("SET", "k", "v"))
         self.tick()
         (run,) = self.shards[0].runs()

@@ -1,4 +1,4 @@
-"""The reactor, over real sockets; the test plays the shards."""
+"""The reactor, over real sockets. The test acts as the shards."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def connection(rig: Rig, tmp_path: Path) -> Iterator[socket.socket]:
 
 
 def received(connection: socket.socket) -> bytes | None:
-    """What has come; None: nothing, b"": the end."""
+    """Return the available bytes, None if there are none, or b"" at EOF."""
     with contextlib.suppress(BlockingIOError):
         return connection.recv(MIB)
     return None
@@ -108,7 +108,7 @@ def test_what_a_pause_holds_back_is_forgotten_when_the_client_goes(
 def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
     rig: Rig, connection: socket.socket
 ) -> None:
-    """It can't be written before that, however much room the socket has."""
+    """A reply behind a pending large reply cannot be sent, even though the socket is writable."""
     connection.sendall(encode("GET", rig.key(0)) + encode("PING"))
     rig.tick()
     (run,) = rig.shards[0].runs()
@@ -124,7 +124,7 @@ def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
 
 
 def test_a_large_reply_is_written_in_turns(rig: Rig) -> None:
-    """The socket of a client that reads as fast is never full: others would wait for all of it."""
+    """A fast reader's socket never fills up, so one large write would starve the other clients."""
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8 * MIB)
         listener.setblocking(False)
@@ -151,7 +151,7 @@ def test_a_large_reply_is_written_in_turns(rig: Rig) -> None:
 
 
 def test_clients_may_be_closed_whose_events_are_under_way(rig: Rig, tmp_path: Path) -> None:
-    """A batch of events names sessions by address: freed too early, one would be a wild read."""
+    """A batch of events holds session pointers, so freeing a session early is a use-after-free."""
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(tmp_path / "many"))
     listener.listen()
@@ -168,7 +168,7 @@ def test_clients_may_be_closed_whose_events_are_under_way(rig: Rig, tmp_path: Pa
         kill_clients(rig.dispatcher, {"skipme": True}, session.id)
         callers.append(session)
 
-    # Each needs a number of its own: the rig gives all that connect the same.
+    # The rig gives every connection the same client ID, so make them unique.
     for number, session in enumerate(filter(None, rig.dispatcher.sessions), 1):
         session.id = number
     rig.run_barrier = close_all  # type: ignore[method-assign]
@@ -194,7 +194,7 @@ def test_clients_may_be_closed_whose_events_are_under_way(rig: Rig, tmp_path: Pa
 def test_a_half_closed_client_that_is_held_back_is_not_forgotten(
     rig: Rig, connection: socket.socket
 ) -> None:
-    """With all answered that was admitted, it was closed although more was in its input."""
+    """Regression: it was closed once its admitted commands were answered, with input still left."""
     connection.sendall(encode("SET", rig.key(0), "v"))
     for other in [rig.client() for _ in range(70)]:
         for _ in range(17):
@@ -244,15 +244,15 @@ def test_a_reply_larger_than_the_socket_takes_comes_in_pieces(
 
 
 def subscribe(rig: Rig, client: Client) -> None:
-    """To news."""
+    """Subscribe the client to the channel `news`."""
     client.session.push(encode("SUBSCRIBE", "news"))
     session, command, args = rig.barriers.pop()
     reply = session.run_inside(command.id, args)
     subscriptions = rig.dispatcher.subscriptions
     subscriptions.announce(session, partial(subscriptions.confirm, session, reply))
     for shard in range(2):
-        subscriptions.shard_down(shard)  # it need not know
-    for _ in range(4):  # those that hear something are written to in turns
+        subscriptions.shard_down(shard)  # so that its confirmation is not needed
+    for _ in range(4):  # subscribers are written to over several ticks
         rig.tick()
     assert client.take() == b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n"
 
@@ -281,7 +281,7 @@ def test_many_subscribers_are_written_to_in_turns(rig: Rig) -> None:
 
     publish()
     assert taken() == [1, 1, 0, 0, 0]
-    publish()  # those that have been told wait for the others now
+    publish()  # clients that got the first message now queue behind the others
     assert taken() == [0, 0, 2, 2, 0]
     rig.reactor.go_on()
     assert taken() == [1, 0, 0, 0, 2]
@@ -294,7 +294,7 @@ def test_many_subscribers_are_written_to_in_turns(rig: Rig) -> None:
 
 
 class Audience:
-    """Five subscribers, to whom messages are sent together, two in a turn."""
+    """Five subscribers whose messages are batched. Two are written to per loop iteration."""
 
     def __init__(self, rig: Rig) -> None:
         self.rig = rig
@@ -315,7 +315,7 @@ class Audience:
         self.turns += 1
 
     def hear(self, *messages: bytes, channel: bytes = b"news") -> None:
-        """They come from a shard; nobody has been written to yet."""
+        """Deliver `messages` from a shard to the worker, without writing to any client yet."""
         for message in messages:
             self.channels.send(channel, message)
         subscriptions = self.rig.dispatcher.subscriptions
@@ -325,7 +325,7 @@ class Audience:
         subscriptions.deliver_all()
 
     def tick(self) -> list[str]:
-        """What each has been sent in the next turn, a letter for a message."""
+        """Run one iteration, and return each client's one-letter messages as a string."""
         self.rig.reactor.go_on()
         return [
             "".join(re.findall(r"\n([a-zA-Z])\r", client.take().decode()))
@@ -359,7 +359,7 @@ def test_messages_for_many_are_gathered_while_they_are_written_to(heard: Audienc
 
 
 def test_ticks_for_other_reasons_ask_for_no_further_turns(heard: Audience) -> None:
-    """Each turn would ask for the next one, so there would be ever more, and no time for timers."""
+    """Otherwise each tick would schedule another callback, and they would starve the timers."""
     heard.hear(b"a")
     for _ in range(2):
         heard.rig.reactor.tick()
@@ -387,7 +387,7 @@ def test_what_a_subscriber_is_sent_keeps_its_order(heard: Audience) -> None:
     heard.hear(b"a")
     heard.tick()
     heard.hear(b"b")
-    second.session.push(encode("PING", "P"))  # the answer comes after what was published before
+    second.session.push(encode("PING", "P"))  # the reply must follow the earlier messages
     heard.hear(b"c")
     first.session.show(b"+\nM\r\n")
     heard.hear(b"d", channel=b"else")

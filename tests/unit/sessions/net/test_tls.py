@@ -1,4 +1,4 @@
-"""TLS connections in the reactor, over socket pairs; the test plays the event loop."""
+"""TLS connections in the reactor, over socket pairs. The test acts as the event loop."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Link:
             self.acceptor.take(self.accepted, "peer")
 
     def connect(self, step=MIB):
-        """With TLS 1.3, the client's last handshake message is still unsent afterwards."""
+        """Do the handshake. With TLS 1.3, the client's last handshake message remains unsent."""
         self.accept()
         for _ in range(10_000):
             with contextlib.suppress(ssl.SSLWantReadError):

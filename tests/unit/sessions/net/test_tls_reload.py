@@ -29,7 +29,7 @@ def settings(tmp_path):
 
 @pytest.fixture
 def ticks(settings):
-    """Runs some ticks, and returns whether each reload succeeded."""
+    """Return a function that runs `count` ticks and returns whether each reload succeeded."""
     watcher = CertificateWatcher(settings)
 
     async def run(count):

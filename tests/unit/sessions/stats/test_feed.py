@@ -1,4 +1,4 @@
-"""The lines of MONITOR: put in order, kept within their limit."""
+"""MONITOR lines are sorted by time, and their buffer stays within its limit."""
 
 from __future__ import annotations
 
