@@ -1,4 +1,4 @@
-"""shardctl against a server that a test plays: options, passwords, TLS, exit codes, JSON."""
+"""shardctl against a fake server: options, passwords, TLS, exit codes and JSON output."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def bulk(text: str) -> bytes:
 
 
 class Played:
-    """A server on a free port that answers each command as the test says."""
+    """A fake server on a free port. `answer(args)` returns the reply, or b"" to disconnect."""
 
     def __init__(self, answer: Answer, context: ssl.SSLContext | None = None) -> None:
         self.answer = answer
@@ -234,7 +234,7 @@ def test_slots_ends_with_1_when_some_are_not_served(play: Callable[..., Played])
     down = play(lambda words: bulk(info(state="down"))).port
     assert run("slots", port=down).exit_code == 1
     assert run("slots", "foo", port=down).exit_code == 1  # its shard is down
-    assert run("slots", "bar", port=down).exit_code == 0  # that of another key is up
+    assert run("slots", "bar", port=down).exit_code == 0  # this key's shard is up
     partly = info().replace("slots_0-8191:shard=0\r\n", "")
     assert run("slots", port=play(lambda words: bulk(partly)).port).exit_code == 1
 
@@ -283,7 +283,7 @@ def test_rude_answers_are_no_crash(play: Callable[..., Played], answer: bytes) -
 
 
 def test_options_may_come_before_the_subcommand(play: Callable[..., Played]) -> None:
-    """As redis-cli has them; those after the subcommand win."""
+    """This matches redis-cli. Options after the subcommand take precedence."""
     port = play(healthy).port
     for words in (
         ("-p", str(port), "status", "--sample", "0"),

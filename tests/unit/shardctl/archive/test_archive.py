@@ -50,7 +50,7 @@ def commands(script):
 
 @pytest.mark.parametrize("seed", range(scaled(4, 300)))
 def test_every_mark_restores_its_history_through_failovers_kills_and_retention(tmp_path, seed):
-    """Two followers. The dataset is the stream itself, so a snapshot is a prefix of it."""
+    """Run two backup followers. The dataset is the stream, so a snapshot is a prefix of it."""
     rng, store = random.Random(seed), DirectoryStore(tmp_path)
     replid, history, truth, followers = A, b"", {}, {}
     for now in range(1000, 61_000, 1000):
@@ -95,7 +95,10 @@ def test_every_mark_restores_its_history_through_failovers_kills_and_retention(t
 
 @pytest.fixture
 def pieces(tmp_path):
-    """Seconds 100 to 102 and 110, with a second snapshot after the flush."""
+    """Write segments for seconds 100 to 102 and 110, and two snapshots. Return their paths.
+
+    The second snapshot follows the FLUSHALL.
+    """
     paths, offset = [put(tmp_path, snapshot_stem(A, 0, 99_000), [EMPTY_RDB])], 0
     for second, script in {
         100: "SET a 1 PXAT 100500; PERSIST a; SET gone 1 PXAT 200000",
@@ -255,7 +258,7 @@ def test_a_spool_is_bounded_private_and_inherited(tmp_path):
 
 @pytest.fixture
 def inherited(tmp_path, pieces):
-    """A dead follower's spool with the last segment, as version 0.3.0 leaves it."""
+    """Return a dead follower's spool directory with the last segment, as version 0.3.0 left it."""
     (tmp_path / "group-1").touch()
     spool = Spool(tmp_path / "spool", str(tmp_path), 1000)
     pieces[-1].rename(spool.path / pieces[-1].name)

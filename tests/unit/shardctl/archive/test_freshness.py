@@ -1,4 +1,4 @@
-"""When the follower trusts a server's offset, and how long a restore waits for the follower."""
+"""When the backup follower trusts a server's offset, and how long a restore waits for it."""
 
 from __future__ import annotations
 

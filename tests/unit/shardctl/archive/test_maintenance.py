@@ -27,7 +27,7 @@ HELLO = encode([b"PUBLISH", b"__sentinel__:hello", b"10.0.0.1,26379,abc,0,main,1
 
 
 class Server(Recorder):
-    """The dataset is the stream itself, so a snapshot is a prefix of it."""
+    """A fake server being archived. Its dataset is the stream, so a snapshot is a prefix of it."""
 
     def __init__(self, store, scratch, replid=A, second=START, data=b"", retention=100):
         super().__init__(store, scratch, Mark(second * 1000, replid, len(data)), retention)
@@ -148,7 +148,7 @@ def test_a_history_that_another_continues_expires(store, tmp_path):
 @pytest.mark.parametrize("step", [YEAR, -YEAR, 150, -150])
 def test_a_clock_step_neither_expires_anything_nor_ends_retention(store, tmp_path, step):
     server = Server(store, tmp_path)
-    store.objects[f"expired-{(START + 2 * YEAR) * 1000}"] = b""  # as 0.3.0 left it after a step
+    store.objects[f"expired-{(START + 2 * YEAR) * 1000}"] = b""  # as 0.3.0 wrote after a clock step
     server.run(200)
     before, offsets = server.second, {len(server.truth[server.second - one]) for one in range(60)}
     server.second += step
@@ -299,7 +299,7 @@ def test_compaction_goes_around_a_corrupt_segment(store, tmp_path):
 
 @pytest.mark.parametrize("seed", range(scaled(6, 200)))
 def test_two_followers_compact_at_once_and_crash_at_any_request(store, tmp_path, monkeypatch, seed):
-    """Before any request of one follower, the other may run a round, and a reader may restore."""
+    """Before any request of one follower, the other may compact, and a reader may restore."""
     rng = random.Random(seed)
     monkeypatch.setattr(compaction, "in_parallel", map)
     monkeypatch.setattr(compaction, "PACK_BYTES_MAX", rng.choice([200, 5000]))

@@ -20,7 +20,11 @@ QUEUE = ["EVALSHA abc 1 q:id secret", "lua INCR q:id", "lua HSET q:job:@ data se
 
 
 def capture(commands, rounds=600, clients=50, gap=20e-6):
-    """A command may start with "lua", or with a letter and ">" for another client."""
+    """Return MONITOR output that repeats `commands` `rounds` times, `gap` seconds apart.
+
+    "@" stands for the repetition number. A command may start with "lua" to come from a script, or
+    with a name and ">" to come from another client.
+    """
     lines = []
     for number in range(rounds):
         for command in commands:

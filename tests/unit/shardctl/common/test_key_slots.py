@@ -1,4 +1,4 @@
-"""shardctl's slots are the server's, and it needs nothing of the server that has to be built."""
+"""shardctl computes the same slots as the server, without importing any compiled module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What shardctl prints for people."""
+"""shardctl's human-readable output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What status, doctor, the dashboard and /metrics make of INFO replication."""
+"""How status, doctor, the dashboard and /metrics interpret INFO replication."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What shardctl reads from INFO: fields, rates between two looks, slots."""
+"""How shardctl parses INFO: fields, rates between two samples, and slots."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_what_began_anew_has_no_rate() -> None:
     earlier = status_from(info(), now=10.0)
     later = status_from(info(commands=5, worker=999, state="down"), now=12.0)
     add_rates(later, earlier)
-    assert later.shards[0]["ops_per_second"] is None  # its figures were reset
+    assert later.shards[0]["ops_per_second"] is None  # its stats were reset
     assert later.shards[0]["cpu_percent"] == 0.0
     assert later.workers[0]["cpu_percent"] is None  # another process
     assert later.shards[1]["cpu_percent"] is None  # down

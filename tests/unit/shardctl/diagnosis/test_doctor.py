@@ -1,4 +1,4 @@
-"""What the doctor says of a server that a test describes."""
+"""The findings of `shardctl doctor` for made-up INFO output and settings."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def test_only_what_was_slow_lately_is_news() -> None:
         Entry(int(NOW) - age, microseconds, ["keys", "*"], "", "")
         for age, microseconds in ((10, 20_000), (20, 50_000), (90_000, 900_000))
     ]
-    entries.append(Entry(int(NOW), 70_000, ["INFO"], "", ""))  # no shard has waited for it
+    entries.append(Entry(int(NOW), 70_000, ["INFO"], "", ""))  # INFO blocks no shard
     entries.append(Entry(int(NOW), 70_000, ["SLAVEOF", "NO", "ONE"], "", ""))
     text = info().replace("restarts=1", "restarts=0")
     (found,) = findings(text, slow=tuple(entries))

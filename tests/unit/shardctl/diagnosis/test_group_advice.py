@@ -1,4 +1,4 @@
-"""From the keys that workers sample to the rule that `shardctl doctor` prints."""
+"""The key group rule that `shardctl doctor` derives from the keys that workers sample."""
 
 from __future__ import annotations
 

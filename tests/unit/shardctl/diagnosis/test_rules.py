@@ -1,4 +1,4 @@
-"""Recommended key groups keep a family's keys together without naming its members."""
+"""Recommended key groups co-locate related keys by prefix, without naming individual users."""
 
 from itertools import product
 

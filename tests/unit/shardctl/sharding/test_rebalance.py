@@ -20,7 +20,7 @@ SLOTS = 16384
 
 
 def after(owners: list[int], plan_moves: list[tuple[list[int], int, int]]) -> list[int]:
-    """The owners once all has moved."""
+    """Return the slot owners after all the planned moves."""
     found = list(owners)
     for slots, source, target in plan_moves:
         for slot in slots:

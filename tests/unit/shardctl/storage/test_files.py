@@ -1,4 +1,4 @@
-"""Which files `shardctl export` reads, and what it waits for before."""
+"""Which files `shardctl export` reads, and which save it waits for first."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BUSY = "ERR Background save already in progress"
 
 
 class Answers:
-    """A server that answers each SAVE as it was told."""
+    """A fake server that replies to each SAVE with the next item of `answers`."""
 
     def __init__(self, data: Path, *answers: str) -> None:
         self.data = data
@@ -46,7 +46,7 @@ def saved_by(data: Path, *answers: str) -> tuple[Path, str]:
 def test_an_export_waits_for_a_save_that_began_after_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It took the old file when another client's SAVE had begun, but not ended."""
+    """Regression: export read the old file while another client's SAVE was still running."""
     monkeypatch.setattr(saving, "POLL_SECONDS", 0)
     assert saved_by(tmp_path, BUSY, BUSY, "OK") == (tmp_path, "my.rdb")
 
@@ -60,7 +60,7 @@ def test_an_export_ends_when_the_save_has_failed(tmp_path: Path, answer: str, sa
 
 
 def test_a_snapshot_that_is_older_than_the_log_is_not_exported(tmp_path: Path) -> None:
-    """It was, without a word, and the newest data were missing."""
+    """Regression: it was exported without a warning, and the newest data was missing."""
     log = tmp_path / "appendonlydir"
     log.mkdir()
     (log / "appendonly.aof.manifest").write_text("file appendonly.aof.1.incr.aof seq 1 type i\n")

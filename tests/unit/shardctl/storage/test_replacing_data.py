@@ -145,7 +145,7 @@ def test_data_is_replaced_only_with_force_and_the_lock(
 
 
 def test_restore_keeps_an_operators_copies(data: Path, inputs: dict[str, Path]) -> None:
-    """It deleted every subdirectory that held a manifest."""
+    """Regression: restore deleted every subdirectory that held a manifest."""
     before = contents(data)
     shutil.copytree(data, data / "copy")
     assert run("restore", inputs["restore"], data, "--force").exit_code == 0
