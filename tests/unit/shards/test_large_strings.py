@@ -1,4 +1,4 @@
-"""The memory of large strings, by the commands that change them."""
+"""The memory use of large strings under the commands that change them."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.support.resp_client import encode
 from tests.support.shard import Shard
 from tests.unit.shards.execution.batch.test_executor import large
 
-SIZE = 40 << 20  # so much that malloc maps memory of its own for it
+SIZE = 40 << 20  # large enough that malloc uses a separate mmap
 
 
 @contextmanager
 def room_for(size: int) -> Iterator[None]:
-    """This process can map no more than so many bytes."""
+    """Limit this process to mapping `size` more bytes than it has mapped now."""
     pages = int(Path("/proc/self/statm").read_text().split()[0])
     before = resource.getrlimit(resource.RLIMIT_AS)
     resource.setrlimit(resource.RLIMIT_AS, (pages * resource.getpagesize() + size, before[1]))
@@ -34,7 +34,7 @@ def room_for(size: int) -> Iterator[None]:
 @pytest.mark.skipif(not DIRECT, reason="libzmq's functions were not found")
 @pytest.mark.parametrize("room", [SIZE * 3, SIZE + SIZE // 2], ids=["mapped", "copied"])
 def test_a_string_leaves_the_message_that_brought_it(room: int) -> None:
-    """Its pages are mapped elsewhere, or copied where the kernel refuses that."""
+    """The value's pages are remapped, or copied if the kernel refuses to remap them."""
     value = bytes(range(256)) * (SIZE // 256) + b"end"
     command: list[bytes | str | int] = ["SET", "k", value]
     shard, main = Shard(workers=0), MemoryLink.pair("main")

@@ -1,4 +1,4 @@
-"""The count of live blocks, by which the suite finds leaks, knows the blocks of every structure."""
+"""The live block count, which the test suite uses to find leaks, covers every data structure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.longest import Driver, Word, message
 
 NUMBERS = range(1000)
 
-COLLECTIONS: dict[str, tuple[list[Word], int]] = {  # a command, and the blocks it makes at least
+COLLECTIONS: dict[str, tuple[list[Word], int]] = {  # a command, and its minimum block count
     "string": (["SET", "key", "value"], 1),
     "blob": (["SET", "key", "x" * 100_000], 1),
     "listpack": (["RPUSH", "key", "a"], 2),
@@ -28,7 +28,7 @@ COLLECTIONS: dict[str, tuple[list[Word], int]] = {  # a command, and the blocks 
 @pytest.mark.parametrize("name", COLLECTIONS)
 def test_blocks_of_every_structure_are_counted(name: str) -> None:
     driver = Driver()
-    driver.execute(message("SET", "other", "x"))  # the database is there
+    driver.execute(message("SET", "other", "x"))  # allocate the database first
     before = live_blocks()
     if before == 0:
         pytest.skip("release builds count no blocks")
@@ -38,5 +38,5 @@ def test_blocks_of_every_structure_are_counted(name: str) -> None:
     driver.execute(message("DEL", "key"))
     driver.wait_for_reaper()
     gc.collect()
-    # A slot's table may have come with the key, and may stay.
+    # The key may have allocated its slot's table, which may remain.
     assert live_blocks() <= before + 1

@@ -1,8 +1,9 @@
-"""What commands cost at most: small ones on large collections, and those that ask for too much.
+"""Worst-case command latency: small commands on large collections, and huge numeric arguments.
 
-Goal: no O(1) or O(log n) command takes a shard more than a millisecond, whatever resizes or is
-converted meanwhile; and none can keep it busy for seconds, or take all memory, by a number in it.
-Method: the lives of tests/support/longest.py; and a table of commands with huge numbers.
+No O(1) or O(log n) command should take a shard more than a millisecond, even if it triggers a
+resize or an encoding conversion. No numeric argument should keep a shard busy for seconds, or
+exhaust its memory. The tests use the grow-and-shrink sequences of tests/support/longest.py, and a
+table of commands with huge numbers.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def grow_and_shrink(names: list[str], count: int) -> None:
 
 @pytest.mark.timed
 def test_no_small_command_stalls_a_collection() -> None:
-    """Up to sizes beyond each conversion, and beyond many a resize."""
+    """The collections grow past every encoding conversion and through many resizes."""
     grow_and_shrink(list(LIVES), scaled(1_500, 5_000))
 
 
@@ -83,7 +84,7 @@ HUGE = [
 
 @pytest.fixture
 def shard() -> Iterator[Driver]:
-    """A shard with collections of all kinds, and a ceiling on what it may allocate."""
+    """Yield a shard with collections of every type, under an address space limit."""
     driver = Driver()
     numbers = range(20_000)
     for words in (
@@ -111,7 +112,7 @@ def shard() -> Iterator[Driver]:
 
 @pytest.mark.timed
 def test_no_number_in_a_command_stalls_or_kills_a_shard(shard: Driver) -> None:
-    """Errors are answers; running out of memory would end the process."""
+    """An error reply is acceptable. Running out of memory would kill the process."""
     for text in HUGE:
         spent, reply = shard.execute(message(*text.split()), refused=True)
         timings.record("command with a huge count, CPU s", spent / 1e9)

@@ -1,6 +1,6 @@
-"""A filter never matches more than it says, and a limit applies before the work that it limits.
+"""A search filter never matches too much, and limits are checked before the work they limit.
 
-The expected matches and refusals are those of RediSearch 2.10.
+The expected matches and errors are those of RediSearch 2.10.
 """
 
 import json

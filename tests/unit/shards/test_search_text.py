@@ -20,7 +20,7 @@ def create(definition, **documents):
 
 
 def found(shard, query, *options):
-    """The keys, which are single letters, best first."""
+    """Return the matching one-letter keys as a string, best match first."""
     reply = parse(shard.call("FT.SEARCH", "index", query, "NOCONTENT", "DIALECT", 2, *options))
     return "".join(node.value.decode() for node in reply.value[1:])
 

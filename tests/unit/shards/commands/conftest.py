@@ -1,4 +1,4 @@
-"""A client of the handlers: `run("SET", "k", "v") == b"+OK\\r\\n"`, in a real shard."""
+"""Fixtures that run commands in a real shard: `run("SET", "k", "v") == b"+OK\\r\\n"`."""
 
 from collections.abc import Callable
 

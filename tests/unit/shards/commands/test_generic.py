@@ -1,4 +1,4 @@
-"""The generic family, as a client sees it. What Redis answers is compared in tests/differential."""
+"""Generic commands as a client sees them. tests/differential compares the replies with Redis's."""
 
 from __future__ import annotations
 
@@ -234,7 +234,7 @@ def test_flushing(shard: Handlers) -> None:
     assert shard.context.keyspace.size(1) == 1
     assert run("FLUSHALL") == OK
     assert shard.context.keyspace.size(1) == 0
-    # An empty server logs it too: a replica's databases might not be empty.
+    # FLUSHALL is propagated even if nothing was deleted, because a replica might have keys.
     assert shard.propagated == [[b"FLUSHALL"]]
 
 

@@ -1,4 +1,4 @@
-"""The hash family as a client sees it, and what its changes tell the shard."""
+"""Hash commands: their replies, and the side effects that they report to the shard."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_numbers_in_fields_are_changed_in_both_encodings(shard: Shard, call: Cal
         ([("f" * 65, "v")] * 1, b"hashtable"),
         ([(f"f{i}", "v") for i in range(512)], b"listpack"),
         ([(f"f{i}", "v") for i in range(513)], b"hashtable"),
-        # That they are one field is found out too late.
+        # The encoding is chosen from the argument count, before duplicates are noticed.
         ([("f", "v")] * 513, b"hashtable"),
     ],
 )

@@ -1,6 +1,6 @@
-"""What a command over several shards has made of our keys is logged as values.
+"""The result of a cross-shard command is written to the AOF as values.
 
-Its call can't be repeated from a log: it reads keys that other shards have lent.
+The command itself cannot be replayed, because it reads temporary copies of other shards' keys.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The set family as a client sees it, and what its changes tell the shard."""
+"""Set commands: their replies, and the side effects that they report to the shard."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def encoding(call: Call, key: str) -> str:
 
 
 def members(reply: bytes) -> list[bytes]:
-    """The elements of a flat array or set."""
+    """Return the sorted elements of a flat array or set reply."""
     return sorted(reply.split(b"\r\n")[2::2])
 
 
@@ -129,7 +129,7 @@ def test_a_missing_key_hides_mistakes_that_come_behind_it(call: Call) -> None:
     [
         (["1"], "intset"),
         ([str(i) for i in range(512)], "intset"),
-        # More than an intset may have, if one by one: never a listpack.
+        # An intset that outgrows its limit becomes a hashtable, never a listpack.
         ([str(i) for i in range(513)], "hashtable"),
         (["007"], "listpack"),
         (["1", "a"], "listpack"),

@@ -1,4 +1,4 @@
-"""The stream family as a client sees it, and what its changes tell the shard."""
+"""Stream commands: their replies, and the side effects that they report to the shard."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_ids_are_given_chosen_in_part_or_chosen(call: Call) -> None:
     assert call("XADD", "s", "*", "f", "v") == bulk(now + b"-0")
     assert call("XADD", "s", "*", "f", "v") == bulk(now + b"-1")
     assert call("XADD", "s", b"%d-7" % (START_MS + 1), "f", "v") == bulk(b"1700000000001-7")
-    # A clock that goes back changes nothing.
+    # IDs keep increasing when the clock is behind the last ID.
     assert call("XADD", "s", "*", "f", "v") == bulk(b"1700000000001-8")
     assert call("XADD", "zero", "0-*", "f", "v") == bulk(b"0-1")
     assert call("XLEN", "s") == b":7\r\n"
@@ -205,7 +205,7 @@ UNNAMED_CHANGE = (b"", 1)  # counted, but without a keyspace event
 
 class Recorder(Handlers):
     def told(self, command: str) -> list[tuple[Any, ...]]:
-        """What is logged, unless that is the call itself, and then the events with their counts."""
+        """Run `command`. Return its rewritten AOF commands, then its (event, count) pairs."""
         args = command.encode().split()
         self.run(*args)
         rewritten = [tuple(logged) for logged in self.propagated if logged != args]
@@ -267,7 +267,7 @@ def test_deliveries_are_logged_as_claims() -> None:
 def test_a_read_of_a_history_is_a_change_before_74(
     shard: Shard, monkeypatch: pytest.MonkeyPatch, has_74: bool, read: int
 ) -> None:
-    """In Redis 7.2 it counts even if nothing is pending. A new consumer always counts."""
+    """In Redis 7.2, such a read counts even if nothing is pending. A new consumer always counts."""
     monkeypatch.setattr("protocol.version.REPORTED.has_74", has_74)
 
     def changes(words: str) -> int:
@@ -298,7 +298,7 @@ def test_a_mistake_raises_before_anything_is_told() -> None:
 
 
 def test_thousands_of_groups_come_and_go_in_any_order(shard: Shard) -> None:
-    """Names lie in blocks, which split, fill up in a row, are put together and go."""
+    """Group names are stored in blocks. This splits, fills, merges and frees those blocks."""
     random = Random(3)
     shard.call("XADD", "s", "1-1", "f", "v")
     for number in range(1500):

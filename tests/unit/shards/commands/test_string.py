@@ -1,4 +1,4 @@
-"""The string family, as a client sees it. What Redis answers is compared in tests/differential."""
+"""String commands as a client sees them. tests/differential compares the replies with Redis's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sorted sets and geo as a client sees them, and what they tell the shard."""
+"""Sorted set and geo commands: their replies, and the side effects that they report."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def test_pairs_are_flat_in_resp2_and_nested_in_resp3(call: Call) -> None:
 
 
 def test_a_skip_list_may_stand_where_its_listpack_stood(call: Call) -> None:
-    """One ZADD moves the listpack and then converts it: the old address may be used again."""
+    """One ZADD reallocates the listpack and then converts it, so the old address may be reused."""
     for size in range(1, 60):
         key = f"z{size}"
         call("ZADD", key, 0, "first")

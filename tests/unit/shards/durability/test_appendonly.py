@@ -1,4 +1,4 @@
-"""The log of a shard without a process; tests/integration/test_appendonly.py has the rest."""
+"""A shard's AOF, without a process. tests/integration/test_appendonly.py covers the rest."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.shard import Shard, Word, run
 
 
 class Logged:
-    """A shard that logs, and the worker's end of its link."""
+    """A shard with the AOF on, and the worker's end of its link."""
 
     def __init__(self, directory: Path, policy: str) -> None:
         self.shard = Shard(workers=0)
@@ -62,18 +62,18 @@ class Logged:
         self.log.apply({name: value})
 
     def fill_disk(self) -> None:
-        """Nothing more can be written to this file."""
+        """Redirect the AOF to /dev/full, so that writes fail with ENOSPC."""
         self.log.log.switch(os.open("/dev/full", os.O_WRONLY))
 
     def end_syncs(self) -> None:
-        """Let the disk end what it was asked for."""
+        """Wait for all pending disk jobs to finish."""
         disk = self.log.files.disk
         while disk.waiting or is_readable(disk):
             if is_readable(disk, 0.01):
                 disk.collect()
 
     def do(self, work: Coroutine[Any, Any, None]) -> None:
-        """Something that waits for the disk."""
+        """Run the coroutine `work` in an event loop that collects finished disk jobs."""
 
         async def done() -> None:
             disk = self.log.files.disk
@@ -83,7 +83,7 @@ class Logged:
         asyncio.run(done())
 
     def begin_anew(self, root: Path | None = None) -> bytes:
-        """Go on in a new file; what that has after a write."""
+        """Switch to a new incr file, run a SET, and return that file's contents."""
         self.do(self.log.rewrite.prepare(log=True, root=root or self.log.files.root))
         self.log.rewrite.cut(None, 0)
         self.answered("SET", "last", "1")
@@ -101,7 +101,7 @@ def logged(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Logged]:
 def test_who_waits_for_a_sync_is_answered_when_that_is_not_promised_any_more(
     logged: Logged,
 ) -> None:
-    """All clients of that worker waited for ever, as no sync followed the one under way."""
+    """Regression: no fsync followed the one in flight, so the worker's clients waited forever."""
     log = logged.log.log
     log.annotate(b"#")
     log.flush()
@@ -117,7 +117,7 @@ def test_who_waits_for_a_sync_is_answered_when_that_is_not_promised_any_more(
 def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
     logged: Logged, works: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Commands that ran while `always` ended waited for a sync that nobody began."""
+    """Regression: commands that ran while `always` was being turned off never got their fsync."""
     codes: list[int] = []
     monkeypatch.setattr(os, "_exit", codes.append)
     log = logged.log.log
@@ -135,7 +135,7 @@ def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
 
 
 def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> None:
-    """That begins with a base which has it: INCR counted twice after a restart."""
+    """Regression: the new base file already had the write, so INCR ran twice after a restart."""
     logged.fill_disk()
     logged.answered("INCR", "n")
     logged.set("appendonly", False)
@@ -144,7 +144,7 @@ def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> Non
 
 
 def test_a_log_that_is_off_refuses_no_writes(logged: Logged) -> None:
-    """Its last sync may fail after that."""
+    """The last fsync may fail after the AOF has been switched off."""
     logged.answered("SET", "a", 1)
     logged.log.log.start_sync()
     logged.set("appendonly", False)
@@ -154,7 +154,7 @@ def test_a_log_that_is_off_refuses_no_writes(logged: Logged) -> None:
 
 @pytest.mark.parametrize("logged", ["always"], indirect=True)
 def test_nobody_waits_for_a_log_that_is_off(logged: Logged) -> None:
-    """Its last sync had failed: clients waited for ever, and so did the router."""
+    """Regression: after the last fsync had failed, clients and the router waited forever."""
 
     async def switch_off() -> None:
         log = logged.log.log
@@ -173,7 +173,7 @@ def test_nobody_waits_for_a_log_that_is_off(logged: Logged) -> None:
 
 
 def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) -> None:
-    """The new file had it otherwise, beside a base that has it, too: INCR counted twice."""
+    """Regression: an unwritten INCR ran twice, as both the base and the new incr file had it."""
     logged.answered("SET", "a", 1)
     logged.do(logged.log.writer.drain())
     logged.fill_disk()
@@ -183,7 +183,7 @@ def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) ->
 
 
 def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logged) -> None:
-    """Nothing changes then, but keys may still expire."""
+    """Clients are paused while the AOF switches files, but expiring keys can still add records."""
     logged.fill_disk()
     logged.answered("SET", "a", 1, database=3)
     after = logged.begin_anew()
@@ -191,7 +191,7 @@ def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logge
 
 
 def test_a_log_that_is_off_begins_no_file(logged: Logged) -> None:
-    """A rewrite had ended before its cut, and left one that the next rewrite went on in."""
+    """Regression: an aborted rewrite left an incr file behind, and the next one switched to it."""
     logged.do(logged.log.rewrite.prepare(log=True, root=logged.log.files.root))
     logged.set("appendonly", False)
     logged.do(logged.log.rewrite.prepare(log=False, root=logged.log.files.root))
@@ -206,7 +206,7 @@ def test_a_log_that_is_switched_off_while_it_is_loaded_stays_off(logged: Logged)
 
 
 def test_a_part_that_is_owed_finds_no_expired_key(logged: Logged) -> None:
-    """INCR went on from a value that had gone, and its result went with that."""
+    """Regression: a redone INCR used the expired value, and its result expired with it."""
     shard = logged.shard
     shard.call("SET", "n", 5, "PXAT", shard.now_ms + 10)
     shard.now_ms += 20
@@ -235,7 +235,7 @@ def test_a_base_that_is_not_wanted_any_more_takes_no_room(
 
 
 def test_a_rewrite_that_fails_leaves_no_file_open(logged: Logged, tmp_path: Path) -> None:
-    """Each one on a full disk took a descriptor."""
+    """Regression: each failed rewrite on a full disk leaked a descriptor."""
 
     def opened() -> list[str]:
         gc.collect()
@@ -262,9 +262,9 @@ def test_a_rewrite_that_fails_leaves_no_file_open(logged: Logged, tmp_path: Path
 def test_a_manifest_names_no_file_that_a_power_failure_takes(
     logged: Logged, tmp_path: Path
 ) -> None:
-    """The next start missed the increment, as the directory to which the log moves was not synced.
+    """Regression: the AOF's new directory was not fsynced, so the incr file could be lost.
 
-    The manifest is in the old one.
+    The manifest is in the old directory, so syncing it did not cover the new one.
     """
     trace, root = tmp_path / "trace", tmp_path / "new"
     trace.mkdir()
@@ -287,7 +287,7 @@ def test_a_manifest_names_no_file_that_a_power_failure_takes(
 def test_a_backup_has_the_files_that_are_in_two_directories(
     logged: Logged, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
 ) -> None:
-    """It had a symbolic link to the one in the other directory, whose file is deleted later."""
+    """Regression: the backup only had a symlink to one of the files, which was later deleted."""
 
     def refuse(*_: object) -> None:
         raise OSError(errno.EXDEV, "")
@@ -297,7 +297,7 @@ def test_a_backup_has_the_files_that_are_in_two_directories(
     (tmp_path / "new").mkdir()
     logged.begin_anew(tmp_path / "new")
     logged.do(logged.log.writer.drain())
-    logged.begin_anew()  # the rewrite that was to move the log has failed
+    logged.begin_anew()  # as if the rewrite that moves the AOF had failed
     logged.do(logged.log.files.link(tmp_path / "backup", 1))
     copies = list((tmp_path / "backup" / "appendonlydir").glob("*.aof"))
     assert sorted(path.name for path in copies) == [
@@ -321,7 +321,7 @@ def test_what_a_killed_process_has_left_of_a_base_is_deleted(logged: Logged) -> 
 def test_a_shard_that_cannot_load_its_log_again_ends(
     logged: Logged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It went on without its data, and logged nothing of what followed."""
+    """Regression: the shard kept running without its data, and logged no further writes."""
 
     def leave(code: int) -> None:
         raise SystemExit(code)
@@ -353,7 +353,7 @@ def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) 
 def test_the_fsync_lag_counts_from_the_start_of_the_last_sync(
     logged: Logged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It counted from the sync before that, so steady writes showed a lag of one to two seconds."""
+    """Regression: it counted from the fsync before, so steady writes showed a lag of 1 to 2 s."""
     now = 100.0
     monkeypatch.setattr("shards.durability.aof_writer.time", SimpleNamespace(monotonic=lambda: now))
     lags = []

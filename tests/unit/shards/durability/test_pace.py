@@ -1,4 +1,4 @@
-"""How long a shard may save at a time, by a clock that the tests move."""
+"""How much time a shard spends on saving, with a fake clock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from shards.durability.pace import (
 
 
 def share_of_saving(rate: float, late_seconds: float = 0.0) -> float:
-    """How much of its time a shard saves that serves so many commands per second."""
+    """Return the fraction of time spent saving by a shard that serves `rate` commands a second.
+
+    Each pause between steps overruns by `late_seconds`.
+    """
     now = 100.0
     worked = 0.0
     pace = Pace(now, 0)

@@ -1,4 +1,4 @@
-"""What a shard does with the router's messages about saving; the files are tested elsewhere."""
+"""How a shard handles the router's save messages. The file contents are tested elsewhere."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Links:
 
 
 def test_a_release_is_for_the_hold_before_it() -> None:
-    """A shard read both after a long command, let go first, and was held with no one to end it."""
+    """Regression: a shard that read both together handled the release first, and stayed paused."""
 
     async def scenario() -> None:
         links = Links()
@@ -70,7 +70,7 @@ def test_a_release_is_for_the_hold_before_it() -> None:
 def test_who_waits_for_a_hold_that_is_let_go_hears_of_it() -> None:
     async def scenario() -> None:
         links = Links()
-        ticket = links.shard.executor.lock_alone(lambda _: None)  # something is under way
+        ticket = links.shard.executor.lock_alone(lambda _: None)  # a transaction is running
         async with links as router:
             late = router.start_request({"op": "hold", "alone": False})
             router.notify({"op": "release", "abandon": False})
@@ -83,7 +83,7 @@ def test_who_waits_for_a_hold_that_is_let_go_hears_of_it() -> None:
 
 
 def test_a_save_that_is_given_up_at_once_has_an_outcome(tmp_path: Path) -> None:
-    """There was none, ever: appendonly yes and no in one moment ended all saving."""
+    """Regression: it never finished, so toggling appendonly quickly blocked all later saves."""
 
     async def scenario() -> None:
         links = Links()
@@ -101,7 +101,7 @@ def test_a_save_that_is_given_up_at_once_has_an_outcome(tmp_path: Path) -> None:
 
 
 def test_the_save_delay_covers_every_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keys in the last step, and keys that a write had saved early, were not delayed."""
+    """Regression: keys in the last step, and keys that a write had saved early, had no delay."""
     links, sleep, delays = Links(), asyncio.sleep, []
 
     async def record(seconds: float) -> None:

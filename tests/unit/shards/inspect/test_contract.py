@@ -1,4 +1,4 @@
-"""The check of the contract of effects: a change that nobody was told of is found."""
+"""The debug check that detects a key change that was not reported through `Effects`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from shards.views.zset import ZsetView
 
 
 class Watched:
-    """A keyspace, and what its contract's check has complained of."""
+    """A keyspace with the contract check on. Violations are collected in `complaints`."""
 
     def __init__(self) -> None:
         self.keyspace = Keyspace()

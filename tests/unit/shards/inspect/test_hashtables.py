@@ -1,4 +1,4 @@
-"""The figures of DEBUG HTSTATS: chains as they are in the tables, added up, and in words."""
+"""DEBUG HTSTATS: measuring chain lengths, summing them, and formatting the output."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shards.keyspace.keyspace import Keyspace
 
 
 def check(figures: Figures, members: int) -> None:
-    """What holds for all tables whose chains are shorter than those that are counted as one."""
+    """Assert that the stats are consistent. No chain may reach the histogram's last bucket."""
     size, found, used, longest, lengths = figures
     assert found == members
     assert sum(lengths) == size

@@ -20,7 +20,7 @@ class Sampled(Shard):
         self.runner.sample_requests(self.sampler)
 
     def sample(self, *runs):
-        """Run requests, and one more that ends the last of them."""
+        """Execute `runs` and return the samples. An extra GET completes the last request."""
         self.send(*runs, run([["GET", "end"]]))
         self.parts()
         return [

@@ -1,4 +1,4 @@
-"""Estimates of what slots and keys take and get, against what is known of a small keyspace."""
+"""Estimates of memory and operation rates per slot and key, checked on a small known keyspace."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from shards.keyspace.keyspace import Keyspace
 from tests.probes import methods
 
 WHOLE_ROUND_US = 10_000_000
-"""More than a walk over these keys can take; it ends with its round."""
+"""A time budget that is enough to scan all keys. The scan stops after one full pass."""
 
 
 LINE = re.compile(rb"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=([\d.]+)\r\n")
 
 
 def slot_figures(survey: Survey) -> list[tuple[int, int, int, float]]:
-    """Slot, keys, bytes and operations per second of each line."""
+    """Return (slot, keys, bytes, operations per second) for each line of the survey."""
     lines = survey.slot_lines()
     found = LINE.findall(lines)
     assert len(found) == lines.count(b"\n")
@@ -73,7 +73,7 @@ def test_slots_that_were_not_looked_at_are_like_the_others(keyspace: Keyspace) -
 
 def test_rates_are_those_of_the_last_seconds(keyspace: Keyspace) -> None:
     survey = Survey(keyspace)
-    for _ in range(100):  # ten seconds with 50 operations in each
+    for _ in range(100):  # ten seconds at 50 operations per second
         for _ in range(5):
             assert methods.survey_note_key(survey, 0, b"busy")
         survey.fold(5, 0.1)
@@ -88,7 +88,7 @@ def test_rates_are_those_of_the_last_seconds(keyspace: Keyspace) -> None:
 
 
 def test_a_key_of_two_databases_is_two_keys(keyspace: Keyspace) -> None:
-    """Every other key used to be counted with that of the database after it."""
+    """Regression: half of the keys shared a counter with the same key in the next database."""
     survey = Survey(keyspace)
     expected = {(database, b"key:%d" % number) for database in range(3) for number in range(6)}
     for database, key in sorted(expected):

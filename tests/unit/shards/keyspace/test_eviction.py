@@ -1,4 +1,4 @@
-"""Which keys go: the policies on their own, and a pool that never offers what has gone."""
+"""Eviction: which keys each policy picks, and that the pool never offers a deleted key."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_keys_that_belong_to_another_shard_stay() -> None:
 
 def test_keys_go_from_a_table_too_large_for_its_buckets_to_know_their_home() -> None:
     keyspace, evictor = filled(b"allkeys-random")
-    count = 3 << 18  # three quarters of the 2^20 buckets that do: it grows with the next one
+    count = 3 << 18  # fills 2^20 buckets, the most that stored hash bits can address
     for number in range(count + 10):
         keyspace.set_string(0, b"{t}%d" % number, b"")
     assert all(evictor.evict() for _ in range(100))

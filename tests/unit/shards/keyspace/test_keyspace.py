@@ -1,6 +1,6 @@
-"""The keyspace by what Python sees of it: figures, encodings, expiry, LRU and LFU, blobs, fairness.
+"""The keyspace's Python API: stats, encodings, expiry, LRU, LFU, large values and random keys.
 
-The property tests compare whole histories with a model; here are the facts a reader may look up.
+The property tests compare whole histories with a model. These tests state individual facts.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def keyspace() -> Keyspace:
 
 
 def check_all_gone(keyspace: Keyspace, idle_memory: int) -> None:
-    """Nothing but pointer arrays and trees may be left once a database is empty."""
+    """Assert that database 0 is empty, and that flushing it returns memory to `idle_memory`."""
     keyspace.check()
     assert keyspace.size(0) == 0
     keyspace.flush(0)
@@ -198,7 +198,7 @@ def test_a_large_allocation_is_not_kept_for_a_small_value(keyspace: Keyspace) ->
 
 
 class Removals:
-    """A consumer that notes which keys go, and why."""
+    """An effects consumer that records each removed key and the reason."""
 
     def __init__(self, found: list[tuple[int, bytes, int]]) -> None:
         self.found = found
@@ -283,7 +283,7 @@ def test_active_expiry_stops_when_its_time_is_up_and_goes_on_later(keyspace: Key
 @pytest.mark.parametrize("size", [10, 100_000])
 def test_writing_a_string_anew_counts_as_a_touch(keyspace: Keyspace, size: int) -> None:
     keyspace.set_string(0, b"key", b"v" * size)
-    keyspace.set_string(0, b"key", b"v" * size)  # a large one has room for the next by now
+    keyspace.set_string(0, b"key", b"v" * size)  # a large value is now overwritten in place
     keyspace.now_ms += 10_000
     keyspace.set_string(0, b"key", b"w" * size)
     assert keyspace.idle_seconds(0, b"key") == 0
@@ -308,7 +308,7 @@ def test_the_lru_clock_may_wrap(keyspace: Keyspace) -> None:
     keyspace.now_ms = (0xFFFFFF - 2) * 1000
     keyspace.set_string(0, b"key", b"value")
     keyspace.now_ms += 5_000
-    # As Redis: the wrap itself loses a second.
+    # As in Redis, the wraparound loses a second.
     assert keyspace.idle_seconds(0, b"key") == 4
 
 
@@ -351,7 +351,7 @@ def test_overwriting_keeps_the_frequency_and_a_rename_begins_anew() -> None:
     assert keyspace.frequency(0, b"other") == 5
 
 
-# Chance
+# Randomness
 
 
 def test_random_keys_are_fair() -> None:
@@ -373,7 +373,7 @@ def test_random_keys_are_fair() -> None:
     assert 120 < chi_square < 300
 
 
-# Figures
+# Stats
 
 
 def test_slots_know_their_keys(keyspace: Keyspace) -> None:
@@ -390,7 +390,7 @@ def test_slots_know_their_keys(keyspace: Keyspace) -> None:
 
 
 def test_a_long_scan_gives_its_memory_back(keyspace: Keyspace) -> None:
-    """It counts towards maxmemory, so keys would be evicted for it from then on."""
+    """The scan buffer counts toward maxmemory, so keeping it would cause evictions."""
     for n in range(20_000):
         keyspace.set_string(0, b"{tag}%d" % n, b"value")
     before = keyspace.used_memory
@@ -421,7 +421,7 @@ def test_a_key_of_16_and_a_value_of_10_bytes_take_48_bytes(keyspace: Keyspace) -
 
 
 def test_a_slot_grows_and_shrinks_past_the_bits_that_a_bucket_knows() -> None:
-    """Beyond 2^20 buckets the hash is taken from the key again (an entry for each 0.75 buckets)."""
+    """Beyond 2^20 buckets, keys must be rehashed. A table grows at 0.75 entries per bucket."""
     keyspace = Keyspace()
     count = 850_000
     for n in range(count):
@@ -465,11 +465,11 @@ def test_the_same_seed_gives_the_same_order_and_another_one_does_not() -> None:
     assert orders[0] == orders[1] != orders[2]
 
 
-# Freeing on the helper thread
+# Lazy freeing
 
 
 def wait_until_freed(keyspace: Keyspace, count: int) -> None:
-    """The reaper has freed so many things, and has none left."""
+    """Wait until the lazy-free thread has freed at least `count` objects and has none pending."""
     until(
         lambda: not (keyspace.lazyfreed < count or keyspace.lazyfree_pending),
         20.0,
@@ -490,7 +490,7 @@ def test_large_strings_that_are_deleted_or_overwritten_are_freed_by_the_reaper()
         keyspace.delete(0, b"k%d" % number)
     keyspace.set_string(0, b"k3", b"short")
     keyspace.delete(0, b"small")
-    assert keyspace.used_memory < 5 * MIB  # no longer counted, freed or not
+    assert keyspace.used_memory < 5 * MIB  # uncounted even before they are freed
     wait_until_freed(keyspace, 4)
     keyspace.check()
     keyspace.flush(0)
@@ -539,7 +539,7 @@ def test_a_string_that_must_not_be_an_int_is_kept_as_text(keyspace: Keyspace) ->
 
 
 def test_indexes_that_are_kept_cost_no_later_key_anything() -> None:
-    """They take 384 KiB; malloc may round that up by some pages one time and not another."""
+    """The slot indexes take 384 KiB. The tolerance allows for malloc's varying rounding."""
     keyspace = Keyspace()
     keyspace.now_ms = NOW_MS
     keyspace.keep_indexes()

@@ -1,4 +1,4 @@
-"""What only native code calls of the keyspace, through a kernel compiled for the tests."""
+"""The keyspace's C-only functions, called through an extension module built for the tests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MASK = 2**64 - 1
 
 
 def siphash(seed: tuple[int, int], data: bytes, rounds: tuple[int, int]) -> int:
-    """SipHash from its paper, with any number of rounds."""
+    """Compute SipHash as in its paper. `rounds` is (compression rounds, finalization rounds)."""
     v = [
         seed[0] ^ 0x736F6D6570736575,
         seed[1] ^ 0x646F72616E646F6D,
@@ -57,7 +57,7 @@ def siphash(seed: tuple[int, int], data: bytes, rounds: tuple[int, int]) -> int:
 
 def test_the_hash_is_siphash_1_3() -> None:
     key = (0x0706050403020100, 0x0F0E0D0C0B0A0908)
-    # The example of the paper's appendix holds the model; the model holds the kernel.
+    # The paper's test vector validates the model, and the model validates the native code.
     assert siphash(key, bytes(range(15)), (2, 4)) == 0xA129CA6149BE45E5
     chance = random.Random(1)
     for length in range(70):

@@ -1,4 +1,4 @@
-"""The effects of changes: who is told of what, in which order, and what the records look like."""
+"""Write side effects: which consumers are notified, in what order, and the record format."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NEW, KEY_MISS, EXPIRED, STRING = 1 << 14, 1 << 11, 1 << 8, 1 << 3
 
 
 class Everything:
-    """A consumer that writes down all it is told."""
+    """An effects consumer that records every notification."""
 
     def __init__(self) -> None:
         self.told: list[tuple[object, ...]] = []

@@ -1,4 +1,4 @@
-"""Who waits for keys, watches or tracks them when their slots get another shard."""
+"""Blocked, watching and tracking clients, when their keys' slots move to another shard."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.slots import slot
 
 
 def mask(*keys: bytes) -> bytes:
-    """The slots of these keys, a byte for each."""
+    """Return a mask with one byte per slot, set for the slots of these keys."""
     found = bytearray(SLOTS)
     for key in keys:
         found[slot(key)] = 1

@@ -1,4 +1,4 @@
-"""Slots on their way between two shards without processes; the test is the router."""
+"""Slot migration between two in-process shards. The test acts as the router."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_all_keys_arrive_and_are_seen_only_then(pair: Pair) -> None:
 
 
 def test_what_has_gone_is_deleted_though_a_flushall_is_undone(pair: Pair) -> None:
-    """None of it was found in the empty database, and then that was full again."""
+    """Regression: cleanup found the database empty, and the rollback then restored the keys."""
     source = pair.source
     fill(source)
     pair.begin()
@@ -107,7 +107,7 @@ def test_what_changes_meanwhile_arrives_as_it_is_in_the_end(pair: Pair, seed: in
     pair.begin()
     pair.copy(change)
     before = digest(pair.source)
-    pair.copy()  # lists are opened as if to be changed for their digest
+    pair.copy()  # computing the digest marks lists as changed
     pair.flip()
     assert digest(pair.target) == before
     pair.target.shard.keyspace.check()
@@ -132,7 +132,10 @@ def test_it_is_sealed_with_the_last_keys_unless_some_are_locked(pair: Pair) -> N
 
 
 def test_it_is_not_sealed_under_an_exec_that_has_the_whole_shard(pair: Pair) -> None:
-    """Its second half was refused once: what a shard's port runs alone names no keys."""
+    """An EXEC from a shard port locks the whole shard without naming its keys.
+
+    Regression: the cutover sealed the slots in the middle of one, and its second half was refused.
+    """
     pair.begin()
     pair.copy()
     executor = pair.source.shard.executor
@@ -184,9 +187,9 @@ def test_the_target_serves_with_the_last_keys_until_that_is_taken_back(pair: Pai
 
 
 def test_sealing_a_slot_ends_only_the_watches_at_the_shard_port(pair: Pair) -> None:
-    """A worker's client watches the key in the target too."""
+    """A worker's client keeps its watch, because it also watches the key on the target shard."""
     watches = pair.source.shard.executor.watches
-    watches.watch(1, 0, b"k")  # before any worker's run, so as at the port
+    watches.watch(1, 0, b"k")  # before any worker's run, so it counts as a port client
     pair.source.call("SHARDIS.WATCH", 2, "k")
     pair.begin()
     pair.copy()
@@ -229,7 +232,7 @@ def test_a_flush_at_the_target_takes_keys_that_had_come(pair: Pair) -> None:
 
 
 def test_who_was_never_told_of_a_move_keeps_nothing(pair: Pair) -> None:
-    """As a target that has died meanwhile, and serves again."""
+    """This happens when the target has crashed and restarted during the migration."""
     fill(pair.source)
     pair.source.ask("slots-leave", slots=ALL, keys=0)
     assert not pair.target.ask("slots-put", **pair.source.read())
@@ -248,7 +251,10 @@ def test_all_keys_of_a_slot_are_forgotten_however_many(pair: Pair) -> None:
 
 
 def test_keys_that_go_from_a_hidden_slot_by_themselves_are_counted_rightly(pair: Pair) -> None:
-    """As when one expires that a walk had found; the rest of the slot was never deleted once."""
+    """Keys of a slot that has moved away may expire while they wait to be deleted.
+
+    Regression: the rest of the slot's keys were then never deleted.
+    """
     keyspace = pair.source.shard.keyspace
     keys = [b"{tag}%d" % number for number in range(300)]
     for key in keys:
@@ -267,7 +273,7 @@ def test_keys_that_go_from_a_hidden_slot_by_themselves_are_counted_rightly(pair:
             pair.source.soon.pop()()
     assert not pair.source.soon
     assert keyspace.slot_databases(key_slot(b"tag")) == []
-    keyspace.set_string(0, keys[0], b"1")  # the slot is back, one day
+    keyspace.set_string(0, keys[0], b"1")  # as if the slot had moved back later
     assert keyspace.size(0) == 2
     keyspace.check()
 
@@ -285,7 +291,7 @@ def test_the_source_knows_which_slots_still_change(pair: Pair) -> None:
     assert pair.source.ask("slots-left") == []
     pair.source.call("SET", "long", "y" * 3_000_000)
     assert pair.target.ask("slots-put", **pair.source.read())
-    assert pair.source.ask("slots-left") == [key_slot(b"long")]  # some pieces have gone
+    assert pair.source.ask("slots-left") == [key_slot(b"long")]  # only partly sent
     for number in range(1000):
         pair.source.call("INCR", f"s{number}")
     assert pair.source.ask("slots-left") == ALL
@@ -301,7 +307,7 @@ def test_few_keys_are_read_at_once_if_that_is_wanted(pair: Pair, monkeypatch) ->
 
 
 def test_what_is_too_long_for_the_passage_comes_in_parts(pair: Pair) -> None:
-    """An element of more than 64 MiB did not even fit an answer, and the source died of it."""
+    """Regression: an element of more than 64 MiB did not fit in a reply, and the source crashed."""
     pair.source.call("RPUSH", "list", "y" * (3 * PLACE_BYTES), "z")
     before = digest(pair.source)
     pair.begin()
@@ -330,7 +336,7 @@ def test_what_was_cut_off_does_not_come_with_the_next_move(pair: Pair) -> None:
 
 
 def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
-    """What was changed under the lock may be logged after the copy, which has it already."""
+    """A change made under the lock may be logged after the copy, and would be applied twice."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     locks = pair.source.shard.executor.locks
     ticket = locks.ticket({b"large": True}, 1, None)
@@ -356,7 +362,7 @@ def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
 
 
 def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
-    """It is hidden from replicas, but it has a record that the target can follow."""
+    """That half is not sent to replicas, but it has a record that the target can replay."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     pair.copy()
@@ -386,7 +392,7 @@ def test_a_move_between_large_values_does_not_restart_their_copy(pair: Pair, mov
 
 
 def begin_large(pair: Pair) -> None:
-    """A first piece of `large` has come."""
+    """Start a migration, and transfer only the first piece of the key `large`."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     found = pair.source.read()
@@ -395,14 +401,14 @@ def begin_large(pair: Pair) -> None:
 
 
 def freed(keyspace: Keyspace) -> int:
-    """How many things its thread has freed by the time that nothing is left to do."""
+    """Wait for the lazy-free thread to go idle, and return how many objects it has freed."""
     while keyspace.lazyfree_pending:
         time.sleep(0)
     return keyspace.lazyfreed
 
 
 def test_a_large_value_that_does_not_come_is_freed_elsewhere(pair: Pair) -> None:
-    """The shard served nobody for a second: there were millions of members."""
+    """Regression: freeing millions of members after an aborted move blocked the shard for 1 s."""
     keyspace = pair.target.shard.keyspace
     keyspace.start_reaper()
     begin_large(pair)
@@ -422,7 +428,7 @@ def test_a_large_value_that_does_not_come_is_freed_elsewhere(pair: Pair) -> None
 
 
 def test_a_transaction_has_the_whole_shard_while_a_large_key_comes(pair: Pair) -> None:
-    """The key was dropped, and all others that had come with it."""
+    """Regression: the target dropped that key, and all the others that it had received."""
     begin_large(pair)
     executor = pair.target.shard.executor
     ticket = executor.lock_alone(lambda _: None)
@@ -436,7 +442,7 @@ def test_a_transaction_has_the_whole_shard_while_a_large_key_comes(pair: Pair) -
 
 
 def test_keys_come_after_a_transaction_that_has_the_whole_shard(pair: Pair) -> None:
-    """Its FLUSHALL was logged after them, and a restart lost them."""
+    """Regression: the transaction's FLUSHALL was logged after the keys, so a restart lost them."""
     executor = pair.target.shard.executor
 
     async def scenario() -> None:
@@ -484,7 +490,7 @@ def test_what_a_consumer_reads_again_counts_whatever_stands_before_its_group(pai
     pair.copy()
     source.call("XREADGROUP", "COUNT", 3, "NOACK", "GROUP", "g", "c", "STREAMS", "large", "0")
     pending = source.call("XPENDING", "large", "g", "-", "+", 1)
-    assert pending.endswith(b":2\r\n")  # times
+    assert pending.endswith(b":2\r\n")  # the delivery count
     pair.copy()
     pair.flip()
     assert pair.target.call("XPENDING", "large", "g", "-", "+", 1).endswith(b":2\r\n")
@@ -509,7 +515,10 @@ def test_a_large_key_that_was_evicted_does_not_come_back_as_a_part(pair: Pair) -
 
 @pytest.mark.parametrize("shrinks", [False, True])
 def test_a_large_key_that_is_found_twice_is_sent_once(pair: Pair, shrinks: bool) -> None:
-    """Its table shrinks meanwhile, and what was to be sent after it was waited for for ever."""
+    """A scan may return a key twice if the table shrinks.
+
+    Regression: the migration then waited forever for the key's queued changes.
+    """
     source = pair.source
     for side in (source, pair.target):
         side.shard.keyspace.tune(inline_bytes_max=1024)
@@ -523,7 +532,7 @@ def test_a_large_key_that_is_found_twice_is_sent_once(pair: Pair, shrinks: bool)
     source.ask("slots-leave", slots=ALL, keys=1)
     leaving = source.moving._leaving
     assert leaving is not None
-    while len(leaving.begun) < 59:  # two of them are found again then
+    while len(leaving.begun) < 59:  # at this point, the scan will return two of them again
         assert pair.target.ask("slots-put", **source.read())
     for key in large:
         source.call("LTRIM", key, 1, 1 if shrinks else -1)
@@ -532,7 +541,7 @@ def test_a_large_key_that_is_found_twice_is_sent_once(pair: Pair, shrinks: bool)
     assert pair.copy_some(1000)
     assert leaving.is_done
     before = digest(source)
-    pair.copy()  # lists are opened as if to be changed for their digest
+    pair.copy()  # computing the digest marks lists as changed
     pair.flip()
     assert digest(pair.target) == before
 
@@ -567,7 +576,7 @@ def test_open_slots_are_laid_over_those_that_a_shard_owns() -> None:
     assert moving.forget_foreign() == 1
     side.rest()
     assert sorted(keyspace.keys(0)) == [b"comes", b"goes", b"own"]
-    # Another slot moves as a whole meanwhile.
+    # Meanwhile, another slot is migrated as a whole.
     own = key_slot(b"own")
     side.ask("slots-leave", slots=[own], keys=0)
     while not side.read()["done"]:
@@ -578,7 +587,7 @@ def test_open_slots_are_laid_over_those_that_a_shard_owns() -> None:
     owned[own] = 0
     moving.own(bytes(owned))
     side.rest()
-    # The slot that comes has its new owner before it is closed.
+    # The importing slot gets its new owner before its importing state is cleared.
     owned[comes], owned[goes] = 1, 0
     side.call("DEL", "goes")
     moving.own(bytes(owned))
@@ -590,7 +599,7 @@ def test_open_slots_are_laid_over_those_that_a_shard_owns() -> None:
 
 
 def test_a_set_may_lose_most_of_its_members_while_it_is_copied(pair: Pair) -> None:
-    """SPOP puts the few that stay into a new set, and frees the old one."""
+    """SPOP moves the few remaining members into a new set, and frees the old one."""
     for number in range(3):
         pair.source.call("SADD", f"large{number}", *(f"member:{n}" for n in range(20_000)))
     pair.begin()
@@ -638,7 +647,7 @@ def test_a_long_string_is_logged_once_where_it_comes(pair: Pair) -> None:
 
 @pytest.mark.slow
 def test_an_argument_of_a_gigabyte_is_understood(pair: Pair) -> None:
-    """It is too much to be sent after the copy."""
+    """The change is too large to forward after the copy, so the key must be copied again."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     pair.copy()

@@ -17,11 +17,11 @@ from tests.support.shard import START_MS, TABLE, new_executor
 from tests.support.slots import slot
 
 HALF = [(0, 8191, 0), (8192, 16383, 1)]
-HERE, THERE = b"b", b"a"  # of the first and the second half of the slots
+HERE, THERE = b"b", b"a"  # keys in the first and the second half of the slots
 
 
 class Redirections:
-    """Stands for sessions.cluster.Cluster."""
+    """A stand-in for sessions.cluster.cluster.Cluster."""
 
     is_node = True
 
@@ -33,7 +33,7 @@ class Redirections:
 
 
 class Port:
-    """A shard of two, and one client at its port; the dispatcher's host, too."""
+    """One shard of two, with one client on its port. It also acts as the dispatcher's host."""
 
     databases = 1
 
@@ -136,7 +136,7 @@ def test_the_order_of_refusals(port: Port) -> None:
 
 
 def test_exec_looks_at_the_cluster_again(port: Port) -> None:
-    """As redis-server 7.2 does: what was queued may have been possible then only."""
+    """As in Redis 7.2, EXEC rechecks slot ownership and the cluster state of queued commands."""
     down, unserved = (
         b"-CLUSTERDOWN The cluster is down\r\n",
         b"-CLUSTERDOWN Hash slot not served\r\n",
@@ -162,8 +162,11 @@ def test_exec_looks_at_the_cluster_again(port: Port) -> None:
 
 
 def test_nobody_makes_a_key_that_is_about_to_come_back(port: Port) -> None:
-    """Who was sent on with INCR by its owner found nothing, as the key had come back, and began it
-    anew; later that was deleted."""
+    """While a manual migration is being cancelled, commands on missing keys get TRYAGAIN.
+
+    Regression: an INCR that was redirected with ASK reached the target after the key had moved
+    back. It created a new key there, which was later deleted.
+    """
     again = b"-TRYAGAIN Multiple keys request during rehashing of slot\r\n"
     moved = b"-MOVED %d host:1\r\n" % slot(THERE)
     port.dispatcher.set_open([(slot(HERE), 1, True), (slot(THERE), 1, False)])
@@ -196,7 +199,7 @@ def test_large_values_come_back_whole(port: Port) -> None:
     assert port.run(("SET", HERE, value), ("GET", HERE), ("GET", HERE), ("STRLEN", HERE)) == [
         *(b"+OK\r\n", reply, reply, b":%d\r\n" % len(value))
     ]
-    # A reply under way keeps the value alive, whatever becomes of the key.
+    # A reply in flight keeps the value alive, even if the key is deleted.
     port.session.push(encode("GET", HERE) + encode("DEL", HERE))
     assert port.push(b"") == [reply, b":1\r\n"]
 
@@ -250,7 +253,7 @@ def test_the_clock_moves_between_commands(port: Port) -> None:
 def test_a_client_over_its_limit_is_executed_for_no_longer(
     port: Port, size: int, behind: tuple[bytes | str, ...]
 ) -> None:
-    """Whatever is next: a command for the shard, the session or the host."""
+    """This holds whether the next command runs in the shard, the session or the host."""
     hard = 500_000
     port.dispatcher.set_output_limits([(hard, 0, 0)] * 3)
     port.dispatcher.set_slots([(0, 16383, 0)])

@@ -1,4 +1,4 @@
-"""A shard's collections of cyclic garbage."""
+"""When a shard runs the cyclic garbage collector."""
 
 from __future__ import annotations
 

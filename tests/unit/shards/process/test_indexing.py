@@ -1,4 +1,4 @@
-"""The build progress that a starting shard reports."""
+"""The search index build progress that a starting shard reports."""
 
 import asyncio
 import struct
@@ -20,7 +20,7 @@ def test_an_index_is_not_reported_as_built_while_the_keys_are_loading(loads):
     indexing = Indexing(Mock(), shard.shard.executor, Mock(), 0)
     shard.ask("FT.CREATE i SCHEMA t TAG")  # as replayed from the AOF
     shard.ask("HSET a t x")
-    shard.settle()  # current with the keys so far
+    shard.settle()  # index the keys loaded so far
     index = shard.catalog.find(b"i")
     assert shard.catalog.progress(index) == 0
     if loads:

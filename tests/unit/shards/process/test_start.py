@@ -1,4 +1,4 @@
-"""What a shard process is started with, and what it is sent before it can answer."""
+"""A shard process at startup: its initial state, and messages that arrive before it is ready."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ NEWER = (
 
 @pytest.fixture(autouse=True)
 def keep_diagnostics(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The log level and the fault handler belong to the whole test process."""
+    """Keep shards from changing the test process's log level and fault handler."""
     monkeypatch.setattr("shards.process.live_config.apply_diagnosis", lambda changes: None)
 
 
 class Sent:
-    """The shard's end of the control link."""
+    """A fake control link that records the operations that the shard sends."""
 
     def __init__(self) -> None:
         self.operations: list[str] = []
@@ -52,7 +52,7 @@ class Sent:
 
 
 def boot(directory: Path, control: socket.socket, *options: str, **given: Any) -> Boot:
-    """What a single shard is started with."""
+    """Return the startup arguments for a single shard. `given` overrides config entries."""
     config = read_command_line(["--dir", str(directory), *options])
     return Boot(
         index=0,
@@ -78,9 +78,9 @@ def boot(directory: Path, control: socket.socket, *options: str, **given: Any) -
 
 @contextmanager
 def process(directory: Path, *options: str, **given: Any) -> Iterator[ShardProcess]:
-    """A shard process that has not begun."""
+    """Yield a ShardProcess that has not been started."""
     control, other = socket.socketpair()
-    with chdir("."):  # `--dir` is gone to
+    with chdir("."):  # `--dir` changes the working directory
         shard = ShardProcess(boot(directory, control, *options, **given), TABLE)
     try:
         yield shard
@@ -92,7 +92,7 @@ def process(directory: Path, *options: str, **given: Any) -> Iterator[ShardProce
 
 
 def link_worker(shard: ShardProcess) -> tuple[MemoryLink, LoggedLink]:
-    """The ends of a worker and of the shard."""
+    """Link a fake worker to the shard, and return the worker's end and the shard's end."""
     (worker, end), (_, bulk) = MemoryLink.pair("main"), MemoryLink.pair("bulk")
     link = shard.appendonly.wrap(end)
     shard.appendonly.links[shard.executor.add_links(link, bulk)] = link
@@ -102,7 +102,7 @@ def link_worker(shard: ShardProcess) -> tuple[MemoryLink, LoggedLink]:
 def test_what_comes_with_the_link_is_newer_than_what_was_given(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A shard that was forked while slots were held held its port for ever."""
+    """Regression: a shard that was forked while slots were paused kept its port paused forever."""
     sent = Sent()
 
     async def connect(
@@ -131,7 +131,7 @@ def test_what_comes_with_the_link_is_newer_than_what_was_given(
 
 
 class Saves(Sent):
-    """A router that has not written the file yet."""
+    """A fake router that never finishes the save after FLUSHALL."""
 
     async def request(self, message: dict[str, Any]) -> None:
         self.operations.append(message["op"])
@@ -142,7 +142,11 @@ class Saves(Sent):
 def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
-    """An EXEC that had just got its locks waited for the answer, and the save for it: for 5 s."""
+    """Regression: the save and an EXEC deadlocked for 5 s.
+
+    The save waited for the EXEC's locks, and the EXEC for a reply that was held until the save
+    ended.
+    """
     is_slow = why == "the disk is slow"
     monkeypatch.setattr(flush_gate, "FLUSHED_SECONDS_MAX", 0.05 if is_slow else 1000)
     router: Any = Saves()
@@ -167,13 +171,13 @@ def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
 
 
 def test_each_worker_gets_its_own_answers_when_a_sync_has_ended(tmp_path: Path) -> None:
-    """Commands ran while the answers of others were sent: those went to the wrong worker."""
+    """Regression: replies went to the wrong worker if commands ran while held replies were sent."""
 
     def ask(worker: MemoryLink, client: int, sequence: int, *command: str) -> None:
         worker.post(requests(1, [run([command], client=client, sequence=sequence)]))
 
     async def answers(worker: MemoryLink) -> list[tuple[int, bytes]]:
-        """The next two, with their clients."""
+        """Return the next two replies as (client, data)."""
         parts: list[Part] = []
         while len(parts) < 2:
             await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""Structures name the node that they are about to change, and none when they change nothing."""
+"""Data structures report each node before they change it, and report none if nothing changes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.shard import call_in, new_executor
 
 
 class Nodes:
-    """A consumer that notes which nodes are named."""
+    """An effects consumer that records the nodes reported to `before_node`."""
 
     def __init__(self) -> None:
         self.named: list[tuple[int, int]] = []
@@ -114,7 +114,7 @@ def test_what_changes_nothing_names_none(kind: str, look: Change, size: int) -> 
 
 
 def test_a_large_structure_is_named_in_parts() -> None:
-    """That a walker may save it piece by piece is what nodes are named for."""
+    """Nodes are reported separately so that a snapshot can save a structure piece by piece."""
     ctx, nodes = filled("hash", LARGE)
     for word in words(LARGE):
         HashView.open(ctx, b"k", write=True).set(word, b"another value")

@@ -1,4 +1,4 @@
-"""Intsets: their bytes are redis-server's own, and nothing broken from outside is accepted."""
+"""Intsets match redis-server's byte for byte, and corrupt input is rejected."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_a_range_is_removed_at_once() -> None:
     [
         b"",
         intset(2, 1)[:7],
-        intset(2),  # empty: there is no such key
+        intset(2),  # empty sets do not exist
         intset(2, 1, 2)[:-1],
         intset(2, 1, 2) + b"\0",
         b"\3" + intset(2, 1, 2)[1:],

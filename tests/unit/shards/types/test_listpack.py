@@ -1,4 +1,4 @@
-"""Listpacks: their bytes are redis-server's own, and nothing broken from outside is accepted."""
+"""Listpacks match redis-server's byte for byte, and corrupt input is rejected."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_a_listpack_never_exceeds_a_gibibyte() -> None:
 
 
 def test_a_deep_validation_finds_every_flipped_bit_that_matters() -> None:
-    """What passes must be readable to its end in both directions."""
+    """Any listpack that passes validation must be fully readable in both directions."""
     random.seed(4)
     original = bytes(listpack(*EDGES, b"", b"a", b"x" * 70, b"y" * 200, b"z" * 5000))
     for _ in range(20_000):
@@ -126,7 +126,7 @@ def test_a_deep_validation_finds_every_flipped_bit_that_matters() -> None:
         if random.random() < 0.3:
             del data[random.randrange(len(data)) :]
             data[:4] = len(data).to_bytes(4, "little") if len(data) >= 4 else data[:4]
-        exact = bytes(data)  # its own block, so that the sanitizer sees a read beyond it
+        exact = bytes(data)  # a separate allocation, so that the sanitizer catches overreads
         if validate_listpack(exact):
             probe = ListpackProbe(exact)
             assert probe.elements() == probe.elements(backwards=True)[::-1]
@@ -140,14 +140,14 @@ def test_a_deep_validation_finds_every_flipped_bit_that_matters() -> None:
         b"",
         b"\xff",
         b"\x06\0\0\0\0\0",
-        b"\x07\0\0\0\0\0\0",  # no end
-        b"\x08\0\0\0\0\0\xff",  # longer than it is
+        b"\x07\0\0\0\0\0\0",  # no terminator
+        b"\x08\0\0\0\0\0\xff",  # the declared size is too large
         b"\x07\0\0\0\x01\0\xff",  # a count without elements
         b"\x09\0\0\0\x01\0\x05\x02\xff",  # a wrong back-length
         b"\x09\0\0\0\x02\0\x05\x01\xff",  # a wrong count
-        b"\x09\0\0\0\x01\0\xff\x01\xff",  # an end within
+        b"\x09\0\0\0\x01\0\xff\x01\xff",  # a terminator in the middle
         b"\x09\0\0\0\x01\0\xf5\x01\xff",  # an unknown encoding
-        b"\x09\0\0\0\x01\0\xf0\xff\xff",  # half a length
+        b"\x09\0\0\0\x01\0\xf0\xff\xff",  # a truncated length
         b"\x0e\0\0\0\x01\0\xf0\xff\xff\xff\xff\0\x01\xff",  # a length of 4 GiB
         b"\x09\0\0\0\x01\0\x84\x01\xff",  # a string beyond the end
         b"\x0b\0\0\0\x01\0\x80\x80\x80\x81\xff",  # an endless back-length
@@ -160,7 +160,7 @@ def test_what_is_no_listpack_is_refused(data: bytes) -> None:
 
 
 def test_an_element_that_reaches_into_its_back_length_is_refused() -> None:
-    """Read backwards, 0x00 0x81 says 1; and something else, once the element is another one."""
+    """Read backward, 0x00 0x81 decodes as 1, but only until the element's byte changes."""
     assert validate_listpack(b"\x09\0\0\0\x01\0\x00\x01\xff")
     assert not validate_listpack(b"\x09\0\0\0\x01\0\x00\x81\xff")
 
@@ -171,7 +171,7 @@ def test_shallow_validation_looks_at_both_ends_only() -> None:
 
 
 def test_integers_in_more_bytes_than_needed_are_read() -> None:
-    """Older servers and other tools may have written them; they are found all the same."""
+    """Older servers and other tools may write such encodings. Lookups must still find them."""
     data = b"\x10\0\0\0\x02\0\xf3\x05\0\0\0\x05\x81\x35\x02\xff"
     probe = ListpackProbe(data)
     assert probe.elements() == [5, b"5"]

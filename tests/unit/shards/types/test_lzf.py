@@ -1,4 +1,4 @@
-"""LZF: redis-server reads what we compress and we what it does; broken bytes do no harm."""
+"""LZF is compatible with redis-server in both directions, and corrupt input does no harm."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_random_bytes_do_not_fit_into_less() -> None:
 
 
 def test_redis_server_reads_what_we_compress(oracle: Oracle) -> None:
-    """Our bytes take the place of its own in a payload; RESTORE checks the CRC64, so it is made."""
+    """Put our compressed bytes into a DUMP payload, recompute its CRC64, and RESTORE it."""
     with oracle.client() as client:
         for data in SAMPLES:
             client.call(b"SET", b"key", data)

@@ -1,4 +1,4 @@
-"""Quicklists: their nodes are those that redis-server makes, and compression keeps its promises."""
+"""Quicklists have the same nodes as in redis-server, and keep their compression invariants."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ def layout(probe: QuicklistProbe) -> list[tuple[int, bytes]]:
 @pytest.mark.parametrize("fill", [-1, -2, -3, -4, -5, 1, 4, 128, 32767])
 @pytest.mark.parametrize("depth", [0, 1, 2])
 def test_the_nodes_are_those_of_redis_server(oracle: Oracle, fill: int, depth: int) -> None:
-    """The same random changes, and every node's bytes are the same at the end.
+    """Apply the same random changes to both lists, and compare the bytes of every node.
 
-    Redis 7.0 estimates the room for LINSERT otherwise than 7.2, and we as 7.2.
+    LINSERT is tested only against Redis 7.2. We follow its size estimate, which differs from 7.0's.
     """
     random.seed(fill * 10 + depth)
     with oracle.client() as client:

@@ -1,4 +1,4 @@
-"""The executor: envelopes in and out, over links in memory, and a clock that the test moves."""
+"""The executor: request and reply messages over in-memory links, with a fake clock."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ from tests.support.envelopes import (
 from tests.support.resp_client import encode, parse
 from tests.support.shard import START_MS, TABLE, Shard, header, run
 
-PIECE_BYTES = 256 << 10  # persistence/migration/parcel
+PIECE_BYTES = 256 << 10  # as in persistence/migration/parcel.pyx
 INLINE_BYTES = 64 << 10  # a lower limit, so that small values take the bulk link
 
 
 def large(command: list[bytes | str | int], bulk: int, **more: int) -> Run:
-    """A run whose one command comes by the bulk link."""
+    """Return a run with one command, whose bytes arrive as message `bulk` on the bulk link."""
     return Run(commands=[header(command)], bulk=bulk, flags=RUN_BULK, **more)
 
 
@@ -82,7 +82,7 @@ def test_a_command_sees_what_those_before_it_in_its_window_have_done() -> None:
 
 
 def test_swapped_databases_hold_for_the_rest_of_the_window() -> None:
-    """The window's keys were bound to their databases before the swap among them was executed."""
+    """Regression: a window of prefetched commands looked up its databases before SWAPDB ran."""
     shard = Shard()
     shard.call("SET", "k", "zero")
     shard.call("SET", "k", "one", database=1)
@@ -193,10 +193,10 @@ def test_only_very_large_replies_take_the_bulk_link(size: int, is_inline: bool) 
 
 @pytest.mark.parametrize("count", [1, 6])
 def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
-    """A shard's death between them left the client with half a reply and an error after it."""
+    """Regression: a shard crash between them gave the client half a reply and then an error."""
     shard = Shard()
     shard.executor.answers.inline_bytes_max = INLINE_BYTES
-    # What the inline part of such a message comes near to.
+    # Just above the size of the inline replies when `count` is 6.
     shard.executor.answers.out_bytes_max = 390_108
     value = b"x" * 65_000
     shard.call("SET", "small", value)
@@ -219,7 +219,7 @@ def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
 
 
 class Lease:
-    """A transaction that holds keys of a shard; its coordinator is another client, number 1000."""
+    """A transaction that holds locks on `keys`. Its coordinator is client 1000 + `id`."""
 
     def __init__(self, shard: Shard, *keys: bytes, id: int = 1, shared: bool = False) -> None:
         self.shard = shard
@@ -262,7 +262,10 @@ def test_a_wake_up_shares_a_message_with_the_reply_to_the_push() -> None:
 
 
 def test_a_turn_is_refused_keys_that_others_hold_beside_those_it_has_come_for() -> None:
-    """It was granted them, so BLMOVE put its element into a list that RENAME was taking away."""
+    """A woken blocking command must wait for keys that another transaction has locked.
+
+    Regression: BLMOVE pushed its element onto a list that RENAME was removing.
+    """
     shard = Shard()
     waiter = Lease(shard, b"source", b"target")
     waiter.hop(0, ["SHARDIS.WAIT", "list", "KEYS", "source"])
@@ -270,7 +273,7 @@ def test_a_turn_is_refused_keys_that_others_hold_beside_those_it_has_come_for() 
     renames = Lease(shard, b"target", id=2)
     shard.send(run([["RPUSH", "source", "element"]]))
     shard.executor.service()
-    while shard.links[0].fetch() is not None:  # the last one is the claim
+    while shard.links[0].fetch() is not None:  # the last message is the wake-up
         pass
     assert list(shard.executor.transactions) == [2, 1]
     lock = ["SHARDIS.LOCK", "try", "keys", "source", "w", "target", "w"]
@@ -304,7 +307,7 @@ def test_what_may_be_undone_is_published_with_its_commit(stays: bool) -> None:
 
 @pytest.mark.parametrize("locked", ["held", "k7"])
 def test_the_bound_on_unread_replies_holds_while_something_is_locked(locked: str) -> None:
-    """Each run was a special one, and none of these was followed by a look at the bound."""
+    """Regression: with a lock held, every run took a slow path that never checked the limit."""
     shard = Shard()
     shard.keyspace.set_string(0, b"value", b"x" * 60_000)
     lease = Lease(shard, locked.encode())
@@ -315,7 +318,7 @@ def test_the_bound_on_unread_replies_holds_while_something_is_locked(locked: str
     while (message := shard.links[0].fetch()) is not None:
         unread += len(message)
     assert 8 << 20 <= unread < (8 << 20) + (1 << 19)
-    assert lease.hop(0, ["GET", "value"])  # the worker's own runs are executed all the same
+    assert lease.hop(0, ["GET", "value"])  # the worker's internal runs still execute
 
 
 def test_what_is_parked_for_a_client_that_has_gone_is_dropped() -> None:
@@ -414,7 +417,7 @@ def test_one_phase_writes_of_a_dead_worker_run_once_and_in_order() -> None:
 
 
 def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
-    """Not those either that were unpacked before it."""
+    """The keys that were unpacked before the bad one are removed too."""
     shard = Shard()
     source = Shard()
     source.call("SADD", "lent", "a")
@@ -430,7 +433,7 @@ def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
 
 
 def test_a_borrowed_key_leaves_the_copy_that_has_come_with_its_slot() -> None:
-    """Its slot is on its way here: it was lost with the borrowed one once."""
+    """Regression: a key of an importing slot was deleted along with its borrowed temporary copy."""
     shard, source = Shard(), Shard()
     source.call("SADD", "lent", "a")
     shard.call("SADD", "lent", "copy")
@@ -501,7 +504,7 @@ def test_a_large_collection_that_does_not_arrive_whole_leaves_nothing_behind() -
     source, target = Shard(), Shard()
     source.send(run([["SADD", "k", *range(30_000)]]))
     source.parts()
-    target.call("SET", "x", 1)  # the database stays when it is empty again
+    target.call("SET", "x", 1)  # allocate the database, which stays when emptied
     target.call("DEL", "x")
     lease, goal = Lease(source, b"k"), Lease(target, b"other")
     before = target.keyspace.used_memory
@@ -528,7 +531,7 @@ def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: 
     else:
         source.send(run([[kind, "k", *chain.from_iterable(members)]]))
     source.parts()
-    source.call("SET", "x", 1)  # the database stays
+    source.call("SET", "x", 1)  # keeps the database allocated
     source.call("PEXPIREAT", "k", START_MS + 10)
     before = source.call("DEBUG", "DIGEST-VALUE", "k")
     lease, goal = Lease(source, b"k", shared=True), Lease(target, b"k")
@@ -576,11 +579,11 @@ def test_active_expiry_leaves_locked_keys_alone() -> None:
     assert shard.call("DBSIZE") == b":0\r\n"
 
 
-# Runs with much to answer
+# Runs with large replies
 
 
 def work(shard: Shard, worker: int = 0) -> list[tuple[int, list[Part]]]:
-    """Let the executor work: size and parts of each message that has come back."""
+    """Run the executor, and return (size, parts) for each reply message sent to `worker`."""
     shard.executor.service()
     found = []
     while (message := shard.links[worker].fetch()) is not None:
@@ -608,7 +611,7 @@ def test_a_run_with_much_to_answer_is_answered_bit_by_bit() -> None:
 
 
 def test_replies_on_the_bulk_link_are_announced_soon() -> None:
-    """The worker counts nothing as its client's before it knows whose it is."""
+    """The worker cannot charge a bulk reply to a client's output buffer until it is announced."""
     shard = Shard()
     shard.executor.answers.inline_bytes_max = INLINE_BYTES
     shard.executor.answers.unread_bytes_max = 1 << 40
@@ -634,7 +637,7 @@ def test_what_is_not_wanted_is_not_gathered() -> None:
 
 
 def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
-    """What comes meanwhile is held, in order, wherever in a message or run execution stopped."""
+    """Requests queue up in order, wherever in a message or run the execution stopped."""
     shard = Shard(workers=2)
     shard.executor.answers.unread_bytes_max = 200_000
     shard.executor.answers.out_bytes_max = 20_000
@@ -663,12 +666,12 @@ def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
                 if part.status == PART_DONE:
                     finished.append((part.client, part.sequence))
         shard.send(run([["GET", "k"]]), worker=1)
-        assert len(work(shard, 1)) == 1  # the other worker goes on
+        assert len(work(shard, 1)) == 1  # the other worker is still served
         read(shard, 3100, 1)
         if len(finished) < len(expected):
             assert shard.executor.unfinished
             assert work(shard) == []
-            read(shard, unread // 4)  # too little to begin again
+            read(shard, unread // 4)  # too little to resume
             assert work(shard) == []
             read(shard, unread - unread // 4)
             unread = 0
@@ -680,7 +683,7 @@ def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
 
 
 def test_a_very_large_reply_leaves_room_for_those_of_others() -> None:
-    """It counts for 2 MiB of the 8 that may be unread: what is under way is one value, not many."""
+    """A huge reply counts as only 2 MiB of the 8 MiB limit on unread replies."""
     shard = Shard()
     shard.call("SET", "small", "v")
     shard.call("SETRANGE", "large", 20 << 20, "v")
@@ -785,7 +788,7 @@ def test_an_error_takes_back_what_a_python_handler_has_written(
     assert shard.executor.runner.errors == {b"ERR": 1}
 
 
-# Figures
+# Stats
 
 
 def test_calls_and_failures_are_counted_but_not_those_of_the_worker_itself() -> None:
@@ -831,7 +834,7 @@ def test_what_is_only_read_stays_while_clients_are_paused() -> None:
 
 
 def atomic(commands: list[list[bytes | str | int]], **more: int) -> Run:
-    """An EXEC of these commands."""
+    """Return a run that executes `commands` as one EXEC."""
     return replace(run(commands, **more), flags=RUN_ATOMIC)
 
 
@@ -858,7 +861,7 @@ def test_an_exec_waits_for_all_of_its_keys_together() -> None:
         run([["GET", "a"]], client=2),
         run([["GET", "a"]], client=1, sequence=1),
     )
-    # Nothing of it has run. Its client waits with it, and who needs a key of it is after it.
+    # Nothing has run. The EXEC blocks its own client, and any command that needs its keys.
     assert shard.parts() == []
     assert shard.executor.unfinished == 3
     assert {(part.client, part.data) for part in lease.release()} == {
@@ -922,7 +925,7 @@ def test_large_replies_inside_an_exec_go_by_the_bulk_link_and_count_once() -> No
 
 
 def test_the_replies_of_an_exec_go_on_in_another_part() -> None:
-    """A part's length has 32 bits: what was beyond was taken for something else."""
+    """Regression: a reply chunk has a 32-bit length, and longer replies were misparsed."""
     shard = Shard()
     shard.executor.answers.part_bytes_max = 1000
     shard.keyspace.set_string(0, b"k", b"x" * 600)
@@ -948,7 +951,7 @@ def test_an_exec_is_deferred_whole_while_its_worker_does_not_read() -> None:
 
 
 class Records:
-    """What a log is told."""
+    """A fake AOF that appends the data of each record to `found`."""
 
     def __init__(self, found: list[bytes]) -> None:
         self.found = found

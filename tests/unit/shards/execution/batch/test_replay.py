@@ -1,4 +1,4 @@
-"""Commands out of a log: what is refused, and what is only counted."""
+"""Replaying an AOF: which errors abort the load, and which are only counted."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def replay(shard: Shard, *lines: str) -> Replay:
 
 @pytest.mark.parametrize("line", ["RPUSH", "SET k", "GET k x", "XGROUP CREATE"])
 def test_a_command_with_too_few_or_many_arguments_is_none(line: str) -> None:
-    """Its handler would look for arguments behind the last one."""
+    """Otherwise the handler would read past the last argument."""
     shard = Shard()
     with pytest.raises(ReplayError, match="wrong number of arguments") as failed:
         replay(shard, "SET a 1", line)
@@ -37,7 +37,7 @@ def test_what_needs_a_client_a_worker_or_the_router_is_passed_over(line: str) ->
 
 
 def test_an_approximate_trim_is_logged_as_an_exact_one_with_its_limit() -> None:
-    """As redis-server does it. Such an XADD was answered with an error, and its entry was lost."""
+    """redis-server logs this form. Regression: replaying such an XADD failed and lost its entry."""
     shard = Shard()
     lines = [f"XADD s MAXLEN = 3 LIMIT 100 {number}-1 f v" for number in range(1, 6)]
     assert replay(shard, *lines, "XTRIM s MINID = 4-1 LIMIT 1").errors == 0

@@ -1,4 +1,4 @@
-"""Blocking timeouts under the machine's own clocks, which a virtual clock does not tell apart."""
+"""Blocking timeouts with real clocks. A fake clock would hide a wall/monotonic mix-up."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.shard import new_executor, run
 
 @pytest.mark.parametrize("command", ["BLPOP k 900", "XREAD BLOCK 900000 STREAMS s 5-0"])
 def test_a_deadline_is_on_the_monotonic_clock(command: str) -> None:
-    """Setting the system clock ended timeouts early, or extended them."""
+    """Regression: setting the system clock shortened or extended timeouts."""
     executor = new_executor()
     (worker, link), (_, bulk) = MemoryLink.pair("main"), MemoryLink.pair("bulk")
     executor.add_links(link, bulk)

@@ -1,4 +1,4 @@
-"""Commands that wait: over links in memory, with a clock that the test moves."""
+"""Blocking commands in one shard, over in-memory links and with a fake clock."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NO_ARRAY = b"*-1\r\n"
 
 
 def wait(shard: Shard, *words: object, client: int = 1, worker: int = 0, **more: int) -> None:
-    """Let a client wait: the shard says so at once."""
+    """Send a blocking command, and assert that the shard immediately reports it as blocked."""
     shard.send(run([list(words)], client=client, **more), worker=worker)  # type: ignore[arg-type]
     (part,) = shard.parts(worker)
     assert (part.client, part.status, part.data, part.commands) == (client, PART_BLOCKED, b"", 0)
@@ -36,7 +36,7 @@ def answers(shard: Shard, worker: int = 0) -> list[tuple[int, bytes]]:
 
 
 def push(shard: Shard, *words: object, worker: int = 0) -> None:
-    """A push by client 9, whose reply goes first where both are the same worker's."""
+    """Send a push as client 9. On the same worker, its reply precedes those of woken clients."""
     shard.send(run([list(words)], client=9), worker=worker)  # type: ignore[arg-type]
 
 
@@ -51,7 +51,7 @@ def test_clients_of_all_workers_are_served_in_their_order(shard: Shard) -> None:
     wait(shard, "BLPOP", "k", "0", client=3)
     push(shard, "RPUSH", "k", "a", "b", worker=1)
     shard.executor.serve(1)
-    assert shard.executor.has_more  # another link was sent to: its wake-up may be eaten
+    assert shard.executor.has_more  # sending on another link may consume its wake-up
     assert answers(shard) == [(1, b"*2\r\n$1\r\nk\r\n$1\r\na\r\n")]
     assert answers(shard, 1) == [(9, b":2\r\n"), (2, b"*2\r\n$1\r\nk\r\n$1\r\nb\r\n")]
     assert shard.executor.serving.blocking.waiters == 1
@@ -98,12 +98,12 @@ def test_a_client_that_has_gone_gets_nothing(shard: Shard) -> None:
 def test_one_that_sends_no_more_is_answered_only_what_is_there(shard: Shard) -> None:
     wait(shard, "BLPOP", "k", "0", client=1, sequence=7)
     shard.links[0].post(cancel(1, 1, CANCEL_ENDED, 6))
-    assert shard.parts() == []  # of a command before
+    assert shard.parts() == []  # the cancel was for an earlier command
     shard.links[0].post(cancel(1, 1, CANCEL_ENDED, 7))
     assert shard.parts() == [Part(1, 7, b"", 0)]
     lease = Lease(shard, b"k")
     shard.send(run([["BLPOP", "k", "0"]], client=1, sequence=8))
-    assert shard.parts() == []  # parked
+    assert shard.parts() == []  # waits for the lock
     shard.links[0].post(cancel(1, 1, CANCEL_ENDED, 8))
     assert shard.parts() == []
     assert [(part.client, part.data) for part in lease.release() if part.client == 1] == [
@@ -170,7 +170,7 @@ def test_who_needs_a_locked_key_waits_for_that_and_keeps_its_place(shard: Shard)
     wait(shard, "BLPOP", "k", "0", client=2)
     lease = Lease(shard, b"j")
     push(shard, "RPUSH", "k", "a")
-    assert answers(shard) == [(9, b":1\r\n")]  # and not to the second one
+    assert answers(shard) == [(9, b":1\r\n")]  # client 2 must not overtake client 1
     push(shard, "RPUSH", "k", "b")
     assert answers(shard) == []
     released = {part.client: part.data for part in lease.release() if part.client < 1000}

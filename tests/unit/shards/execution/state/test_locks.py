@@ -1,4 +1,4 @@
-"""Who holds a key and who waits: the queues of locks, and their rule in plain words."""
+"""Key lock queues, including a comparison with a simple model of their rules."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ AGREE = {
 
 
 class Desk:
-    """Locks, and how tests ask for them."""
+    """A lock table, with a helper that creates tickets (lock requests)."""
 
     def __init__(self) -> None:
         self.keyspace = Keyspace(1, b"0123456789abcdef", 1)
@@ -111,9 +111,9 @@ def agree(first: int, second: int) -> bool:
 
 
 def test_tickets_are_granted_in_turn_whatever_they_want() -> None:
-    """A ticket holds its keys as soon as no earlier one that conflicts with it is left.
+    """A ticket (lock request) is granted as soon as no earlier conflicting ticket remains.
 
-    For the shard as a whole, the turn is strict: whoever waits there holds up all that come after.
+    The shard-wide lock is strictly FIFO: a ticket that waits for it blocks all later tickets.
     """
     for seed in range(200):
         chance = random.Random(seed)
@@ -151,7 +151,7 @@ def test_tickets_are_granted_in_turn_whatever_they_want() -> None:
 
 @pytest.mark.timed
 def test_the_end_of_a_ticket_costs_no_more_for_those_who_wait() -> None:
-    """It went through all of them, so that each of n who wait in a row cost n steps."""
+    """Regression: a release scanned all waiters, so draining a queue of n took O(n^2)."""
 
     def seconds(count: int) -> float:
         desk = Desk()
