@@ -1,13 +1,13 @@
-"""Several clients in a fixed interleaving, on our server and on the oracle: the same bytes.
+"""Run several clients in a fixed interleaving on shardis and on Redis, and compare the replies.
 
-A program is a list of steps, each of one client: it sends a pipeline or closes its connection. A
-step is over when every client either has all its replies or is blocked, which CLIENT LIST of
-another connection shows; so each server has come to rest before the next step, and what follows
-does not depend on chance. The oracle goes first. Ours must then give to each client the same bytes,
-and leave the same ones blocked, within a time that is never reached when all is well.
+A program is a list of steps. In each step, one client sends a pipeline or closes its connection. A
+step ends when every client has all its replies or is blocked, as shown by CLIENT LIST on a control
+connection. Both servers are therefore idle before the next step, which makes the run deterministic.
+The oracle (redis-server) goes first. Our server must then send each client the same bytes, and
+leave the same clients blocked, within a generous timeout.
 
-A client that is blocked has no further steps until it is served: a step that it should have is left
-out, by what the oracle says. `@0`, `@1`... in a command stand for the ids of the clients.
+While a client is blocked on the oracle, steps in which it would send commands are skipped. The args
+`@0`, `@1`, ... stand for the IDs of the clients.
 """
 
 from __future__ import annotations
@@ -20,20 +20,21 @@ from tests.differential.shrink import shrink
 from tests.support.resp_client import Node, RespClient, encode, parse
 from tests.support.servers import Server
 
-REST_SECONDS = 10.0  # for a server to come to rest
+REST_SECONDS = 10.0  # timeout for a server to become idle after a step
 SHRINK_REST_SECONDS = 1.5
 SHRINK_SECONDS = 60.0
 CLIENTS = 4
-# Of CLIENT LIST; what a client is doing, as others see it.
+# The CLIENT LIST fields that are compared.
 SHOWN = ("flags", "db", "multi", "resp", "cmd", "name")
 Args = tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What one client does. Without commands it closes its connection.
+    """One client's action: send `commands` as a pipeline, or disconnect if there are none.
 
-    `awaits`: a command of it blocks for a moment only, which is waited for.
+    `awaits` means that a command blocks with a short timeout, and that the step waits for its
+    reply.
     """
 
     client: int
@@ -50,7 +51,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Where the two servers parted."""
+    """The first point in a program at which the two servers behaved differently."""
 
     step: int
     what: str
@@ -67,11 +68,11 @@ class Difference:
 class _Client:
     connection: RespClient
     id: int
-    owed: int = 0  # replies that have not come
-    replies: list[bytes] = field(default_factory=list)  # those since the last step
+    owed: int = 0  # number of outstanding replies
+    replies: list[bytes] = field(default_factory=list)  # received during the current step
 
     def drain(self) -> None:
-        """Take the replies that have arrived."""
+        """Collect the replies that have arrived, without blocking."""
         connection = self.connection
         while not connection.closed and connection._poll(0)[0]:
             connection._receive(time.monotonic() + 1.0)
@@ -85,7 +86,7 @@ class _Client:
 
 
 class Side:
-    """One of the servers, and the clients of the program on it."""
+    """One of the two servers, with the program's connections to it."""
 
     def __init__(self, server: Server, resp: int, rest_seconds: float) -> None:
         self.server = server
@@ -98,7 +99,7 @@ class Side:
             assert reply == b"+OK\r\n", reply
 
     def leave(self) -> dict[str, str]:
-        """Close the program's connections; what INFO says of blocked clients then."""
+        """Close the program's connections, then return INFO's stats about blocked clients."""
         for client in self.clients.values():
             client.connection.close()
         self._until(lambda: len(self.listing()) <= 1)
@@ -112,7 +113,7 @@ class Side:
         return self.clients[number]
 
     def begin(self, step: Step) -> None:
-        """Send what a step sends."""
+        """Send the step's commands, or close its client's connection if it has none."""
         for client in self.clients.values():
             client.replies.clear()
         if not step.commands:
@@ -132,7 +133,7 @@ class Side:
         return arg
 
     def listing(self) -> dict[int, dict[str, str]]:
-        """CLIENT LIST: the fields of each client by its id."""
+        """Return the CLIENT LIST fields of each client, by client ID."""
         text = parse(self.control.call("CLIENT", "LIST")).value.decode("latin-1")
         found = {}
         for line in text.splitlines():
@@ -149,11 +150,11 @@ class Side:
         return True
 
     def settle(self, step: Step) -> bool:
-        """Wait until each client has its replies, or is blocked."""
+        """Wait until each client has its replies or is blocked. Return False on timeout."""
 
         def at_rest() -> bool:
-            # Who is seen to be blocked has been answered all that came before, but replies of one
-            # turn of the event loop are sent in any order: the next turn comes after all of them.
+            # A client listed as blocked has had its earlier commands answered, but one event loop
+            # iteration sends its replies in any order. PING's reply comes after all of them.
             listing = self.listing()
             self.control.call("PING")
             for number, client in self.clients.items():
@@ -169,7 +170,10 @@ class Side:
         return self._until(at_rest)
 
     def settle_like(self, other: Side) -> bool:
-        """Wait until clients have as many replies as on the other side, and wait like there."""
+        """Wait until each client has the same reply count and blocked state as on `other`.
+
+        Return False on timeout.
+        """
 
         def alike() -> bool:
             listing = self.listing()
@@ -187,7 +191,7 @@ class Side:
         return self._until(alike)
 
     def shown(self) -> dict[int, dict[str, str]]:
-        """What CLIENT LIST says of the program's clients."""
+        """Return the compared CLIENT LIST fields of the program's clients, by client number."""
         listing = self.listing()
         shown = {}
         for number, client in self.clients.items():
@@ -198,13 +202,13 @@ class Side:
         return shown
 
     def figures(self) -> dict[str, str]:
-        """Of INFO, those of blocked clients."""
+        """Return the INFO fields about blocked clients."""
         text = parse(self.control.call("INFO", "clients")).value.decode()
         lines = (line.partition(":")[::2] for line in text.splitlines())
         return {name: value for name, value in lines if "block" in name}
 
     def data(self) -> dict[str, bytes]:
-        """All that is stored, by database and key."""
+        """Return replies that describe each key in databases 0 and 1, by "database/key"."""
         found: dict[str, bytes] = {}
         reads: dict[bytes, tuple[bytes, ...]] = {
             b"string": (b"GET",),
@@ -230,7 +234,7 @@ class Side:
 
 
 def without_nodes(reply: bytes) -> bytes:
-    """XINFO STREAM without what is named in docs/differences.md."""
+    """Remove `radix-tree-nodes` from an XINFO STREAM reply (see docs/differences.md)."""
     name = b"radix-tree-nodes\r\n:"
     start = reply.find(name)
     if start < 0:
@@ -248,11 +252,11 @@ class Interleaver:
         self.resp = resp
         self.oracle_is_72 = oracle_is_72
         self.rest_seconds = REST_SECONDS
-        self.steps = 0  # that were run, not left out
+        self.steps = 0  # steps run, not counting skipped ones
         self.blocked = 0  # steps after which some client was blocked
 
     def run(self, program: Sequence[Step]) -> Difference | None:
-        """The first difference, from empty servers."""
+        """Flush both servers, run the program, and return the first difference or None."""
         sides = [Side(server, self.resp, self.rest_seconds) for server in (self.oracle, self.ours)]
         try:
             found = self._run(program, *sides)
@@ -265,7 +269,7 @@ class Interleaver:
                 side.control.close()
 
     def is_spoilt(self) -> bool:
-        """Whether our server does not answer, or shows blocked clients when it has none."""
+        """Return whether our server is unresponsive, or still counts blocked clients that left."""
         try:
             side = Side(self.ours, 2, 1.0)
         except (OSError, AssertionError):
@@ -280,7 +284,7 @@ class Interleaver:
                 continue
             self.steps += 1
             for side in (oracle, ours):
-                # All exist before the step, so that their ids can be named.
+                # Connect all clients first, so that the step can refer to their IDs.
                 for client in range(CLIENTS):
                     if client != step.client or step.commands:
                         side.client(client)
@@ -316,7 +320,8 @@ class Interleaver:
             )
         theirs, mine = oracle.shown(), ours.shown()
         for client, fields in theirs.items():
-            # Only the shard of a watched key knows that it was changed (docs/differences.md).
+            # The dirty flag may appear late, since only a watched key's shard knows that the key
+            # changed (docs/differences.md).
             if "d" in fields["flags"]:
                 for one in (fields, mine[client]):
                     one["flags"] = one["flags"].replace("d", "") or "N"
@@ -334,9 +339,10 @@ class Interleaver:
     def minimise(
         self, program: Sequence[Step], found: Difference, renew: Callable[[], Server]
     ) -> list[Step]:
-        """A part of the program that still ends in a difference of that kind.
+        """Shrink the program to a subsequence that still shows the same kind of difference.
 
-        `renew` starts our server anew, in which nothing is left of a failure before.
+        `renew` restarts our server. It is called when a failed trial has left the server in a bad
+        state.
         """
         self.rest_seconds = SHRINK_REST_SECONDS
         kind = found.what.rstrip("0123456789")
@@ -358,6 +364,6 @@ class Interleaver:
 
 
 def shown_program(program: Sequence[Step]) -> str:
-    """A program as it can be pasted into a test, and as it is read."""
+    """Format a program twice: in readable form, and as code to paste into a test."""
     lines = [f"    {step}" for step in program]
     return "\n".join([*lines, "", *(f"{step!r}," for step in program)])

@@ -13,13 +13,13 @@ Replay = Callable[..., None]
 
 
 def is_72(server: Server) -> bool:
-    """Whether the oracle is a Redis 7.2, with which the 7.0/7.2 differences are not allowed."""
+    """Return whether the oracle is Redis 7.2, in which case 7.0's behavior is not tolerated."""
     return "redis_version:7.2" in server.info("server")
 
 
 @pytest.fixture
 def machine_for(oracle_server: Oracle, server_pool: ServerPool) -> Iterator[Callable[..., Machine]]:
-    """Make the machine for a configuration of ours and a RESP version."""
+    """Yield a function that creates a `Machine` for a shardis configuration and a RESP version."""
     made: list[Machine] = []
 
     def make(
@@ -43,14 +43,14 @@ def machine_for(oracle_server: Oracle, server_pool: ServerPool) -> Iterator[Call
 
 @pytest.fixture(scope="module", params=[1, 2, 4], ids=lambda shards: f"{shards}-shards")
 def shards(request: pytest.FixtureRequest) -> int:
-    """How many; of the module, so that tests with the same number, and servers, follow another."""
+    """The shard count. Module scope makes tests that use the same server run consecutively."""
     number: int = request.param
     return number
 
 
 @pytest.fixture
 def replay(shards: int, machine_for: Callable[..., Machine]) -> Replay:
-    """Run a sequence, and fail with the first difference."""
+    """Return a function that runs steps on both servers and fails at the first difference."""
 
     def run(resp: int, *case: Step) -> None:
         configuration = Configuration(shards=shards)

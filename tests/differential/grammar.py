@@ -1,11 +1,11 @@
-"""What the grammars of all families share: the chance behind them, small alphabets, mistakes.
+"""Shared parts of the command grammars: the RNG, pools of args, and deliberate mistakes.
 
-Alphabets are small so that commands meet each other's keys. Each family file declares one
-generator per command in a `Family`; a generator returns the commands of one idea, nearly always
-a single one. About one command in sixteen is then spoilt: an argument dropped, added, replaced.
+The pools are small, so that commands often share keys. Each module in families/ registers its
+generators in a `Family`. A generator returns one command, or a few that belong together. About one
+command in sixteen is then corrupted by dropping, adding or replacing an argument.
 
-Nothing here may produce a reply that depends on when it is asked: a relative expiry is far away
-(`is_unfit` rejects the others), and a key that is set already expired is looked at right after.
+No reply may depend on timing. Relative expiry times are therefore far in the future (`is_unfit`
+rejects near ones), and a key that is set with a past expiry time is looked up immediately.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 Args = list[bytes]
 Generator = Callable[["Draw"], list[Args]]
 
-# Keys lie over all slots, so that commands over several of them cross shards; those with a tag
-# share a slot.
+# The keys are spread over the slots, so that multi-key commands cross shards. TAGGED_KEYS share one
+# slot.
 PLAIN_KEYS = [b"a", b"b", b"c", b"k1", b"k2", b"key:3"]
 TAGGED_KEYS = [b"{x}1", b"{x}2", b"{x}3", b"x", b"a{x}b{y}"]
 ODD_KEYS = [b"", b"{}", b"{}a", b"{", b"\x00\xff\r\n", b"with space", b"k" * 120, b"*", b"[a]"]
@@ -43,16 +43,16 @@ WORDS = [
     *(b"NX", b"XX", b"GT", b"LT", b"GET", b"EX", b"PX", b"EXAT", b"PXAT", b"KEEPTTL", b"PERSIST"),
     *(b"MATCH", b"COUNT", b"TYPE", b"REPLACE", b"DB", b"LEN", b"IDX", b"SYNC", b"ASYNC", b"foo"),
 ]
-# Absolute times far ahead (2100 and later), in seconds; a thousand times that in milliseconds.
+# Unix times in 2100 or later, in seconds.
 FUTURE_SECONDS = [b"4102444800", b"4102444801", b"5000000000", b"33177117420"]
 PAST_SECONDS = [b"1", b"1000", b"1500000000"]
 FAR_SECONDS = [b"100000", b"100001", b"5000000"]
-# Timeouts of blocking commands in seconds: a moment, or refused.
+# Timeouts for blocking commands, in seconds: very short, or invalid.
 TIMEOUTS = [b"0.001"] * 12 + [
     *(b"-1", b"abc", b"", b"inf", b"-inf", b"nan", b"1e5000", b"1e20", b"-0.5", b" 1", b"1x"),
     *(b"9223372036854775807", b"9223372036854776", b"-1e30", b"1e-5000"),
 ]
-# Where the timeout of a blocking command stands.
+# The index of each blocking command's timeout argument.
 TIMEOUT_AT = {
     b"BLPOP": -1,
     b"BRPOP": -1,
@@ -68,7 +68,7 @@ INLINE_SAFE = re.compile(rb"[A-Za-z0-9_{}:.\-]+")
 
 
 class Exact(list[bytes]):
-    """The arguments of a command that is not spoilt, because later replies depend on it."""
+    """Args that must not be corrupted on purpose, because later replies depend on them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ class Command:
 
 
 class Draw(random.Random):
-    """A seeded source of everything a grammar may choose."""
+    """A seeded RNG with methods that draw keys, values and other args."""
 
     def chance(self, probability: float) -> bool:
         return self.random() < probability
@@ -106,7 +106,7 @@ class Draw(random.Random):
         return self.choice(TAGGED_KEYS if kind < 0.85 else ODD_KEYS)
 
     def keys(self, most: int = 5) -> Args:
-        """Several keys: of one slot, or of any; repeated ones are wanted."""
+        """Draw up to `most` keys, sometimes all in one slot. Duplicates are deliberate."""
         count = self.randint(1, most)
         if self.chance(0.3):
             return [self.choice(TAGGED_KEYS) for _ in range(count)]
@@ -124,14 +124,14 @@ class Draw(random.Random):
             return self.choice(BAD_INTEGERS)
         if kind < 0.97:
             return self.randbytes(self.choice([1, 12, 43, 44, 45, 60]))
-        # Around 64 KiB values leave the ordinary path of the server.
+        # Values of about 64 KiB or more take a different code path in the server.
         return bytes([self.randrange(256)]) * self.choice([700, 5000, 32768, 65535, 65536, 70001])
 
     def integer(self) -> bytes:
         return self.choice(INTEGERS) if self.chance(0.85) else self.choice(BAD_INTEGERS)
 
     def small(self) -> bytes:
-        """An index or count into small values."""
+        """Draw an index or count, usually a small one."""
         if self.chance(0.85):
             return b"%d" % self.randint(-8, 12)
         return self.integer()
@@ -145,7 +145,7 @@ class Draw(random.Random):
         return self.choice([b"2", b"15", b"16", b"-1", b"abc", b"", b"99999999999", b"+1", b"01"])
 
     def expiry(self, *, milliseconds: bool, absolute: bool) -> bytes:
-        """A time for an expiry; one in five is a wrong or an extreme one."""
+        """Draw an expiry time. One in five is invalid or extreme."""
         if self.chance(0.2):
             return self.choice(
                 [
@@ -173,7 +173,7 @@ class Draw(random.Random):
         return [word, when] if self.chance(0.97) else [word]
 
     def cased(self, word: bytes) -> bytes:
-        """A word in upper, lower or mixed case."""
+        """Return the uppercase `word` unchanged, in lowercase, or in mixed case."""
         kind = self.random()
         if kind < 0.6:
             return word
@@ -184,7 +184,7 @@ class Draw(random.Random):
         )
 
     def spoil(self, args: Args) -> Args:
-        """Make a likely mistake: too few, too many, or wrong arguments."""
+        """Return a copy of `args` with a mistake: too few, too many, or wrong arguments."""
         spoilt = list(args)
         kind = self.randrange(5)
         at = self.randrange(1, len(spoilt) + 1)
@@ -203,7 +203,7 @@ class Draw(random.Random):
 
 @dataclass
 class Family:
-    """The generators of one family, with how often each is drawn."""
+    """The command generators of one family, with their weights."""
 
     name: str
     weight: float
@@ -225,9 +225,9 @@ class Family:
 
 
 def is_beyond_int(argument: bytes) -> bool:
-    """Whether it is a number that is no C int.
+    """Return whether `argument` is an integer that does not fit in a C int.
 
-    Redis 7.2 takes the low half of such an index of LSET, and overwrites some other element.
+    Redis 7.2 truncates such an LSET index to 32 bits, and overwrites the wrong element.
     """
     return re.fullmatch(rb"-?\d{10,19}", argument) is not None and not (
         -(1 << 31) <= int(argument) < 1 << 31
@@ -235,19 +235,24 @@ def is_beyond_int(argument: bytes) -> bool:
 
 
 def is_unfit(args: tuple[bytes, ...]) -> bool:
-    """True when replies could differ for reasons that aren't to be found out.
+    """Return whether a command must not be sent, because it cannot be compared reliably.
 
-    An expiry so near, or a comparison of relative times so close, that the answer depends on the
-    millisecond; a sleep, a pause, or a command that might wait; a NUL in a client name, which Redis
-    7.2 no longer refuses, or in a directive, which ends there; all that is known of a client;
-    something else that chance takes away; more elements than memory could hold.
+    This covers:
+
+    - near expiry times, and GT or LT with close relative times, which depend on timing;
+    - sleeps, pauses, and commands that might block for long;
+    - a NUL in a client name, which Redis 7.2 accepts, or in a directive, which it truncates;
+    - CLIENT LIST without a filter;
+    - SPOP of some of a set's members, and SORT in hash table order;
+    - an LSET index that does not fit in a C int;
+    - counts that would exhaust memory.
     """
     name = args[0].upper()
     upper = [arg.upper() for arg in args]
     if name in (b"SPOP", b"SRANDMEMBER") and len(args) > 1:
         return _is_unfit_chance(name, args)
     if name == b"XAUTOCLAIM" and b"COUNT" in upper and any(len(arg) > 9 for arg in args[7:]):
-        return True  # Redis tries to allocate as much
+        return True  # Redis tries to allocate memory for that many entries
     if name == b"DEBUG" and len(args) > 2 and upper[1] == b"SLEEP":
         return args[2] not in (b"0", b"0.0", b"0.001")
     if name in (b"CLIENT", b"CONFIG", b"HELLO") and any(b"\0" in arg for arg in args):
@@ -270,7 +275,7 @@ def is_unfit(args: tuple[bytes, ...]) -> bool:
         return True
     if name == b"HRANDFIELD" and len(args) > 2 and re.fullmatch(rb"-\d{4,}", args[2]):
         return True
-    limits: list[tuple[int, int]] = []  # (index of the time, it is near below this)
+    limits: list[tuple[int, int]] = []  # (index of the TTL argument, smallest TTL allowed)
     if name in (b"PSETEX", b"PEXPIRE"):
         limits.append((2, 30_000))
     elif name in (b"SETEX", b"EXPIRE"):
@@ -284,7 +289,7 @@ def is_unfit(args: tuple[bytes, ...]) -> bool:
 
 
 def _keeps_order(words: list[bytes]) -> bool:
-    """Whether SORT has a pattern without `*`, and so shows the order of a hash table."""
+    """Return whether SORT has a BY pattern without `*`, and so may reply in hash table order."""
     patterns = [words[at + 1] for at, word in enumerate(words[:-1]) if word == b"BY"]
     return any(b"*" not in pattern for pattern in patterns)
 
@@ -292,7 +297,7 @@ def _keeps_order(words: list[bytes]) -> bool:
 def _is_unfit_chance(name: bytes, args: tuple[bytes, ...]) -> bool:
     if name == b"SRANDMEMBER":
         return len(args) > 2 and re.fullmatch(rb"-\d{4,}", args[2]) is not None
-    if args[1].startswith(b"pop:"):  # of which only the number of members shows later
+    if args[1].startswith(b"pop:"):  # the members of these keys are never compared
         return False
     counted = len(args) == 3 and re.fullmatch(rb"\d{1,19}", args[2]) is not None
     return len(args) == 2 or (counted and 0 < int(args[2]) < 100_000)
@@ -325,12 +330,13 @@ def _without_disputed_number(args: Args) -> Args:
 
 
 def finish(draw: Draw, args: Args, family: str = "") -> Command:
-    """Turn generated arguments into a command: spelling, mistakes, inline form."""
+    """Build a `Command` from args, randomly adding mistakes, changing case or making it inline."""
     if draw.chance(MISTAKE_CHANCE) and not isinstance(args, Exact):
         spoilt = draw.spoil(args)
         if not is_unfit(tuple(spoilt)):
             args = spoilt
     args = [draw.cased(args[0]), *_without_disputed_number(_without_invalid_range(args))[1:]]
-    short = sum(map(len, args)) < 1000  # a long line is a protocol error, or not, by chance
+    # Whether a long inline command is a protocol error depends on how it is split into reads.
+    short = sum(map(len, args)) < 1000
     inline = short and draw.chance(0.03) and all(map(INLINE_SAFE.fullmatch, args))
     return Command(tuple(args), inline, family)

@@ -1,7 +1,7 @@
-"""The grammar of concurrent programs: transactions, blocking commands, and what meets them.
+"""Generate concurrent programs of transactions, blocking commands and commands that affect them.
 
-Few keys, so that clients meet. Nothing is drawn whose answer depends on chance or on the clock, but
-timeouts of a moment, which are waited for. Each program comes from its seed alone.
+There are few keys, so that clients interact. No reply depends on randomness or on the clock, except
+for short timeouts, which the step waits for. The seed fully determines a program.
 """
 
 from __future__ import annotations
@@ -22,15 +22,16 @@ MOMENT = b"0.02"
 WRONG_KEY_CHANCE = 0.06
 PIPELINE_CHANCE = 0.1
 CLOSE_CHANCE = 0.03
-# Since 7.2 who is woken runs its command anew: before, it took the key that had become ready first,
-# passed over one of a wrong type, and XREADGROUP had errors of its own for a group that is gone.
+# Since Redis 7.2, a woken client runs its command again. Earlier versions served the key that
+# became ready first, skipped keys of the wrong type, and had different XREADGROUP errors for a
+# deleted group.
 SINCE_72 = {b"XREADGROUP", b"XGROUP", b"XREAD"}
 
 Idea = Callable[["Maker"], list[Args]]
 
 
 class Maker:
-    """Draws commands; remembers the last id of each stream, as ids must grow."""
+    """Draws args for commands. Keeps a counter for stream IDs, which must increase."""
 
     def __init__(self, draw: Draw, *, is_72: bool) -> None:
         self.draw = draw
@@ -45,7 +46,7 @@ class Maker:
         return [self.key(of) for _ in range(self.draw.randint(1, most))]
 
     def waits_for(self, of: list[bytes]) -> list[bytes]:
-        """The keys of a blocking command."""
+        """Draw the keys of a blocking command."""
         return self.keys(of, self.waits_for_max)
 
     def elements(self) -> list[bytes]:
@@ -252,7 +253,7 @@ def end(m: Maker) -> list[Args]:
 
 
 def whole(m: Maker) -> list[Args]:
-    """A transaction in one pipeline."""
+    """Draw a complete transaction, to be sent as one pipeline."""
     inside = [call for _ in range(m.draw.randint(1, 4)) for call in inner(m)]
     return [(b"MULTI",), *inside, (m.draw.choice([b"EXEC"] * 9 + [b"DISCARD"]),)]
 
@@ -285,7 +286,7 @@ OTHERS: list[Idea] = [group, key_change, key_change, server_change, client_chang
 
 
 def inner(m: Maker) -> list[Args]:
-    """A command as it may stand in a transaction."""
+    """Draw a command to queue in a transaction."""
     ideas = m.draw.choice([CHANGES, CHANGES, CHANGES, BLOCKS, OTHERS])
     return m.draw.choice(ideas)(m)
 
@@ -308,7 +309,7 @@ def other(m: Maker) -> list[Args]:
     return m.draw.choice(OTHERS)(m)
 
 
-# What a program is about: how likely each kind of command is.
+# For each theme of program, the weight of each kind of command.
 THEMES: dict[str, dict[Idea, float]] = {
     "blocking": {change: 45, block: 40, other: 15, mistake: 2},
     "transactions": {change: 35, other: 15, whole: 15, control: 33, mistake: 2},
@@ -317,7 +318,7 @@ THEMES: dict[str, dict[Idea, float]] = {
 
 
 def momentary(commands: list[Args]) -> list[Args]:
-    """The blocking command with a timeout that is waited for."""
+    """Give the blocking command in `commands` a timeout of 20 ms."""
     args = list(commands[0])
     if args[0] in (b"XREAD", b"XREADGROUP"):
         args[args.index(b"BLOCK") + 1] = b"20"
@@ -329,7 +330,7 @@ def momentary(commands: list[Args]) -> list[Args]:
 
 
 def program(seed: str, length: int, theme: str, *, is_72: bool) -> list[Step]:
-    """The program of a seed, about one of THEMES."""
+    """Generate a program of `length` steps from a seed. `theme` is a key of `THEMES`."""
     ideas, weights = zip(*THEMES[theme].items(), strict=True)
     draw = Draw(seed)
     maker = Maker(draw, is_72=is_72)

@@ -1,12 +1,12 @@
-"""Send the same bytes to our server and to the oracle, and compare the raw replies.
+"""Send the same bytes to our server and to the oracle (redis-server), and compare the raw replies.
 
-A case is a list of steps made from a seed alone. A step sends a pipeline over one of two
-connections, cut into writes as its `cuts` seed says, and reads all its replies before the next
-step, so that what each server answers is determined by the case. On a difference the case is
-shrunk, and printed so that it can be pasted into test_reproductions.py.
+A case is a list of steps, generated from a seed. A step sends a pipeline on one of two connections,
+possibly split into several writes. It reads all the replies before the next step starts, so the run
+is deterministic. A case that shows a difference is shrunk, and printed as a test to paste into
+test_reproductions.py.
 
-A machine that keeps accounts also asks both servers after each command how many lookups have hit
-and missed, how many keys have expired and how many there are, and compares what has changed.
+With `accounts`, the machine also reads both servers' counters after each command, and compares how
+they changed. See `Account`.
 """
 
 from __future__ import annotations
@@ -71,40 +71,42 @@ DEFAULTS = {
     for name, values in directives.items()
 }
 CONNECTIONS = 2
-# For a redis-server that ends to be gone: while it writes what it crashed of, it takes connections.
+# How long to wait for a crashed redis-server to exit. Connections to it still succeed while it
+# writes its crash report.
 ORACLE_END_SECONDS = 10.0
-CRASH_LINES = 40  # of the report of a crash: the signal and the stack
-EXPIRED_SHARE = 0.15  # of the steps of a case before which some keys expire
-# What a key is given that shall expire. Redis 7.0 reads the clock twice, and deletes a key at once
-# whose time is up by the second look, as one millisecond may well be.
+CRASH_LINES = 40  # lines to show of a crash report, enough for the signal and the stack trace
+EXPIRED_SHARE = 0.15  # probability of expiring some keys before a step
+# The TTL of keys that are meant to expire. One millisecond is too short: Redis 7.0 reads the clock
+# twice, and deletes the key immediately if it has expired by the second reading.
 EXPIRED_TERM_MS = 4
-EXPIRED_PAUSE_MS = EXPIRED_TERM_MS + 4  # until both servers must see that it has expired
-OWN_SHARE = 0.8  # of a case that is about one family; the rest is of all
-CASE_COMMANDS = 250  # commands of one case: enough to meet each other, few enough to shrink
+EXPIRED_PAUSE_MS = EXPIRED_TERM_MS + 4  # after this, the key has expired on both servers
+OWN_SHARE = 0.8  # in a case that targets one family, the share of commands forced to be from it
+CASE_COMMANDS = 250  # per case: enough for commands to interact, few enough to shrink
 REPLY_SECONDS = 8.0
-# Replies awaited while a case is shrunk: what hangs would make each trial that slow.
+# A shorter reply timeout for shrinking, where a hang would cost the full timeout in every trial.
 SHRINK_REPLY_SECONDS = 1.0
 SHRINK_SECONDS = 40.0
-END_SECONDS = 1.0  # for a connection to be closed after the last reply
-# What a machine that keeps accounts sends after each command.
+END_SECONDS = 1.0  # time allowed for a connection to close after the last reply
+# Sent after each command to read the counters, if `accounts` is set.
 PROBE_COMMANDS = ((b"INFO", b"stats", b"persistence"), (b"DBSIZE",))
 PROBE = b"".join(encode(*command) for command in PROBE_COMMANDS)
 PROBE_REPLIES = len(PROBE_COMMANDS)
-# A consumer that comes to a group counts as a change since Redis 7.2.
+# Since Redis 7.2, creating a consumer increments the dirty counter.
 CHANGES_SINCE_72 = {b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM"}
 AS_72 = ("--redis-version", "7.2.6")
-# A pipeline that may end the connection is sent at once and fits into one read of the server:
-# bytes left unread would turn its last replies into a reset.
+# A pipeline with QUIT must be sent in one write and fit in one read by the server. Closing with
+# unread input would reset the connection and lose the last replies.
 ONE_READ = 8_000
 MULTI_CHANCE = 0.15
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A pipeline over one connection.
+    """A pipeline sent on one connection.
 
-    `cuts` seeds where the bytes are cut into writes (0: one write). After the replies the machine
-    waits `pause_ms`, for expiries. A step that iterates is a whole SCAN with these options.
+    `cuts` is the seed for splitting the bytes into writes, or 0 for a single write. After the
+    replies, the machine sleeps for `pause_ms` to let keys expire. If `iterate` is set, the only
+    command is a SCAN without a cursor, which is run as a full iteration.
     """
 
     connection: int
@@ -132,7 +134,7 @@ class Difference:
 
 
 class Account(NamedTuple):
-    """What a server counts beside its replies."""
+    """A server's counters: keyspace hits and misses, expired keys, dirty count and DBSIZE."""
 
     hits: int = 0
     misses: int = 0
@@ -142,7 +144,7 @@ class Account(NamedTuple):
 
     @classmethod
     def of(cls, stats: bytes, size: bytes) -> Account:
-        """What the replies to PROBE say."""
+        """Parse the INFO and DBSIZE replies to `PROBE`."""
         fields = dict(line.split(b":", 1) for line in stats.split(b"\r\n") if b":" in line)
         names = (
             *(b"keyspace_hits", b"keyspace_misses", b"expired_keys"),
@@ -161,7 +163,7 @@ class Account(NamedTuple):
 
 
 class OracleEndedError(Exception):
-    """The oracle crashed, which leaves nothing to compare with; another one runs by now."""
+    """The oracle crashed or hung, so the case cannot be compared. It has been restarted."""
 
 
 def shown(data: bytes, most: int = 400) -> str:
@@ -184,10 +186,10 @@ def steps(
     mostly: Family | None = None,
     expired: bool = False,
 ) -> list[Step]:
-    """The case of a seed: of all families by their weights, or mostly of one.
+    """Generate a case from a seed, using all families by weight, or mainly the family `mostly`.
 
-    With `expired`, keys that have expired are met often, which only a machine that keeps accounts
-    may do: without active expiry, each stays until a command comes to it.
+    With `expired`, commands often access expired keys. This needs a machine with `accounts`, which
+    disables active expiry, so that each expired key stays until a command accesses it.
     """
     draw = Draw(seed)
     case: list[Step] = []
@@ -195,7 +197,7 @@ def steps(
     while made < commands:
         if expired and draw.chance(EXPIRED_SHARE):
             case.append(_expire_some(draw, mostly))
-        # What the accounts are asked by would be queued.
+        # No transactions with `expired`, because MULTI would queue the PROBE commands.
         for step in _draw_steps(draw, mostly, multi=0.0 if expired else MULTI_CHANCE):
             case.append(step)
             made += len(step.commands)
@@ -203,7 +205,7 @@ def steps(
 
 
 def count_of_families(case: Sequence[Step]) -> Counter[str]:
-    """How many commands of a case are of each family."""
+    """Count the commands of a case by family."""
     return Counter(command.family for step in case for command in step.commands)
 
 
@@ -226,8 +228,8 @@ def _draw_steps(draw: Draw, mostly: Family | None, multi: float) -> Iterator[Ste
         commands = [command for command in commands if not _may_end(command)]
         ends = False
     cuts = draw.randrange(1, 1 << 30) if draw.chance(0.4) and not ends else 0
-    # Redis 7.2 leaves a failed HELLO ... AUTH unanswered while earlier replies of the pipeline
-    # wait to be written. That is no behaviour to copy, so it is sent alone.
+    # Redis 7.2 does not reply to a failed HELLO ... AUTH while earlier replies of the pipeline are
+    # still unwritten. We do not copy that bug, so such a HELLO is sent on its own.
     for command in filter(_goes_alone, commands):
         yield Step(connection, (command,))
     together = [command for command in commands if not _goes_alone(command)]
@@ -238,7 +240,7 @@ def _draw_steps(draw: Draw, mostly: Family | None, multi: float) -> Iterator[Ste
 
 
 def _is_new(command: Command) -> bool:
-    """Whether it is refused before it runs by Redis 7.0, but not by 7.2."""
+    """Return whether Redis 7.0 may refuse to queue the command in a MULTI, unlike Redis 7.2."""
     words = [arg.upper() for arg in command.args]
     return (
         words[:2] in ([b"CLIENT", b"SETINFO"], [b"CLIENT", b"NO-TOUCH"], [b"COMMAND", b"GETKEYS"])
@@ -248,15 +250,15 @@ def _is_new(command: Command) -> bool:
 
 
 def _inside_multi(draw: Draw, commands: list[Command]) -> list[Command]:
-    """The commands, a stretch of them between MULTI and EXEC; maybe with a key watched before."""
+    """Wrap a random range of the commands in a transaction, sometimes with a WATCH before it."""
     first = draw.randint(0, len(commands))
     last = draw.randint(first, len(commands))
     if last < len(commands) and commands[last].name == b"XADD" and b"*" in commands[last].args:
         last += 1  # if the XADD before it is discarded, its ID comes from the clock
     watch = [Command((b"WATCH", *draw.keys()))] if draw.chance(0.3) else []
-    # What Redis 7.0 refuses and 7.2 does not would make EXEC fail in one of them only.
+    # A command that only Redis 7.0 refuses to queue would abort EXEC on just one server.
     between = [command for command in commands[first:last] if not _is_new(command)]
-    if watch and draw.chance(0.5):  # in vain, if what follows changes the key
+    if watch and draw.chance(0.5):  # run one command after WATCH; it may change a watched key
         watch += [between.pop(0)] if between else []
     end = Command((b"DISCARD",) if draw.chance(0.1) else (b"EXEC",))
     return [*commands[:first], *watch, Command((b"MULTI",)), *between, end, *commands[last:]]
@@ -271,8 +273,8 @@ def _draw_idea(draw: Draw, mostly: Family | None) -> list[Command]:
         command = finish(draw, args, family.name)
         commands.append(command)
         if command.name == b"HELLO" and b"SETNAME" in (arg.upper() for arg in command.args):
-            # Redis 7.0 may set the name and then refuse the rest, 7.2 doesn't; the name that
-            # CLIENT GETNAME shows later must not depend on it.
+            # Redis 7.0 may set the name and then reject the other options, unlike 7.2. Overwrite
+            # the name, so that a later CLIENT GETNAME does not show the difference.
             commands.append(AFTER_HELLO)
     return commands
 
@@ -286,19 +288,22 @@ def _goes_alone(command: Command) -> bool:
 
 
 def _greets(command: Command) -> bool:
-    """Whether a HELLO has options; after one with a name comes AFTER_HELLO, at once."""
+    """Return whether the command is a HELLO with AUTH or SETNAME."""
     return command.name == b"HELLO" and bool(
         {b"AUTH", b"SETNAME"} & {arg.upper() for arg in command.args}
     )
 
 
 def _sets_limits(command: Command) -> bool:
-    """What CONFIG SET changes holds after its reply, not for what is sent along with it."""
+    """Return whether the command is a CONFIG call on a listpack limit, which is sent on its own.
+
+    A new limit applies once CONFIG SET has replied, not to commands pipelined with it.
+    """
     return command.name == b"CONFIG" and any(b"-listpack-" in arg for arg in command.args)
 
 
 def _expire_some(draw: Draw, mostly: Family | None) -> Step:
-    """Let some of the keys that commands are about expire; none is looked at before it has."""
+    """Return a step that gives some commonly used keys a short TTL and waits for it to pass."""
     families = FAMILIES if mostly is None else [mostly, STRINGS]
     keys = {
         args[1]
@@ -312,9 +317,9 @@ def _expire_some(draw: Draw, mostly: Family | None) -> Step:
 
 
 def _expiring(draw: Draw, connection: int) -> Iterator[Step]:
-    """A key that really expires: nothing else runs until both servers must see it gone.
+    """Yield steps that give a key a short TTL, wait until it has expired, and then access it.
 
-    It is asked for by EXISTS last, so that it is not left to when active expiry comes round.
+    The final EXISTS removes the key, so that later replies do not depend on active expiry.
     """
     key = draw.key()
     setters = [
@@ -361,24 +366,24 @@ class Machine:
         self.oracle = oracle
         self.resp = resp
         self.oracle_is_72 = oracle_is_72
-        self.exact = exact  # no difference is allowed: shows that the machine can find one
-        self.accounts = accounts  # compares them after each command, without active expiry
+        self.exact = exact  # skip the normalizers, to test that the machine finds differences
+        self.accounts = accounts  # compare counters after each command, with active expiry off
         self.reply_seconds = REPLY_SECONDS
         self._longest_step_ms = 0  # in the current case
         self._last: dict[Server, Account] = {}
         self._connections: dict[int, tuple[RespClient, RespClient]] = {}
 
     def run(self, case: Sequence[Step]) -> Difference | None:
-        """The first difference of a case, from empty servers; None when there is none.
+        """Flush both servers, run the case, and return the first difference or None.
 
-        Raises OracleEndedError, with the end of its log, when redis-server crashes in it.
+        Raise OracleEndedError, with the crash report, if redis-server crashes or hangs.
         """
         try:
             self._reset()
             for index, step in enumerate(case):
                 difference = self._iterate(index, step) if step.iterate else self._run(index, step)
                 if difference is not None:
-                    # Of an oracle that still answers, no end is awaited.
+                    # Check for a crash only if the oracle did not reply, since the check is slow.
                     if difference.oracle.startswith(b"("):
                         self._replace_ended_oracle(shown_args(difference.command))
                     return difference
@@ -393,7 +398,10 @@ class Machine:
         return None
 
     def _replace_ended_oracle(self, meanwhile: str) -> None:
-        """Raise OracleEndedError if the oracle has ended or hangs, after starting it anew."""
+        """If the oracle has exited or hangs, restart it and raise OracleEndedError.
+
+        `meanwhile` describes the last command or error, for the message.
+        """
         ended = self.oracle.ends_within(ORACLE_END_SECONDS)
         if not ended and self.oracle.answers(2.0):
             return
@@ -403,7 +411,7 @@ class Machine:
         raise OracleEndedError(text)
 
     def renew_oracle(self) -> None:
-        """Go on with another redis-server, which cannot have spoilt its memory yet."""
+        """Restart the oracle, to rule out memory corruption from earlier cases."""
         self.close()
         if not self.oracle.ended:
             os.kill(self.oracle.pid, signal.SIGKILL)
@@ -449,7 +457,10 @@ class Machine:
     def _change(
         self, server: Server, probed: Sequence[bytes], command: Command | None = None
     ) -> bytes:
-        """How a server's account has changed since the last look, by the replies to PROBE."""
+        """Format the changes in a server's counters since the last probe.
+
+        `probed` holds the replies to `PROBE`, and `command` is the command that preceded it.
+        """
         account = Account.of(*probed)
         change = account.since(self._last.get(server, account))
         self._last[server] = account
@@ -464,20 +475,23 @@ class Machine:
         return command.name == b"XREADGROUP" and self.ours.configuration.extra != AS_72
 
     def _spoils_accounts(self, command: Command) -> bool:
-        """Whether it would meet keys by chance, or let them expire by themselves."""
+        """Return whether the command would disturb the counters that `accounts` compares.
+
+        Such a command accesses random keys, or may enable active expiry.
+        """
         if not self.accounts:
             return False
         words = [word.upper() for word in command.args[:2]]
         return command.name in (b"RANDOMKEY", b"SCAN") or words == [b"DEBUG", b"SET-ACTIVE-EXPIRE"]
 
     def _knows(self, server: Server, directive: bytes) -> bool:
-        """Redis 7.0 lacks some directives, which don't matter to it then."""
+        """Return whether `server` has this directive. Redis 7.0 lacks the set listpack limits."""
         return server is self.ours or self.oracle_is_72 or directive not in LIMITS_SINCE_72
 
     def _run(self, index: int, step: Step) -> Difference | None:
         ours, oracle = self._pair(step.connection)
         commands = [command for command in step.commands if not self._spoils_accounts(command)]
-        # What is sent, with the replies awaited: those of the probes, too.
+        # For each command, the bytes to send and the number of replies, including the probe's.
         sent = [(command.encoded(), 1) for command in commands]
         if self.accounts:
             sent = [
@@ -511,7 +525,7 @@ class Machine:
             if at >= len(expected):
                 break
             if replies > 1 and at + replies <= min(len(got), len(expected)):
-                # What only a newer Redis knows, the oracle refuses without a look at any key.
+                # The oracle rejects syntax that is too new for it without looking up any key.
                 alike = mine.startswith(b"-") == theirs.startswith(b"-")
                 mine = self._change(self.ours, got[at + 1 : at + replies], command)
                 theirs = self._change(self.oracle, expected[at + 1 : at + replies], command)
@@ -520,7 +534,7 @@ class Machine:
             at += replies
         if any(_may_end(command) for command in step.commands):
             for client in (ours, oracle):
-                client.read_available(1, END_SECONDS)  # the end may come after the last reply
+                client.read_available(1, END_SECONDS)  # the close may lag behind the last reply
         if ours.closed != oracle.closed:
             state = [b"(closes)" if one.closed else b"(stays open)" for one in (ours, oracle)]
             return Difference(index, step.commands[-1], *state)
@@ -531,7 +545,7 @@ class Machine:
     def _first_inside(
         self, index: int, queued: Sequence[Command], mine: bytes, theirs: bytes
     ) -> Difference | None:
-        """The first command of an EXEC whose reply differs."""
+        """Compare two EXEC replies, and return the first difference among the queued commands."""
         if mine == theirs:
             return None
         arrays = mine.startswith(b"*") and theirs.startswith(b"*")
@@ -544,7 +558,7 @@ class Machine:
         return None
 
     def _read(self, client: RespClient, count: int) -> tuple[list[bytes], bytes]:
-        """Replies, and what there is instead of the first missing one."""
+        """Read up to `count` replies. Also return a placeholder that says why any are missing."""
         try:
             replies = client.read_available(count, self.reply_seconds)
         except MalformedReplyError as error:
@@ -554,7 +568,7 @@ class Machine:
             return replies, b""
         if client.closed:
             return replies, b"(closed) " + client.splitter.rest
-        # It can't be used again: a late reply would be taken for that of another command.
+        # Abandon the connection: a late reply would be mistaken for another command's.
         client.closed = True
         return replies, b"(no reply in time) " + client.splitter.rest
 
@@ -563,7 +577,7 @@ class Machine:
         return not self.exact and equal(exchange, oracle_is_72=self.oracle_is_72)
 
     def _iterate(self, index: int, step: Step) -> Difference | None:
-        """Compare the keys that a full iteration finds; both ends must come to cursor 0."""
+        """Run a full SCAN iteration on both servers, and compare the keys that they return."""
         ours, oracle = self._pair(step.connection)
         command = step.commands[0]
         found = [_full_scan(client, command.args[1:]) for client in (ours, oracle)]
@@ -582,7 +596,7 @@ class Machine:
 
 
 def crash_report(oracle: Server) -> str:
-    """What its log tells of its last crash: the signal, the stack and the command."""
+    """Return the signal, stack trace and command of the last crash in the oracle's log."""
     lines = oracle.log(1000).splitlines()
     starts = [at for at, line in enumerate(lines) if "BUG REPORT START" in line]
     report = lines[starts[-1] if starts else -CRASH_LINES :]
@@ -610,7 +624,7 @@ def _full_scan(client: RespClient, options: Sequence[bytes]) -> bytes:
 
 
 def cut_points(length: int, seed: int) -> list[int]:
-    """Where bytes are cut into writes: a few places, or sometimes between any two bytes."""
+    """Return the offsets at which to split `length` bytes into writes: a few, or sometimes all."""
     if not seed or length < 2:
         return []
     draw = random.Random(seed)
@@ -624,10 +638,10 @@ def cut_points(length: int, seed: int) -> list[int]:
 
 
 def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[Step]:
-    """The smallest case that still shows a difference of the same command.
+    """Shrink a case while it still shows a difference in the same command.
 
-    The oracle's reply to it must stay of its type, lest what keeps known differences away, as a
-    command in front of SORT does, is left out and one of these is found instead.
+    The oracle's reply must also keep its RESP type. Otherwise shrinking could drop a workaround,
+    such as the HSCAN before SORT, and end up with a known difference instead.
     """
     machine.reply_seconds = SHRINK_REPLY_SECONDS
 
@@ -654,7 +668,7 @@ def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[
 
     try:
         if not fails(regroup(units)):
-            return list(case[: found.step + 1])  # not the same again: show it all
+            return list(case[: found.step + 1])  # not reproducible, so show every step
         small = regroup(shrink(units, lambda kept: fails(regroup(kept)), seconds=SHRINK_SECONDS))
         for simpler in (_uncut, _unpaused, _one_connection):
             trial = [simpler(step) for step in small]
@@ -695,7 +709,7 @@ def _shorter_arguments(case: list[Step], fails: Callable[[Sequence[Step]], bool]
 
 
 def reproduction(seed: str, resp: int, case: Sequence[Step], difference: Difference) -> str:
-    """A test to paste into test_reproductions.py."""
+    """Format a failing case as a test to paste into test_reproductions.py."""
     lines = [
         f"seed {seed!r}: {difference}",
         "",

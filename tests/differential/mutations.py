@@ -1,6 +1,6 @@
-"""Valid calls with a few words dropped, repeated or replaced: they reach every parser's errors.
+"""Generate calls from valid templates, and drop, repeat or replace args to reach parser errors.
 
-Replies and events of these templates do not depend on the clock, on chance or on hash order.
+The replies and events of these templates do not depend on the clock, randomness or hash order.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ def maybe(rng: Random, *words: Word) -> Call:
 
 
 def damaged(rng: Random, call: Call) -> Call:
-    """Sometimes with an argument added, replaced or missing, but within the command's arity."""
+    """Return the call, sometimes with an arg added, replaced or dropped, but with a valid arity."""
     arity = TABLE.table[str(call[0])].arity
     at = rng.randrange(2, len(call) + 1)
     changed = [*call[:at], *maybe(rng, *JUNK), *call[at + rng.randrange(2) :]]

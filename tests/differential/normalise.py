@@ -1,11 +1,12 @@
-"""Every difference that replies of ours may have from the oracle's, each with its reason.
+"""The allowed differences between our replies and the oracle's, each with its reason.
 
-This is the one file in which a difference is allowed. A normaliser is looked at only when the
-raw replies differ. It is given the exchange and returns both replies reduced to what must be
-equal, or None when it doesn't concern this exchange. What it returns is compared again, by the
-remaining normalisers too.
+The machine tolerates no difference that is not listed here. Normalizers run only when the raw
+replies differ. Each takes an `Exchange`, and returns both replies reduced to the parts that must be
+equal, or None if it does not apply. The reduced replies are compared again, and are passed on to
+the remaining normalizers if they still differ.
 
-`since_72` marks what Redis 7.2 changed: it is off when SHARDIS_ORACLE names a 7.2 server.
+`since_72` marks a behavior that changed in Redis 7.2. Such a normalizer is skipped when the oracle
+is Redis 7.2.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ Pair = tuple[bytes, bytes]
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """One command, and what both servers answered."""
+    """One command, with the replies of both servers."""
 
     args: tuple[bytes, ...]
     ours: bytes
     oracle: bytes
-    lag_ms: int = 0  # the most by which one server can have been behind the other so far
+    lag_ms: int = 0  # upper bound on the delay between the two servers in this case so far
 
     @property
     def name(self) -> bytes:
@@ -53,7 +54,7 @@ NORMALISERS: list[Normaliser] = []
 def normaliser(
     reason: str, *, since_72: bool = False
 ) -> Callable[[Callable[[Exchange], Pair | None]], Callable[[Exchange], Pair | None]]:
-    """Declare the decorated function as the normaliser of its name."""
+    """Register the decorated function in `NORMALISERS`."""
 
     def declare(function: Callable[[Exchange], Pair | None]) -> Callable[[Exchange], Pair | None]:
         NORMALISERS.append(Normaliser(function.__name__, reason, function, since_72))
@@ -63,7 +64,7 @@ def normaliser(
 
 
 def equal(exchange: Exchange, *, oracle_is_72: bool) -> bool:
-    """Whether the replies are the same, apart from allowed differences."""
+    """Return whether the two replies are equal, apart from allowed differences."""
     ours, oracle = exchange.ours, exchange.oracle
     for one in NORMALISERS:
         if ours == oracle:
@@ -73,7 +74,7 @@ def equal(exchange: Exchange, *, oracle_is_72: bool) -> bool:
         try:
             result = one.apply(Exchange(exchange.args, ours, oracle, exchange.lag_ms))
         except (MalformedReplyError, ValueError, IndexError):
-            continue  # not of the shape it is about, which is a difference
+            continue  # the reply does not have the shape that this normalizer expects
         if result is not None:
             ours, oracle = result
     return ours == oracle
@@ -87,7 +88,7 @@ def is_integer(raw: bytes) -> bool:
     return raw[:1] == b":"
 
 
-# --- Chance -------------------------------------------------------------------------------------
+# --- Randomness ---------------------------------------------------------------------------------
 
 
 @normaliser("which key is drawn is up to chance; that there is none is compared")
@@ -168,7 +169,7 @@ def scan_of_scores(exchange: Exchange) -> Pair | None:
 
 
 def sorted_pairs(nodes: list[Node]) -> list[bytes]:
-    """Fields and values by turns, as raw pairs in an order of their own."""
+    """Group alternating fields and values into pairs, and return the encoded pairs, sorted."""
     return sorted(a.dump() + b.dump() for a, b in zip(nodes[::2], nodes[1::2], strict=True))
 
 
@@ -238,7 +239,7 @@ def set_scan_step(exchange: Exchange) -> Pair | None:
 
 
 def scans_all(args: tuple[bytes, ...]) -> bool:
-    """Whether the last COUNT is larger than any collection here."""
+    """Return whether the last COUNT option is larger than any collection in these tests."""
     counts = [args[at + 1] for at, arg in enumerate(args[:-1]) if arg.upper() == b"COUNT"]
     return bool(counts) and len(counts[-1]) > 4
 
@@ -268,7 +269,7 @@ def relative_time(exchange: Exchange) -> Pair | None:
         return None
     ours, oracle = int(exchange.ours[1:]), int(exchange.oracle[1:])
     lag = exchange.lag_ms if exchange.name.startswith(b"P") else exchange.lag_ms // 1000 + 1
-    # -1 and -2 (no expiry, no key) are answers of their own.
+    # -1 (no TTL) and -2 (no key) must match exactly.
     if min(ours, oracle) < 0 or abs(ours - oracle) > max(tolerance, lag):
         return None
     return b"near", b"near"
@@ -288,7 +289,7 @@ def idle_time(exchange: Exchange) -> Pair | None:
     return both(exchange, lambda raw: b"seconds" if is_integer(raw) and int(raw[1:]) >= 0 else raw)
 
 
-# --- Identity and inner figures ------------------------------------------------------------------
+# --- Identity and internal stats -----------------------------------------------------------------
 
 
 @normaliser("client ids are given in the order in which a server sees connections")
@@ -346,7 +347,7 @@ def copied_number(exchange: Exchange) -> Pair | None:
     return None
 
 
-# Sections that every server of this compatibility shows; ours has some more, others it lacks yet.
+# The INFO sections that both servers have. Other sections are ignored.
 INFO_SECTIONS = {b"Server", b"Clients", b"Memory", b"Stats", b"Replication", b"CPU", b"Keyspace"}
 
 
@@ -477,7 +478,7 @@ def equally_far(exchange: Exchange) -> Pair | None:
 
 @normaliser("7.2 writes doubles in their shortest form, 7.0 with 17 digits", since_72=True)
 def shortest_doubles(exchange: Exchange) -> Pair | None:
-    """Also what only 7.2 does to them: -0 becomes 0 in a listpack, distances are rounded."""
+    """Also allow that Redis 7.2 stores -0 as 0 in a listpack, and rounds distances."""
     if not exchange.name.startswith((b"Z", b"BZ", b"GEO")):
         return None
 
@@ -594,12 +595,12 @@ def set_encodings(exchange: Exchange) -> Pair | None:
 
 
 def mapped(node: Node) -> dict[bytes, Node]:
-    """A map of RESP3, or the array that is one in RESP2."""
+    """Convert a RESP3 map, or the equivalent RESP2 array, to a dict."""
     return {key.value: value for key, value in zip(node.value[::2], node.value[1::2], strict=True)}
 
 
 def with_values(node: Node, **changes: Node) -> Node:
-    """A map with some of its values replaced; names have underscores for dashes."""
+    """Return a copy of a map with some values replaced. Underscores in names stand for dashes."""
     shown = list(node.value)
     for at in range(0, len(shown) - 1, 2):
         name = shown[at].value.decode().replace("-", "_")
@@ -639,12 +640,12 @@ def set_scan_of_listpack(exchange: Exchange) -> Pair | None:
 
 
 NEAR = Node(":", b"0")
-STREAM_CLOCK_MS = 20_000  # a case takes less
+STREAM_CLOCK_MS = 20_000  # longer than any case takes
 
 
 @normaliser("consumers of groups exist since any call in 7.2, and keep two times", since_72=True)
 def consumers_without_entries(exchange: Exchange) -> Pair | None:
-    """In 7.0 a claim of nothing leaves no consumer, and `idle` is what `inactive` is now."""
+    """In Redis 7.0, claiming no entries creates no consumer, and `idle` means 7.2's `inactive`."""
     if exchange.name == b"XGROUP" and exchange.subcommand == b"CREATECONSUMER":
         return both(exchange, lambda raw: b"created or not" if is_integer(raw) else raw)
     if exchange.name != b"XINFO":
@@ -691,7 +692,7 @@ def stream_times(exchange: Exchange) -> Pair | None:
         return NEAR
 
     def of_items(node: Node, at: int) -> Node:
-        """An array of arrays that have a time at one place."""
+        """Collect and blank out the time at index `at` of each nested array."""
         return Node(
             "*",
             [

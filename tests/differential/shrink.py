@@ -1,4 +1,4 @@
-"""Make a failing list as short as it can be while it still fails."""
+"""Shrink a failing list of items to a minimal one that still fails."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ Item = TypeVar("Item")
 def shrink(
     items: Sequence[Item], fails: Callable[[list[Item]], bool], *, seconds: float = 30.0
 ) -> list[Item]:
-    """A part of `items`, in their order, that fails and (time allowing) no item of it can go.
+    """Return a failing subsequence of `items` from which no single item can be removed.
 
-    Removes runs of items, halving their length from half the list down to one; a length is
-    repeated as long as it removes anything. About n log n trials for a failure of few items,
-    n squared at worst. `items` itself must fail.
+    `fails(items)` must be true. If `seconds` run out, return the shortest failing list so far.
+
+    The search removes chunks of items, halving the chunk size from half the list down to one. It
+    repeats a size as long as that removes anything. This takes about n log n trials if the failure
+    needs few items, and n squared at worst.
     """
     kept = list(items)
     deadline = time.monotonic() + seconds
     length = max(1, len(kept) // 2)
     while True:
         removed = False
-        # From the end: what comes after the failure goes first, cheaply.
+        # Start at the end, where the items after the failure are cheap to remove.
         at = len(kept) - length
         while at > -length and time.monotonic() < deadline:
             start = max(at, 0)

@@ -1,7 +1,7 @@
-"""ACL against redis-server 7.2: the same scripts with several clients get the same bytes.
+"""Compare ACL with Redis 7.2, byte for byte, using scripted commands from several clients.
 
-Redis 7.0 has other texts for nearly all of it, so what 7.2 answers is recorded in tests/data; with
-a 7.2 oracle the record is checked, too. To write it anew after a change of the scripts:
+Redis 7.0 words nearly all of these replies differently, so 7.2's replies are recorded in
+tests/data. A 7.2 oracle also verifies the recording. After changing the scripts, regenerate it:
 
     SHARDIS_ORACLE=... python -m tests.differential.test_acl
 
@@ -24,7 +24,7 @@ from tests.support.servers import Configuration, Oracle, Server, Shardis
 
 Call = str | tuple[bytes | str, ...]
 Script = Sequence[tuple[int, Call]]
-# What two servers say of the same client, but for its state; and times and numbers of the log.
+# The parts of ACL LOG that vary between servers: most of the client info, times and entry IDs.
 CLIENT_LINE = re.compile(rb"\$\d+\r\nid=.* cmd=(\S+) user=(\S+) .*\r\n")
 LOG_VALUES = re.compile(
     rb"(age-seconds|entry-id|timestamp-created|timestamp-last-updated)\r\n(?:\$\d+\r\n|[:,])[\d.e-]+"
@@ -175,7 +175,7 @@ SCRIPTS: dict[str, Script] = {
         ("EVAL", "return redis.acl_check_cmd('SET', 'b', '1')", 0),
         ("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "b"), "ACL LOG",
     ),
-    # With several shards it is run more than once until all of its keys are known.
+    # With several shards, a script is retried until all of its keys are known.
     "scripts with several keys": alone(
         "ACL SETUSER u on nopass ~a* +@all -incrby", "AUTH u x",
         ("EVAL", "redis.call('INCR', KEYS[1]) redis.pcall('GET', 'b') redis.call('SET', 'a3', 1) "
@@ -207,7 +207,7 @@ SCRIPTS: dict[str, Script] = {
 
 
 class Stage:
-    """One server and the clients of a script."""
+    """One server, with the connections that a script of commands uses."""
 
     def __init__(self, server: Server, resp: int) -> None:
         self.server = server
@@ -216,7 +216,7 @@ class Stage:
 
     def client(self, number: int) -> RespClient:
         if number not in self.clients:
-            resp = self.resp if number == 0 else 2  # a password may be needed by now
+            resp = self.resp if number == 0 else 2  # HELLO might need a password by now
             self.clients[number] = self.server.client(resp=resp)
         return self.clients[number]
 
@@ -250,8 +250,8 @@ class Stage:
 
 
 def comparable(reply: bytes) -> bytes:
-    """A reply without times and numbers of clients and entries, which two servers never share."""
-    reply = re.sub(rb"(?<=\r\nid\r\n):\d+", b":n", without_modules(reply))  # of HELLO
+    """Remove times, IDs, versions and modules from a reply, since they vary between servers."""
+    reply = re.sub(rb"(?<=\r\nid\r\n):\d+", b":n", without_modules(reply))  # in HELLO's reply
     reply = re.sub(rb"(?<=\r\nversion\r\n)\$\d+\r\n7\.[24]\.\d+", b"7.2.n", reply)
     return CLIENT_LINE.sub(rb"(\2's client, which ran \1)", LOG_VALUES.sub(rb"\1", reply))
 
@@ -267,7 +267,7 @@ def play(server: Server, script: Script, resp: int) -> list[bytes]:
 
 @pytest.fixture(scope="module", params=[(1, 1), (3, 2)], ids=["1-shard", "3-shards"])
 def ours(request: pytest.FixtureRequest) -> Iterator[Shardis]:
-    """Servers of their own: what goes wrong here may leave a password."""
+    """A dedicated server, because a failing test may leave a password set."""
     shards, workers = request.param
     server = Shardis(Configuration(shards=shards, workers=workers))
     server.start()
@@ -307,7 +307,7 @@ def recorded() -> dict[str, list[bytes]]:
 
 
 def record() -> None:
-    """Write down what SHARDIS_ORACLE, a redis-server 7.2, answers."""
+    """Record the replies of SHARDIS_ORACLE, which must be Redis 7.2."""
     server = Oracle()
     server.start()
     assert is_72(server)

@@ -1,6 +1,6 @@
-"""Random rules and commands: ACL DRYRUN, and the command itself, are decided as by redis-server.
+"""With random ACL rules, ACL DRYRUN and real calls permit the same commands as Redis does.
 
-`ACL LIST` of the random users is compared, too, with a redis-server 7.2.
+If the oracle is Redis 7.2, ACL LIST is compared too.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ NOT_RUN = F.BLOCKING | F.ADMIN | F.NOSCRIPT
 
 
 class Fuzz:
-    """Users, and commands of which both servers say the same: Redis 7.0 knows some otherwise."""
+    """Draws ACL rules and calls. Skips commands that the oracle describes differently."""
 
     def __init__(self, ours: RespClient, theirs: RespClient, seed: int) -> None:
         self.random = Random(seed)
@@ -94,7 +94,7 @@ def all_of(client: RespClient, calls: list[list[str]]) -> list[bytes]:
 
 
 def verdict(reply: bytes, exact: bool) -> object:
-    """What a DRYRUN says; Redis 7.0 has other words around it."""
+    """Return an ACL DRYRUN reply. Unless `exact`, reduce it to the reason, for 7.0's wording."""
     found = None if exact else REASON.search(reply)
     return found.groups() if found else reply
 
@@ -127,7 +127,7 @@ def compare(servers: tuple[Shardis, Oracle], seed: int, users: int) -> None:
             found = [verdict(reply, exact) for reply in all_of(one, dry)]
             for (_, words), wanted, got in zip(calls, expected, found, strict=True):
                 if "2x" in words and b"+OK\r\n" not in (wanted, got):
-                    continue  # a count of keys that is no number: Redis tells of another key
+                    continue  # with a non-numeric numkeys, Redis names a different key
                 assert got == wanted, f"seed {seed}, user {number}: {words} with {rules}"
             run_them(ours, [
                 (words, wanted == b"+OK\r\n")
@@ -137,7 +137,7 @@ def compare(servers: tuple[Shardis, Oracle], seed: int, users: int) -> None:
 
 
 def run_them(ours: Shardis, calls: list[tuple[list[str], bool]], rules: list[str]) -> None:
-    """The commands themselves are refused when DRYRUN says so, and only then."""
+    """Run the commands, and check that exactly those that ACL DRYRUN denied get NOPERM."""
     with ours.client() as client:
         assert client.call("AUTH", "u", "") == b"+OK\r\n"
         for (words, permitted), reply in zip(

@@ -1,4 +1,4 @@
-"""A transaction that changes its own user or rights runs its later commands with the new ones."""
+"""If a transaction changes its own user or permissions, its later commands use the new ones."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CHANGES = {
 
 
 def outcome(port, user, change, a, b):
-    """EXEC's replies after the change, and the keys."""
+    """Run transactions that include `change`. Return their later replies and the keys' values."""
     script = "return redis.pcall('SET', ARGV[1], 'script')"
     later = [("SET", a, 1), ("SET", b, 2), ("INCR", a), ("MGET", a, b), ("PUBLISH", "c", "m")]
     with RespClient(port) as admin, RespClient(port) as client:

@@ -1,4 +1,4 @@
-"""Admin commands inside EXEC: their replies, and what the other clients see."""
+"""Admin commands inside a MULTI/EXEC block: their replies, and what other clients see."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ COMMANDS = [
 SLOW = {"FAILOVER", LOG, "BGSAVE"}
 SHOWN = re.compile(rb"^(?:role|master_port|master_link_status|master_failover_state):\S+", re.M)
 WRITERS = 4
-"""Enough that some are on another worker than the block's client."""
+"""Enough writers that some are on a different worker than the client that runs EXEC."""
 
 
 class WithFile:
@@ -56,7 +56,7 @@ class Theirs(WithFile, Oracle):
 
 
 class Side:
-    """One of the two servers, and its administrator."""
+    """One of the two servers, with an admin connection. `silent` is a port with no listener."""
 
     def __init__(self, server: Server, silent: int) -> None:
         self.server, self.silent = server, silent
@@ -85,13 +85,20 @@ class Side:
         self.admin.pipeline(map(self.words, lines))
 
     def stop_saving(self, saves: int) -> None:
-        """BGSAVE's reply depends on whether a save runs, so let the scheduled one end."""
+        """Disable the AOF, and wait until `saves` saves have finished and none is pending.
+
+        The reply to a later BGSAVE depends on whether a save is running.
+        """
         self.ask("CONFIG SET appendonly no")
         until(lambda: self.field("persistence", "rdb_saves") >= saves)
         until(lambda: not re.search(rb"(progress|scheduled):1", self.ask("INFO persistence")))
 
     def observe(self, lines: list[str], *, paused: bool, replica: bool) -> list[Any]:
-        """The block's replies, then what happens to writes sent before it (if paused) or after."""
+        """Run `lines` in a transaction. Return its replies, and the outcome of others' writes.
+
+        If `paused`, the writes are sent before the transaction, during a CLIENT PAUSE. Otherwise
+        they follow it. If `replica`, the server is made a replica first.
+        """
         saves = self.field("persistence", "rdb_saves") + 1 if "BGSAVE" in lines else 0
         with contextlib.ExitStack() as stack:
             if "FAILOVER" in lines and not replica:
@@ -129,7 +136,7 @@ def outcome(writer: RespClient, *, sent: bool) -> bytes:
 
 
 def comparable(lines: list[str], reply: bytes) -> Any:
-    """Without offsets, IDs and the step that the connection to the primary has reached."""
+    """Remove replication offsets, IDs and the handshake state from the EXEC reply to `lines`."""
     if not reply.startswith(b"*"):
         return reply
     found = []
@@ -174,7 +181,7 @@ def test_every_pair_with_paused_writers(sides: tuple[Side, Side]) -> None:
 
 
 def test_every_pair_among_data_commands(sides: tuple[Side, Side]) -> None:
-    """Nothing ends a pause of all commands, so these pauses are short."""
+    """The pauses are short, because no command can end a CLIENT PAUSE ALL early."""
     commands = ["CLIENT PAUSE 2 WRITE", "CLIENT PAUSE 2 ALL", *COMMANDS]
     for first, second in product(commands, repeat=2):
         if scaled({first, second} & SLOW, False) and not first.startswith("CLIENT PAUSE"):
@@ -201,7 +208,7 @@ def test_a_promotion_shows_in_the_rest_of_its_block(sides: tuple[Side, Side]) ->
 
 @contextlib.contextmanager
 def load(side: Side) -> Iterator[None]:
-    """Pipelined writes and expiring keys. No command may fail."""
+    """Send pipelined writes and short-lived keys in the background. No command may fail."""
     done = Event()
 
     def write(writer: RespClient) -> None:
@@ -255,7 +262,7 @@ def test_concurrent_blocks_take_turns(ours: Side) -> None:
 
 
 def test_a_block_that_had_to_wait_is_admitted_again(ours: Side) -> None:
-    """Whichever block runs first, no write may follow the demotion."""
+    """Whichever transaction runs first, no write may run after the server becomes a replica."""
     for _ in range(10):
         with ours.writer() as other:
             other.pipeline([["MULTI"], ["INCR", "a"], ["ROLE"]])

@@ -1,7 +1,7 @@
-"""A shard's port against redis-server in cluster mode: formats of a cluster, and random commands.
+"""Compare a shard's cluster port with Redis in cluster mode: CLUSTER replies and random commands.
 
-Ids and ports are replaced by numbers; the order of nodes is chance in redis-server, and so are its
-times, its counts of bus messages, and when it hears of its neighbours' epochs.
+Node IDs and ports are replaced by node numbers. The tests ignore what varies between runs of Redis:
+the order of nodes, ping times, bus message counts, and when a node learns its peers' epochs.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ CALLS = [
 
 @pytest.fixture(scope="module")
 def oracles() -> Iterator[list[Oracle]]:
-    """Three redis-servers that are one cluster."""
+    """A cluster of three redis-servers."""
     made = [ClusterOracle(owns_all=False) for _ in range(SHARDS)]
     try:
         for index, (one, (first, last)) in enumerate(zip(made, RANGES, strict=True)):
@@ -90,7 +90,7 @@ def oracles() -> Iterator[list[Oracle]]:
 
 
 def names(server: Server) -> dict[str, str]:
-    """What to replace in the replies of a cluster: ids and ports by the node's number."""
+    """Map each node's ID, port and bus port to a placeholder such as `id0`, `port0` or `bus0`."""
     with server.client() as client:
         text = client.call("CLUSTER", "NODES").decode()
     found = re.findall(r"([0-9a-f]{40}) [0-9.]+:(\d+)@(\d+)\S* .* connected (\d+)-", text)
@@ -107,9 +107,9 @@ def normalise(call: tuple[str, ...], raw: bytes, replaced: dict[str, str]) -> An
         r"[0-9a-f]{40}|\b\d{4,5}\b", lambda found: replaced.get(found[0], found[0]), raw.decode()
     )
     if call == ("CLUSTER", "NODES"):
-        # Times: a ping that is under way, and the last pong.
+        # Mask the ping-sent and pong-recv times.
         lines = re.sub(r"- \d+ \d+ (\d+) ", r"- <ping> <pong> \1 ", text).splitlines()
-        # RESP3's mark of a text is before the first line, whichever node that is.
+        # RESP3's "txt:" prefix is on the first line, whichever node that is.
         return kind, sorted(line.removeprefix("txt:") for line in lines[1:])
     if call == ("CLUSTER", "INFO"):
         text = re.sub(r"(messages_(?:sent|received)):\d+", r"\1:<count>", text)
@@ -141,8 +141,11 @@ def test_a_node_answers_as_one_of_redis(
 def test_hostnames_are_announced_as_by_redis(
     call: tuple[str, ...], oracles: list[Oracle], server_pool: ServerPool
 ) -> None:
-    """One node of ours announces for all; the oracle's others learn it by gossip, so it is asked
-    about itself."""
+    """Compare only the queried node's own entry.
+
+    Our shards share one configuration, whereas the oracle's other nodes learn of a change by
+    gossip.
+    """
     ours = server_pool.get(Configuration(shards=SHARDS, extra=MODE))
     reset = {"cluster-announce-hostname": "", "cluster-preferred-endpoint-type": "ip"}
     cases = [
@@ -217,7 +220,7 @@ def test_replies_at_a_shard_port_equal_those_of_redis(
 
 
 def script(text: str, *rest: str, flags: str | None = None) -> tuple[str, ...]:
-    """An EVAL at node 0, which has the slots of `b` (3300) and `f` (3168), and not that of `a`."""
+    """Build an EVAL for node 0, which owns the slots of `b` (3300) and `f` (3168) but not `a`."""
     return "EVAL", text if flags is None else f"#!lua {flags}\n{text}", *rest
 
 

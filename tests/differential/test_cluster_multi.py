@@ -1,6 +1,7 @@
-"""MULTI, EXEC and WATCH at a shard's port answer what a node of a Redis Cluster does.
+"""MULTI, EXEC and WATCH on a shard's cluster port reply as a Redis Cluster node does.
 
-Ours has one shard, which owns all slots, as the redis-server has. What several nodes add is below.
+For the comparison, our one shard and the redis-server each own all slots. A separate test covers
+keys of other nodes.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Concurrent programs of transactions and blocking commands: our server against redis-server.
+"""Compare concurrent programs of transactions and blocking commands with Redis.
 
 Environment:
-  SHARDIS_PROGRAMS       programs for each configuration
-  SHARDIS_PROGRAM_STEPS  steps of a program
-  SHARDIS_DIFF_SEED      the seed, a word
-  SHARDIS_ORACLE         a redis-server 7.2; with 7.0 no streams are drawn, and INFO isn't compared
+  SHARDIS_PROGRAMS       number of programs per configuration
+  SHARDIS_PROGRAM_STEPS  number of steps per program
+  SHARDIS_DIFF_SEED      the seed, any string
+  SHARDIS_ORACLE         path of a Redis 7.2; 7.0 skips stream reads, consumer groups and INFO
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SHAPES = [Configuration(shards=shards, workers=workers) for shards in (1, 3) for
 
 
 class Renewed:
-    """Our server, started anew by each call; the last one is killed in the end."""
+    """A callable that kills the previous server and starts a new one. Exiting kills the last."""
 
     def __init__(self, configuration: Configuration) -> None:
         self.configuration = configuration
@@ -69,7 +69,7 @@ def run_programs(
                 again = pair.run(small) or found
             text = f"seed {seed!r}, {configuration}: {again}\n{shown_program(small)}"
             pytest.fail(text, pytrace=False)
-    # Programs in which nobody ever waits would show little.
+    # Check that clients blocked often enough for the comparison to be meaningful.
     assert theme == "transactions" or pair.blocked > pair.steps / 4
 
 
@@ -93,7 +93,7 @@ def test_many_programs_are_answered_as_by_redis(
 
 
 def test_a_difference_is_found(oracle: Oracle, server_pool: ServerPool) -> None:
-    """The machine compares: what is random, by design, is told from what is the same."""
+    """Negative control: equal replies pass, and INFO server is reported as a difference."""
     pair = Interleaver(server_pool.get(), oracle, resp=2, oracle_is_72=is_72(oracle))
     same = [Step(0, ((b"RPUSH", b"l", b"x"),)), Step(1, ((b"LPOP", b"l"), (b"PING",)))]
     assert pair.run(same) is None

@@ -1,8 +1,8 @@
-"""The configuration against redis-server: CONFIG GET and SET, bad files, options, CONFIG REWRITE.
+"""Compare configuration with Redis: CONFIG GET, SET and REWRITE, invalid files, and options.
 
-`Config` is what router processes, so most cases compare it with a redis-server without a server of
-ours around it; the last tests do the same over the wire. What nothing acts on yet is refused by us
-alone: `no_effect.py` is emptied for the comparison. With a 7.0 oracle, 7.2's changes are left out.
+Most tests call the router's `Config` class directly, without starting a server. The last one uses a
+real connection. We refuse some directives that have no effect here (router/config/no_effect.py), so
+that list is emptied for the comparison. With a Redis 7.0 oracle, 7.2's changes are skipped.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from tests.support.servers import ROOT, Oracle, Shardis, uses_stand_in
 SECONDS_MAX = 20
 OURS = {directive.name for directive in (*OWN, *NEWER)}
 ALONE = {
-    # What a test's machine or the oracle's connections would suffer from, or what depends on them.
+    # Not set to arbitrary values: they would disturb the host or the connection, or depend on them.
     *("appendonly", "bind", "port", "watchdog-period", "rdb-key-save-delay", "key-load-delay"),
     *("oom-score-adj", "oom-score-adj-values", "locale-collate", "cluster-announce-human-nodename"),
     *("activedefrag", "notify-keyspace-events", "dir", "enable-debug-command"),
     *(directive.name for directive in DIRECTIVES if directive.name.startswith("tls-")),
 }
-CHANGED_IN_72 = {"loglevel"}  # it has learnt "nothing"
+CHANGED_IN_72 = {"loglevel"}  # 7.2 added the level "nothing"
 VALUES = (
     *("yes", "NO", "maybe", "", " ", "0", "1", "-1", "+1", " 1", "01", "7", "10", "99", "100"),
     *("101", "500", "501", "-2", "1000", "2000", "1024", "abc", "1.5", "-0", "0x10", "1 2", "1  2"),
@@ -55,7 +55,7 @@ EVENTS = ("A", "AKE", "KEA", "g$", "gn", "An", "Am", "g$lshzxetd", "n", "m", "Kn
 
 
 def reply_of(config: Config, *words: str) -> bytes:
-    """What our CONFIG SET would answer; it changes `config` as the command does."""
+    """Apply name/value pairs to `config` as CONFIG SET does, and return the command's reply."""
     texts = [word.encode("utf-8", "surrogateescape") for word in words]
     try:
         config.commit(config.prepare(list(zip(texts[::2], texts[1::2], strict=True))))
@@ -65,7 +65,7 @@ def reply_of(config: Config, *words: str) -> bytes:
 
 
 def as_the_oracle() -> Config:
-    """The defaults, but for what the oracle is started with."""
+    """Return the default configuration, plus the options that the oracle is started with."""
     config = Config()
     config.load('save ""\nlua-enable-deprecated-api no')
     return config
@@ -73,7 +73,7 @@ def as_the_oracle() -> Config:
 
 @pytest.fixture
 def alone() -> Iterator[Oracle]:
-    """A redis-server for one test, whose configuration it may spoil."""
+    """A dedicated redis-server, whose configuration the test may change freely."""
     server = Oracle()
     server.start()
     yield server
@@ -82,7 +82,7 @@ def alone() -> Iterator[Oracle]:
 
 @pytest.fixture
 def all_acted_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Accept every value, as if everything was built."""
+    """Accept every value, even for directives that are not implemented."""
     monkeypatch.setattr("router.config.values.NOT_ACTED_ON", {})
 
 
@@ -96,7 +96,7 @@ def shown_by(client: RespClient, pattern: str) -> dict[bytes, bytes]:
 
 
 def pairs_of(reply: bytes) -> list[tuple[bytes, bytes]]:
-    """The names and values of a reply to CONFIG GET, in the order of the names."""
+    """Return the (name, value) pairs of a CONFIG GET reply, sorted by name."""
     children = parse(reply).value
     assert isinstance(children, list), reply
     words = [child.value for child in children]
@@ -105,7 +105,7 @@ def pairs_of(reply: bytes) -> list[tuple[bytes, bytes]]:
 
 @pytest.mark.usefixtures("like_the_oracle")
 def test_config_get_lists_the_same_names_with_the_same_defaults() -> None:
-    oracle = Oracle()  # of its own: other tests change settings
+    oracle = Oracle()  # a fresh one, because other tests change settings
     oracle.start()
     try:
         with oracle.client() as client:
@@ -116,7 +116,7 @@ def test_config_get_lists_the_same_names_with_the_same_defaults() -> None:
     ours = {k: v for k, v in Config().matching([b"*"]).items() if k.decode() not in OURS}
     if oracle_is_72:
         assert sorted(ours) == sorted(theirs)
-    for name in (b"port", b"dir", b"enable-debug-command", b"save"):  # the oracle has its own
+    for name in (b"port", b"dir", b"enable-debug-command", b"save"):  # set when the oracle starts
         del theirs[name], ours[name]
     for directive in DIRECTIVES:
         if Mark.OUR_DEFAULT in directive.marks:
@@ -149,12 +149,12 @@ def test_config_set_answers_the_same_for_every_directive_and_value(alone: Oracle
             if not exact and (name in CHANGED_IN_72 or not shown_by(client, name)):
                 continue
             values = [*VALUES]
-            if directive.name == "maxclients":  # the limit of open files has the last word
+            if directive.name == "maxclients":  # capped by the open file limit
                 values = [value for value in values if not value.isdigit() or int(value) <= 1000]
             for value in values:
                 raw = value.encode("latin-1") if "\xff" in value else value.encode()
                 text = raw.decode("utf-8", "surrogateescape")
-                # Not more than these two at once: some values limit what may wait to be sent.
+                # Keep the pipeline short, because some values set tiny buffer limits.
                 pair = client.pipeline([("CONFIG", "SET", name, raw), ("CONFIG", "GET", name)])
                 theirs = b"".join(pair)
                 ours = reply_of(config, name, text)
@@ -248,7 +248,7 @@ STOP = "hz stop"
 
 
 def run(command: list[str], directory: Path, text: bytes = b"") -> tuple[int, list[str], list[str]]:
-    """The exit code and the lines of both outputs."""
+    """Run a command. Return its exit code, fatal errors on stdout, and normalized stderr."""
     done = subprocess.run(
         command,
         cwd=directory,
@@ -259,13 +259,17 @@ def run(command: list[str], directory: Path, text: bytes = b"") -> tuple[int, li
         check=False,
     )
     lines = done.stdout.decode(errors="replace").splitlines()
-    # Only what ends the start: a redis-server complains about its machine, too.
+    # Keep only fatal errors, since redis-server also logs warnings about the host.
     fatal = [line.partition(" # ")[2] for line in lines if "Fatal error" in line]
     return done.returncode, fatal, _without_version(done.stderr.decode(errors="replace"))
 
 
 def _without_version(text: str) -> list[str]:
-    """Redis stops at the first bad line. We add hints and the other bad lines after that report."""
+    """Return the lines of the first config error report, without the Redis version.
+
+    Redis stops at the first bad line. We append hints and the other bad lines, which are dropped
+    here.
+    """
     text = re.split(
         r"\n(?:Did you mean |This line is in |\nReading the config|\nFatal error)", text
     )[0]
@@ -278,7 +282,7 @@ def _without_version(text: str) -> list[str]:
 def loaded(
     text: str, capsys: pytest.CaptureFixture[str], *options: str
 ) -> tuple[int, list[str], list[str]]:
-    """What our command line answers to a file of this text, in this process."""
+    """Parse a config file with this text in-process, and return the same values as `run`."""
     from router.command_line import Finished, read_command_line
 
     path = Path("test.conf")
@@ -304,7 +308,7 @@ def test_bad_lines_have_the_same_errors(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # A line that is good is followed by one that is not: no server ever starts.
+    # An invalid line always follows, so that no server starts even if `line` is valid.
     monkeypatch.chdir(tmp_path)
     differences = []
     for line in LINES:
@@ -384,7 +388,7 @@ def test_options_become_the_same_lines(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     for options in OPTIONS:
-        # A good option leads to the last one, which is not.
+        # The last option is invalid, so that no server starts even if the others are valid.
         words = [*options, "--tcp-keepalive", "stop"]
         for text in ("", "hz 10", "hz 10\n"):
             ours = loaded(text, capsys, *words)
@@ -438,7 +442,7 @@ CHANGES = {
     *(("timeout", "9"), ("maxmemory-samples", "5"), ("save", ""), ("save", "5 6 7 8")),
     *(("requirepass", ""), ("syslog-ident", "x"), ("client-query-buffer-limit", "5mb")),
 }
-# Written by redis-server alone, or only for the start of the test.
+# Lines to ignore: only redis-server writes them, or they come from the test's setup.
 THEIRS_ONLY = ("user ", "enable-debug-command ", "bind ", "port ", "dir ", "save 3600")
 
 
@@ -484,7 +488,10 @@ class OracleWithFile(Oracle):
 
 
 def comparable(path: Path) -> tuple[list[bytes], list[bytes]]:
-    """The lines up to the mark as they are; those after it sorted, for Redis hashes them."""
+    """Return a config file's lines before the "Generated by" marker, and the rest.
+
+    The rest is sorted, because Redis writes it in hash table order.
+    """
     lines = [
         line
         for line in path.read_bytes().split(b"\n")

@@ -1,4 +1,4 @@
-"""Keyspace events of cross-shard requests, and their order, against Redis's."""
+"""Cross-shard requests emit the same keyspace events as Redis, in the same order."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration
 
-# With four shards, a, b, c and d are each on their own.
+# With four shards, the keys a, b, c and d are all on different shards.
 LINES = """
 MSET a 1 b 2 c 3 d 4 {a}2 5
 DEL d a b none c {a}2
@@ -104,5 +104,5 @@ def test_so_do_those_of_writes_outside_a_batch(case, oracle, server_pool):
 
     ours = server_pool.get(Configuration(shards=4, workers=2))
     with ours.client() as monitor:
-        monitor.call("MONITOR")  # nothing is batched while it runs
+        monitor.call("MONITOR")  # MONITOR disables batching
         assert without_misses(ours) == without_misses(oracle)

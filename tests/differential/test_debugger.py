@@ -1,6 +1,6 @@
-"""Who debugs a script is answered as by redis-server, byte for byte, until the connection ends.
+"""The Lua debugger replies as Redis's does, byte for byte, until the connection closes.
 
-With SCRIPT DEBUG YES nothing of what the script does stays, with SYNC all of it.
+SCRIPT DEBUG YES rolls back the script's writes, and SCRIPT DEBUG SYNC keeps them.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ CONVERSATIONS: dict[str, Sequence[str]] = {
 
 
 def talk(server: Server, mode: str, lines: Sequence[str], script: str = SCRIPT) -> list[bytes]:
-    """All that the client is answered, and what is left in the database."""
+    """Debug a script with the commands in `lines`. Return all replies, then the keys' values."""
     with server.client() as other, server.client() as client:
         other.call("FLUSHALL")
         answers = [client.call("SCRIPT", "DEBUG", mode)]
@@ -75,7 +75,7 @@ def talk(server: Server, mode: str, lines: Sequence[str], script: str = SCRIPT) 
             answers.append(client.call(*line.split(" ")))
         assert b"<endsession>" in answers[-1], answers[-1]
         answers.append(client.read_to_end())
-        # Until the transaction is over, others wait.
+        # Other clients wait until the script's transaction has ended.
         left = [other.call("GET", "count"), other.call("LRANGE", "list", 0, -1)]
     return [ADDRESS.sub(b"@", answer) for answer in answers + left]
 
@@ -115,7 +115,7 @@ def test_what_can_not_be_debugged_is_refused(
 
 
 def test_a_script_goes_on_when_its_debugger_leaves(server_pool: ServerPool) -> None:
-    """Others are served once it has ended."""
+    """Other clients are served once the script has finished."""
     server = server_pool.get(Configuration(shards=3))
     for mode, left in (("SYNC", b"$1\r\n6\r\n"), ("YES", b"$-1\r\n")):
         with server.client() as other:
@@ -129,7 +129,7 @@ def test_a_script_goes_on_when_its_debugger_leaves(server_pool: ServerPool) -> N
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="no redis-cli in PATH")
 def test_redis_cli_debugs(server_pool: ServerPool, oracle_server: Oracle, tmp_path: Path) -> None:
-    """Its whole output, but for the times and ports in it."""
+    """Compare the whole output of redis-cli, apart from ports and memory addresses."""
     path = tmp_path / "script.lua"
     path.write_text(SCRIPT)
     shown = []

@@ -1,16 +1,18 @@
-"""Our server against redis-server: random commands, the same bytes to both, equal replies.
+"""Send the same random commands to shardis and Redis, and require equal replies.
 
-All families together run with every test. `make soak` gives each family 200,000 commands of its
-own, over one shard and over three, in RESP2 and RESP3: about two minutes each, half an hour for
-all. `make soak TESTS=tests/differential ARGS="-k lists -s"` is one of them, with its figures.
+A normal test run mixes all command families. `make soak` also runs 200,000 commands per family,
+with one and three shards, in RESP2 and RESP3. That takes about two minutes per family, or half an
+hour in total. To soak one family and print its stats:
+
+    make soak TESTS=tests/differential ARGS="-k lists -s"
 
 Environment:
-  SHARDIS_DIFF_COMMANDS  commands for each of the 12 cells of the matrix of all families
-  SHARDIS_SOAK_COMMANDS  commands of each family in the soak
-  SHARDIS_DIFF_SEED      the seed, a word; the same seed sends the same bytes
-  SHARDIS_ORACLE         a redis-server 7.2, with which fewer differences are allowed
+  SHARDIS_DIFF_COMMANDS  commands per configuration and RESP version, when families are mixed
+  SHARDIS_SOAK_COMMANDS  commands per family in the soak
+  SHARDIS_DIFF_SEED      the seed, any string; the same seed sends the same bytes
+  SHARDIS_ORACLE         path of a Redis 7.2, which allows fewer differences than 7.0
 
-See normalise.py for the differences that are allowed, and machine.py for how it works.
+See normalise.py for the allowed differences, and machine.py for how the comparison works.
 """
 
 from __future__ import annotations
@@ -38,26 +40,26 @@ from tests.support.notes import ORACLE_ENDS
 from tests.support.servers import Configuration
 from tests.support.soak import scaled
 
-# In the soak, at least 5,000 of each family that is about a type.
+# Each data type's family gets about 8% of these commands or more (see test_machine.py).
 COMMANDS = int(os.environ.get("SHARDIS_DIFF_COMMANDS", scaled(2500, 5250)))
 SOAK_COMMANDS = int(os.environ.get("SHARDIS_SOAK_COMMANDS", "200000"))
-ORACLE_ENDS_MAX = 3  # crashes of redis-server that a run passes over
+ORACLE_ENDS_MAX = 3  # redis-server crashes tolerated per run
 SEED = os.environ.get("SHARDIS_DIFF_SEED", "1")
 SHAPES = ((1, 2), (2, 1), (4, 2))  # shards, workers
-# A command whose accounts are compared costs an INFO of each server.
+# Fewer, because comparing counters costs an INFO on both servers after each command.
 ACCOUNTED_COMMANDS = COMMANDS // scaled(10, 5)
 CONFIGURATIONS = [Configuration(shards, workers) for shards, workers in SHAPES]
-# XREADGROUP's changes can only be compared at the oracle's version.
+# XREADGROUP's dirty count can only be compared when we report the oracle's version.
 ACCOUNTED = [Configuration(shards=1), Configuration(shards=3), Configuration(3, extra=AS_72)]
 
 
 def run_case(
     machine: Machine, seed: str, resp: int, family: Family | None = None, *, expired: bool = False
 ) -> Counter[str]:
-    """How many commands of each family were answered alike; a difference ends the test.
+    """Run a seed's case, and fail on a difference. Return the number of commands per family.
 
-    None of a case in which redis-server crashes; the summary of the tests names it. A difference
-    that a fresh redis-server does not show is a failure like any other, and said to be one.
+    If redis-server crashes, return no counts, and list the seed in the test summary. A difference
+    that does not recur with a fresh redis-server also fails the test, with a message that says so.
     """
     case = steps(seed, mostly=family, expired=expired)
     try:
@@ -66,7 +68,7 @@ def run_case(
             machine.renew_oracle()
             again = machine.run(case)
             if again is None:
-                # Only a crash of redis-server is its own fault: what is seen once may be ours.
+                # Fail anyway: a difference that appears only once may still be our bug.
                 pytest.fail(
                     f"seed {seed!r}, not shown again by a fresh redis-server: {found}",
                     pytrace=False,
@@ -98,7 +100,7 @@ def test_replies_equal_those_of_redis(
 def test_lookups_expired_keys_and_sizes_equal_those_of_redis(
     configuration: Configuration, machine_for: Callable[..., Machine]
 ) -> None:
-    """After each command, whatever it answers: hits, misses, expired keys and DBSIZE."""
+    """Compare hits, misses, expired keys, the dirty count and DBSIZE after each command."""
     machine = machine_for(configuration, 2, accounts=True)
     for number in range(max(1, ACCOUNTED_COMMANDS // CASE_COMMANDS)):
         run_case(machine, f"{SEED}:accounts:{configuration}:{number}", 2, expired=True)

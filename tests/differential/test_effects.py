@@ -1,11 +1,10 @@
-"""The effects of commands against redis-server's: its keyspace events, and what a replica is sent.
+"""Compare the side effects of commands with Redis: keyspace events and the replication stream.
 
-Goal: a client that listens to keyspace events, a replica or a log sees of a command here what it
-would see there, in the same order. Method: random commands of all families, from the grammar of the
-differential machine, run in a shard's executor with a consumer that records everything,
-and in redis-server, whose events and replication stream are read beside it.
+Subscribers, replicas and the AOF must see the same effects as with Redis, in the same order. The
+tests run random commands from the grammars in families/ on a shard's executor, and record the
+effects. They send the same commands to redis-server, and read its events and replication stream.
 
-What may differ has a name in DIFFERENCES, and nothing else may.
+Only the differences listed in `DIFFERENCES` are allowed.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from tests.support.servers import Oracle
 from tests.support.shard import TABLE, new_executor, run
 
 COMMANDS = int(os.environ.get("SHARDIS_EFFECTS_COMMANDS", "400"))
-# Not about keys, or about settings that only sessions and the router have.
+# Commands that do not act on keys, or that need state which only workers and the router have.
 LEFT_OUT = {
     b"DEBUG",
     b"MEMORY",
@@ -43,7 +42,7 @@ TIME_SLACK_MS = 10_000
 
 
 class Recorder:
-    """A consumer that records everything; `take` is what the last command did."""
+    """Records a shard's keyspace events and propagated commands. `take` returns and clears them."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []
@@ -71,7 +70,7 @@ class Recorder:
 
 
 def split(data: bytes) -> Iterator[list[bytes]]:
-    """The commands in RESP."""
+    """Parse RESP-encoded commands, and yield the args of each."""
     at = 0
     while at < len(data):
         end = data.index(b"\r\n", at)
@@ -86,7 +85,7 @@ def split(data: bytes) -> Iterator[list[bytes]]:
 
 
 class Shard:
-    """An executor of ours with one client."""
+    """An in-process shard executor with one client."""
 
     def __init__(self) -> None:
         self.executor = new_executor()
@@ -115,7 +114,7 @@ class Shard:
 
 
 def is_for_a_shard(args: Sequence[bytes]) -> bool:
-    """Whether it is one that the executor would be sent, by a worker that has checked it."""
+    """Return whether to test this call: a SELECT, or one that a worker would pass to a shard."""
     name = args[0].upper()
     if name in LEFT_OUT:
         return False
@@ -133,20 +132,20 @@ def is_for_a_shard(args: Sequence[bytes]) -> bool:
 
 # --- What may differ ----------------------------------------------------------------------------
 
-Pair = tuple[Told, Told]  # of ours and theirs, reduced to what must be equal
+Pair = tuple[Told, Told]  # our effects and the oracle's, reduced to what must be equal
 Difference = Callable[[Sequence[bytes], Told, Told], Pair | None]
 
 
 @dataclass(frozen=True, slots=True)
 class Named:
-    """A difference that is allowed.
+    """An allowed difference from Redis.
 
-    `reduce` gives what must be equal, or None if it isn't about this command.
+    `reduce` returns the parts that must be equal, or None if it does not apply to the command.
     """
 
     reason: str
     reduce: Difference
-    since_72: bool  # it is a matter of Redis 7.0
+    since_72: bool  # allowed only if the oracle is older than Redis 7.2
 
 
 DIFFERENCES: list[Named] = []
@@ -161,7 +160,7 @@ def difference(reason: str, *, since_72: bool = False) -> Callable[[Difference],
 
 
 def differ(args: Sequence[bytes], ours: Told, theirs: Told, *, is_72: bool) -> str:
-    """What is different, for a failure's message; empty: nothing."""
+    """Describe how the effects differ, or return "" if they differ only in allowed ways."""
     mine, yours = ours, theirs
     for named in DIFFERENCES:
         if mine.same_effects(yours):
@@ -314,7 +313,10 @@ def witness(oracle_server: Oracle) -> Iterator[Witness]:
 
 
 def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]]) -> list[str]:
-    """What is different, command by command; the contract of effects must hold, too."""
+    """Run the commands on both sides, and return their differences.
+
+    Also assert that the shard's effects satisfy the checks in `Contract`.
+    """
     shard, oracle_is_72 = Shard(), is_72(oracle)
     found = []
     for args, theirs in zip(commands, witness.run(commands), strict=True):
@@ -336,7 +338,7 @@ def commands_of(seed: str, family: machine.Family) -> list[tuple[bytes, ...]]:
     ]
 
 
-# One after the other: what random commands seldom come to, such as keys that expire on the way.
+# A fixed sequence for cases that random commands rarely reach, such as accessing expired keys.
 SCRIPT = """
 xadd x nomkstream maxlen ~ 100 limit 5 1-* f v
 xadd x maxlen ~ 100 limit 5 1-* f v

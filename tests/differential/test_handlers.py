@@ -1,12 +1,12 @@
-"""The handlers in a real shard against a live redis-server: the same bytes for both.
+"""Compare the command handlers of an in-process shard with a live redis-server, byte for byte.
 
-Both sides get the same random commands, in RESP2 and RESP3. Keys, words and numbers come from small
-pools, so that keys collide, types are wrong and options contradict each other. Times are either
-long past or so far away that no key expires by itself while a test runs; two relative times are
-never close to each other, so that GT and LT have one right answer.
+Both sides get the same random commands, in RESP2 and RESP3. Args come from small pools, so that
+keys collide, types are wrong and options conflict. Expiry times are either long past or far in the
+future, so no key expires by itself during a test. Two relative times are never close, so GT and LT
+have only one right answer.
 
-What cannot be equal is normalised in `normal` and nowhere else. SHARDIS_ORACLE names the server
-to compare with; the seed is in the message of a failure.
+`normal` defines all allowed differences. SHARDIS_ORACLE selects the redis-server. Failure messages
+include the seed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.support.handlers import Handlers
 from tests.support.patience import until
 from tests.support.servers import free_port, oracle_binary
 
-BULK_BYTES_MAX = 1024 * 1024  # the least that redis-server accepts
+BULK_BYTES_MAX = 1024 * 1024  # the smallest proto-max-bulk-len that Redis accepts
 BATCH = 50
 COMMANDS = 1500
 COMMANDS_LONG = 60_000
@@ -154,7 +154,7 @@ OPTION_WORDS = [
 
 
 class Words:
-    """The words of random commands."""
+    """Draws random commands and their args."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -173,7 +173,10 @@ class Words:
         return self.random.choice(self.random.choice([NUMBERS, FLOATS, ODD]))
 
     def seconds(self, unit: int, at: bool) -> bytes:
-        """A time far in the past, far ahead, out of range, or no number at all."""
+        """Draw an expiry time: long past, far in the future, out of range, or not a number.
+
+        `unit` is 1 for seconds or 1000 for milliseconds. `at` selects a Unix time instead of a TTL.
+        """
         choice = self.random.random()
         if choice < 0.15:
             return self.random.choice(ODD)
@@ -351,7 +354,7 @@ class Words:
 
 
 class Oracle:
-    """A redis-server of our own on a free port, and a connection to it."""
+    """A dedicated redis-server on a free port, and a connection to it."""
 
     def __init__(self, directory: Path) -> None:
         self.port = free_port()
@@ -377,7 +380,7 @@ class Oracle:
         self.input = self.socket.makefile("rb")
 
     def run(self, commands: list[list[bytes]]) -> list[bytes]:
-        """The reply bytes of each of these commands, sent as one pipeline."""
+        """Send the commands as one pipeline, and return the raw replies."""
         self.socket.sendall(b"".join(encoded(args) for args in commands))
         return [self.read() for _ in commands]
 
@@ -411,7 +414,7 @@ def oracle(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Oracle]:
 
 
 def elements(reply: bytes) -> list[bytes]:
-    """The bulk strings of a flat array of them, in an order of their own."""
+    """Return the bulk strings of a flat array reply, sorted."""
     found, at = [], reply.index(b"\r\n") + 2
     while at < len(reply):
         end = reply.index(b"\r\n", at)
@@ -422,7 +425,7 @@ def elements(reply: bytes) -> list[bytes]:
 
 
 def normal(args: list[bytes], ours: bytes, theirs: bytes) -> bool:
-    """Whether two different replies differ only in what must differ."""
+    """Return whether two unequal replies differ only in allowed ways."""
     name = args[0].upper()
     if name in (b"TTL", b"PTTL", b"EXPIRETIME", b"PEXPIRETIME"):
         slack = 2000 if name.startswith(b"P") else 2
@@ -433,16 +436,16 @@ def normal(args: list[bytes], ours: bytes, theirs: bytes) -> bool:
     if name == b"RANDOMKEY":
         return ours[:1] == theirs[:1] == b"$" and (b"$-1\r\n" in (ours, theirs)) is False
     if name == b"DBSIZE":
-        # It counts expired keys that nobody looked at: KEYS removes them here, but not in Redis.
+        # DBSIZE counts expired keys until they are accessed. Only our KEYS removes them.
         return abs(int(ours[1:]) - int(theirs[1:])) <= len(KEYS)
     if name == b"KEYS":
         return elements(ours) == elements(theirs)
     if name == b"SCAN":
         if args[1].partition(b"\0")[0] not in (b"", b"0", b"-0"):
-            # Where another cursor is, is each server's own matter.
+            # The meaning of a nonzero cursor is specific to each server.
             return ours[:2] == theirs[:2] == b"*2"
         if b"none" in args:
-            return True  # Redis looks a key up for its type, which deletes it, and then shows it
+            return True  # Redis's type lookup deletes an expired key, which then matches "none"
         head = b"*2\r\n$1\r\n0\r\n"
         return (
             ours.startswith(head)
@@ -450,11 +453,12 @@ def normal(args: list[bytes], ours: bytes, theirs: bytes) -> bool:
             and elements(ours[len(head) :]) == elements(theirs[len(head) :])
         )
     if name == b"MEMORY":
-        return theirs[:1] == b":" and (ours[:1] == b":" or ours in NULLS)  # as DEBUG OBJECT
+        # Redis still reports the size of an expired key, as in DEBUG OBJECT.
+        return theirs[:1] == b":" and (ours[:1] == b":" or ours in NULLS)
     if name == b"OBJECT" and args[1].upper() == b"IDLETIME":
         return ours[:1] == theirs[:1] == b":"
     if name == b"OBJECT" and args[1].upper() == b"REFCOUNT":
-        # Redis gives a value of its own to what COPY and INCRBYFLOAT make.
+        # In Redis, the results of COPY and INCRBYFLOAT are never shared integers.
         return (ours, theirs) == (b":2147483647\r\n", b":1\r\n")
     if name == b"OBJECT" and args[1].upper() == b"ENCODING":
         # INCRBYFLOAT leaves a string in Redis even when its result is an integer, and the
@@ -474,7 +478,7 @@ NULLS = (b"$-1\r\n", b"_\r\n")
 
 
 def described(line: bytes) -> list[bytes] | None:
-    """The comparable part of DEBUG OBJECT's line."""
+    """Return the encoding and serialized length from a DEBUG OBJECT reply, or None."""
     found = re.fullmatch(
         rb"\+Value at:0x[0-9a-f]+ refcount:[0-9]+ encoding:([a-z]+) serializedlength:([0-9]+)"
         rb" lru:[0-9]+ lru_seconds_idle:[0-9]+\r\n",
@@ -489,7 +493,7 @@ def like_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
-    """Run random commands on both sides; they must answer alike."""
+    """Run `count` random commands on both sides, and assert that the replies match."""
     words = Words(seed)
     shard = Handlers(resp)
     shard.limit_strings(BULK_BYTES_MAX)
@@ -513,8 +517,8 @@ def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
             elif args[0] == b"SELECT":
                 shard.database = int(args[1])
             elif (args[0], args[1:2]) == (b"DEBUG", [b"OBJECT"]) and not is_string(shard, args):
-                # What a list shows beyond a string is for the list family, and Redis shows a key
-                # that has expired but was not looked at since.
+                # Do not compare list keys, whose extra fields the list family tests, or expired
+                # keys, which Redis shows until they are accessed.
                 continue
             else:
                 ours = shard.run(*args)
@@ -528,7 +532,7 @@ def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
 
 
 def is_string(shard: Handlers, args: list[bytes]) -> bool:
-    """Whether a key is a string that has not expired. It removes nothing, unlike ctx.type()."""
+    """Return whether the key in `args` is missing or an unexpired string, without expiring it."""
     keyspace, key = shard.keyspace, args[-1]
     kept = keyspace.begin_unseen()
     type_, expire_ms = keyspace.type(shard.database, key), keyspace.expire_ms(shard.database, key)
@@ -549,7 +553,7 @@ def test_handlers_answer_like_redis_for_long(oracle: Oracle, resp: int) -> None:
 
 
 def test_globs_match_like_redis(oracle: Oracle) -> None:
-    """KEYS of every pattern over a database of short keys."""
+    """Run KEYS with random patterns on a database of short keys."""
     random = Random(7)
     alphabet = [b"a", b"b", b"c", b"-", b"]", b"[", b"\\", b"^", b"\xfe", b"*"]
     keys = sorted({b"".join(random.choices(alphabet, k=random.randrange(7))) for _ in range(400)})
@@ -572,7 +576,7 @@ def test_globs_match_like_redis(oracle: Oracle) -> None:
 
 
 def test_lcs_aligns_like_redis(oracle: Oracle) -> None:
-    """The stretches of LCS IDX over random strings of few letters."""
+    """Compare the matches of LCS IDX on random strings from small alphabets."""
     random = Random(11)
     shard = Handlers()
     oracle.run([[b"HELLO", b"2"], [b"SELECT", b"0"], [b"FLUSHALL"]])

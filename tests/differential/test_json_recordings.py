@@ -84,7 +84,7 @@ def plain(node):
 
 
 def comparable(reply):
-    """Error texts differ, and valkey-json turns a whole result of arithmetic into an integer."""
+    """Drop error texts and ".0", since valkey-json turns whole arithmetic results into integers."""
     if isinstance(reply, list):
         return [comparable(element) for element in reply]
     if isinstance(reply, str):

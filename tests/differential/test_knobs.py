@@ -1,4 +1,4 @@
-"""Replies equal Redis's whatever the thresholds are. SHARDIS_DIFF_SEED draws other values."""
+"""Replies match Redis's with shrunk internal thresholds. SHARDIS_DIFF_SEED varies the values."""
 
 from contextlib import ExitStack, closing
 from random import Random
@@ -32,7 +32,7 @@ def test_shrunk_thresholds_change_no_reply(number, oracle, monkeypatch):
             run_programs(oracle, pool, configuration, resp, theme, scaled(1, 3))
 
 
-SPECULATING_SEED = 1969  # keeps requests batched and speculative, which "lowest" prevents
+SPECULATING_SEED = 1969  # keeps cross-shard batching and speculation on, unlike "lowest"
 APPEND_ALL = """
 local values = {}
 for i, key in ipairs(KEYS) do
@@ -44,7 +44,7 @@ return values
 
 
 def rare_commands(rng):
-    """What the grammar does not draw: bursts of cross-shard work, many keys and large values."""
+    """Yield commands that the grammars lack: cross-shard bursts, many keys and large values."""
     for _ in range(2):
         yield from [("MULTI",), ("GET", "c"), ("EVAL", APPEND_ALL, 1, "c", "x" * 100), ("EXEC",)]
     for _ in range(300):

@@ -1,4 +1,4 @@
-"""The differential machine itself: it can fail, and what it reports is short and repeatable."""
+"""Test the differential machine itself: it finds differences, and shrinks them to short cases."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_a_seed_always_makes_the_same_case() -> None:
 
 
 def test_every_family_about_a_type_has_its_share() -> None:
-    """About 5,000 of the 63,000 commands that test_differential.py sends at full length."""
+    """Each data type's family gets about 8% of the commands or more."""
     counts: Counter[str] = Counter()
     for number in range(100):
         counts += count_of_families(steps(f"share {number}"))
@@ -115,7 +115,7 @@ def test_the_keys_of_a_family_lie_over_three_shards(pool: list[bytes]) -> None:
 def test_a_difference_is_found_and_shrunk_to_the_command_that_shows_it(
     machine_for: Callable[..., Machine],
 ) -> None:
-    """Nothing is allowed here, so TIME differs, at the latest."""
+    """With `exact`, no difference is allowed, so the replies to TIME differ."""
     machine = machine_for(Configuration(shards=2), 2, exact=True)
     case = [
         Step(0, tuple(Command((b"SET", b"k%d" % i, b"v")) for i in range(20)), cuts=7),
@@ -142,7 +142,7 @@ def mortal_oracle() -> Iterator[Oracle]:
 def test_a_crash_of_the_oracle_is_no_difference(
     mortal_oracle: Oracle, server_pool: ServerPool
 ) -> None:
-    """DEBUG SEGFAULT is one; ours refuses it. The next case has another oracle."""
+    """DEBUG SEGFAULT crashes the oracle, but not our server. The next case gets a new oracle."""
     ours = server_pool.get(Configuration())
     machine = Machine(ours, mortal_oracle, resp=2, oracle_is_72=False)
     crash = Step(0, (Command((b"SET", b"a", b"1")), Command((b"DEBUG", b"SEGFAULT"))))

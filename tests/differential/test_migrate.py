@@ -1,7 +1,7 @@
-"""MIGRATE as redis-server's: its replies, what it leaves on both sides, and values of all types.
+"""Compare MIGRATE with Redis: its replies, and the data left on both sides, for all types.
 
-The target is a redis-server of its own; the source is ours, at the endpoint or at a shard's port,
-or the oracle. {port} stands for the target's port.
+The target is a dedicated redis-server. The source is our main port, a shard's cluster port, or the
+oracle. In the scripts, {port} is the target's port, and {nobody} is a port with no listener.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ SCRIPTS: dict[str, Sequence[str]] = {
 
 @pytest.fixture(scope="module")
 def target() -> Iterator[Oracle]:
-    """The redis-server that is given keys."""
+    """The redis-server that receives the migrated keys."""
     server = Oracle()
     server.start()
     yield server
@@ -100,7 +100,7 @@ def cluster_node() -> Iterator[Oracle]:
 
 
 def contents(server: Server) -> dict[tuple[int, bytes], tuple[bytes, int]]:
-    """What a target has, and until when."""
+    """Return each key's DUMP payload and expiry time, by (database, key)."""
     found = {}
     with server.client() as client:
         for database in range(4):
@@ -112,12 +112,12 @@ def contents(server: Server) -> dict[tuple[int, bytes], tuple[bytes, int]]:
 
 
 def expires(client: RespClient, key: bytes | str) -> int:
-    """When a key expires, in minutes: what is sent is how long it has left."""
+    """Return a key's expiry time in whole minutes, since MIGRATE's relative TTL is inexact."""
     return int(client.call("PEXPIRETIME", key)[1:-2]) // 60_000
 
 
 def play(source: Server, target: Server, script: Sequence[str]) -> list[object]:
-    """The replies of a source, and what the target has in the end."""
+    """Run a script on `source`. Return its replies, followed by the final contents of `target`."""
     for server in (source, target):
         with server.client() as client:
             client.call("FLUSHALL")
@@ -151,7 +151,7 @@ def test_the_same_at_the_port_of_a_shard(
 
 
 def fill(client: RespClient) -> list[str]:
-    """Data of all types and encodings; the keys."""
+    """Replace the server's data with keys of all types and encodings, and return their names."""
     client.call("FLUSHALL")
     keys = []
     for call in data():

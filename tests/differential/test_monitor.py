@@ -1,7 +1,7 @@
-"""MONITOR shows what redis-server shows: the same lines in the same order.
+"""MONITOR shows the same lines as in Redis, in the same order.
 
-Each step waits for its reply, so redis-server's order is the only right one, whichever worker,
-shard or port has run a command.
+Each step waits for its reply, so Redis's order is the only correct one, whichever worker, shard or
+port ran a command.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def words(call: str | tuple[bytes | str, ...]) -> Sequence[bytes | str]:
 
 
 def line_of(line: bytes) -> bytes:
-    """A line without what differs between two servers, which is checked here."""
+    """Check a MONITOR line's timestamp, then remove it and mask the client's port or socket."""
     head = HEAD.match(line)
     assert head, line
     assert abs(float(head[1]) - time.time()) < 60
@@ -101,7 +101,7 @@ def lines_until(viewer: RespClient, end: bytes = END) -> Iterator[bytes]:
 
 
 def watch(server: Server, script: Script, resp: int) -> list[bytes]:
-    """What a client that monitors is shown of a script, from an empty server."""
+    """Flush the server, run a script, and return the lines that a MONITOR client receives."""
     with server.client() as upkeep:
         upkeep.call("FLUSHALL")
         upkeep.call("CONFIG", "RESETSTAT")
@@ -177,7 +177,7 @@ def test_a_client_in_monitor_mode_may_do_what_redis_lets_it(ours: Shardis, oracl
             other.call("SET", "a", "2")
             time.sleep(0.01)
             while (reply := viewer.call("GET", "a")).startswith(b"+1"):
-                pass  # lines that were on their way
+                pass  # skip MONITOR lines that were still in flight
             replies.append(reply)
         found.append([re.sub(rb"^:\d+", b":n", reply) for reply in replies])
     assert found[0] == found[1]
@@ -218,7 +218,7 @@ def test_the_feed_goes_on_when_a_worker_dies(own_server: Callable[..., Shardis])
                 if viewer.call("PING") == b"+PONG\r\n":
                     assert b"PING" in viewer.read_reply()
                     continue
-            viewer = opened.enter_context(ours.client())  # it was the dead worker's
+            viewer = opened.enter_context(ours.client())  # the old one was on the killed worker
             assert viewer.call("MONITOR") == b"+OK\r\n"
         for _ in range(4):
             with ours.client() as client:

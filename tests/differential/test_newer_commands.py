@@ -146,7 +146,7 @@ def test_their_aof_replays_here(release: str, family: Family, oracles: dict[str,
     shard.keyspace.set_limits({"stream-node-max-entries": 3})
     (path,) = server.directory.glob("appendonlydir/*.incr.aof")
     with server.client(60) as client, path.open("rb") as log:
-        client.call("CONFIG", "SET", "appendfsync", "no")  # so that no write is postponed
+        client.call("CONFIG", "SET", "appendfsync", "no")  # so that no AOF write is delayed
         log.read()
         for _ in range(15):
             client.pipeline([family(rng) for _ in range(40)])

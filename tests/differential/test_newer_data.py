@@ -1,4 +1,4 @@
-"""Data written by Redis 8 and Valkey 9 arrives unchanged, or is refused by key and type."""
+"""Data written by Redis 8 and Valkey 9 loads unchanged, or the error names the key and its type."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def load_through_import(path: Path, target: Shardis, scratch: Path) -> None:
 
 
 def write_aof(source: Oracle, release: str, seed: int, preamble: str) -> Path:
-    """An AOF with data in both its base and its incr file."""
+    """Write an AOF with data in both its base and incr files, and return its directory."""
     fill(source, release, seed)
     run(source, f"CONFIG SET aof-use-rdb-preamble {preamble}", "BGREWRITEAOF")
     until(lambda: "aof_rewrite_in_progress:0" in source.info("persistence"), 60)

@@ -1,7 +1,7 @@
-"""CLUSTER SETSLOT at the shards' ports against a cluster of redis-servers: states and redirections.
+"""Compare CLUSTER SETSLOT on the shards' ports with a Redis Cluster: slot states and redirections.
 
-Each step is a node's number and what it is told; <0> is the id of node 0, <p1> the port of node 1.
-Keys named {t}... are of node 0.
+Each step is a node number and a command. In a command, <0> is the ID of node 0, and <p1> is the
+port of node 1. <slot> is a slot of node 0, and <t> is a hash tag for that slot.
 """
 
 from __future__ import annotations
@@ -186,7 +186,7 @@ SCRIPTS: dict[str, Steps] = {
 
 
 def play(nodes: Sequence[Server], steps: Steps) -> list[object]:
-    """What the nodes of a cluster answer; the states are as before in the end."""
+    """Run the steps and return the normalized replies. Then flush the nodes and reset the slot."""
     replaced = names_of(nodes[0])
     ids = {number: name for name, number in replaced.items()}
     clients = [node.client() for node in nodes]
@@ -207,7 +207,7 @@ def play(nodes: Sequence[Server], steps: Steps) -> list[object]:
 def close(clients: Sequence[RespClient]) -> None:
     for client in clients:
         client.call("DISCARD")
-        client.call("FLUSHALL")  # ours keeps the slot open while there are keys
+        client.call("FLUSHALL")  # our slot stays migrating or importing while it has keys
         assert client.call("CLUSTER", "SETSLOT", SLOT, "STABLE") == b"+OK\r\n"
         client.close()
 
@@ -226,7 +226,7 @@ def test_a_node_with_an_open_slot_answers_as_one_of_redis(
 def test_a_command_with_some_keys_gone_ahead_is_to_try_again(
     oracles: list[Server], server_pool: ServerPool
 ) -> None:
-    """Redis 7.0 sends it to the target, where it is told the same."""
+    """Redis 7.0 instead redirects the client to the target, which replies TRYAGAIN."""
     ours = server_pool.get(Configuration(shards=SHARDS, extra=MODE))
     steps = [(0, "SET <t>a 1"), *OPEN, (0, "MGET <t>a <t>b")]
     replies = play([ours.node(shard) for shard in range(SHARDS)], steps)

@@ -1,4 +1,4 @@
-"""Random scripts and blocks that run in a worker have Redis's replies, data, events and stats."""
+"""Random scripts and transactions run by a worker have Redis's replies, data, events and stats."""
 
 import re
 from contextlib import ExitStack
@@ -21,7 +21,7 @@ COUNTED = rb"cmdstat_(get|incr|lpop|rename|mset|spop|publish):calls=(\d+).*(fail
 
 
 def messages(subscriber):
-    """The channels and payloads up to the end marker."""
+    """Read [channel, payload] messages up to and including the one on the channel "end"."""
     found = []
     while not found or found[-1][0] != b"end":
         found.append([item.value for item in parse(subscriber.read_reply()).value[2:]])
@@ -33,7 +33,7 @@ def stats(server):
 
 
 def compare(servers, oracle, events, seeds):
-    """`servers` are a primary and its replicas."""
+    """Compare random requests with the oracle. `servers` are our primary and its replicas."""
     with ExitStack() as stack:
         stack.callback(call, oracle, "CONFIG", "SET", "notify-keyspace-events", "")
         ours, theirs = (stack.enter_context(one.client(60)) for one in (servers[0], oracle))

@@ -1,7 +1,7 @@
-"""The libraries of scripts do to random values what those of redis-server do, errors included.
+"""The Lua libraries handle random values as Redis's do, including errors.
 
-Much of what they read is valid JSON or MessagePack with a few bytes changed, so lengths, types and
-nesting are whatever an attacker could make them. One EVAL tries many values.
+Much of the input is valid JSON or MessagePack with a few bytes changed, which gives arbitrary
+lengths, types and nesting. Each EVAL tries many values.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import pytest
 from tests.support.resp_client import parse
 from tests.support.servers import Configuration, Oracle, ServerPool
 
-VALUES = 300  # of each case in a round
+VALUES = 300  # inputs per expression and seed
 SCRIPT = """
 local function show(value)
     if type(value) == 'number' then return string.format('%.17g', value) end
@@ -62,7 +62,7 @@ KEYS = ("", "a", "key", "\x00\x01", "é", "€", "😀", '"\\/\b', "1", "\x7f")
 TEXTS = (
     *KEYS,
     "x" * 40,
-)  # no key: with more than 31 bytes, tables have another order in Redis's Lua
+)  # not in KEYS: table keys over 31 bytes iterate in a different order in Redis's Lua
 NUMBERS_IN_JSON = ("-0", "1e5", "1E-2", "0x1F", "01", "1.", ".5", "-", "nan", "inf", "1e999", "--1")
 ESCAPES = (r"\u0041", r"\u00e9", r"\ud83d\ude00", r"\ud83d", r"\udc00", r"\u12", r"\x", r"\/")
 
@@ -84,7 +84,7 @@ def value(draw: Random, depth: int = 3) -> Any:
 
 
 def changed(draw: Random, data: bytes, alphabet: bytes) -> bytes:
-    """The same with some bytes replaced, inserted, or cut off; often it stays as it is."""
+    """Return `data` with a few bytes replaced, inserted or removed, or often unchanged."""
     text = bytearray(data)
     for _ in range(draw.choice((0, 0, 1, 1, 3))):
         at = draw.randrange(len(text) + 1)
@@ -111,12 +111,12 @@ def some_msgpack(draw: Random) -> tuple[bytes, bytes]:
     items = (value(draw) for _ in range(draw.randint(1, 3)))
     data = b"".join(map(msgpack.packb, items))
     if draw.random() < 0.1:
-        data += b"\xca" + draw.randbytes(4)  # a float of 32 bits
+        data += b"\xca" + draw.randbytes(4)  # a 32-bit float
     return changed(draw, data, bytes(range(256))), b"%d" % draw.randint(-1, 6)
 
 
 def some_numbers(draw: Random) -> tuple[bytes, bytes]:
-    """Two, as texts that tonumber knows."""
+    """Draw two numbers, as strings that Lua's tonumber accepts."""
     one, two = (
         repr(draw.choice((draw.choice(EDGES), draw.randint(-40, 40), draw.choice(FLOATS[:6]))))
         for _ in range(2)
@@ -125,7 +125,7 @@ def some_numbers(draw: Random) -> tuple[bytes, bytes]:
 
 
 def some_format(draw: Random) -> tuple[bytes, bytes]:
-    """A format of struct, and bytes or numbers for it."""
+    """Draw a format for Lua's struct library, and bytes to use with it."""
     sizes = ("", "", "1", "2", "4", "8", "3", "0", "33", "2147483648")
     letters = "<>=!bBhHlLTiIfdsxc"
     parts = (

@@ -1,8 +1,8 @@
-"""Random small scripts answer what those of redis-server do, byte for byte, errors included.
+"""Small random Lua scripts give the same replies as in Redis, byte for byte, including errors.
 
-They are made from a grammar: values of all types, operators that may not fit them, loops, library
-functions, and calls of commands whose results go on. Left out is what differs from Redis 7.0 to 7.2
-(numbers with a fraction as arguments of commands) or from run to run (addresses).
+The grammar has values of all types, operators that may not apply to them, loops, library functions,
+and commands whose results are used further. It avoids fractional numbers as command args, which
+Redis 7.0 and 7.2 format differently. Replies with memory addresses are not compared.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ OPERATORS = ("+", "-", "*", "/", "%", "^", "..", "==", "~=", "<", "<=", ">", ">=
 
 
 class Writer:
-    """Writes one script after the other."""
+    """Generates random Lua scripts."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -100,7 +100,7 @@ class Writer:
             *(f"'COPY', {key}, 'c'", f"'HSETNX', {key}, {number}, 1", f"'LPOP', {key}, {number}"),
             *(f"'STRLEN', {key}, 1", "'NOSUCH'", f"'ECHO', {self.value(min(depth, 1))}"),
         )
-        if "ECHO" in command:  # a number could have a fraction
+        if "ECHO" in command:  # avoid fractional numbers
             command = f"'ECHO', {text}"
         return f"redis.{self.pick('call', 'pcall')}({command})"
 
@@ -128,7 +128,7 @@ class Writer:
         )
 
 
-# redis-server's SORT takes ERANGE for its own when an earlier conversion has left it behind.
+# Redis's SORT can fail with this error because an earlier conversion left ERANGE in errno.
 STALE = b"-ERR One or more scores can't be converted into double script"
 
 
@@ -147,7 +147,7 @@ def play(
             call = ("EVAL", writer.script(), 2, "a", "b", "12", "x")
             wanted, found = theirs.call(*call), own.call(*call)
             if wanted.startswith(STALE) and not found.startswith(STALE):
-                return  # from here on the two have other data
+                return  # the servers' data may differ from here on
             if found != wanted and not shows_address(wanted):
                 pytest.fail(
                     f"script {number} of seed {seed}, RESP{resp}:\n{call[1]}\n{found!r}\n{wanted!r}"

@@ -1,8 +1,7 @@
-"""redis-server loads the files that we write, and we load those that it writes.
+"""Redis loads our RDB files, and we load Redis's. DEBUG DIGEST verifies the data.
 
-Both have the same data when DEBUG DIGEST says so. What Redis 7.0 does otherwise is left out for it:
-its files go up to version 10, which has neither small sets as listpacks nor the times at which
-consumers were active, and its digest has other digits of fractional scores.
+With a Redis 7.0 oracle, some keys are left out. Its RDB version 10 has neither listpack sets nor
+consumers' active times, and its digest formats fractional scores differently.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ Call = Callable[..., bytes]
 
 
 def folded(shard: Shard) -> bytes:
-    """What DEBUG DIGEST would say."""
+    """Return the DEBUG DIGEST reply for a server that has only this shard."""
     values = [item.partition(b"\r\n")[2][:-2] for item in elements(digest(shard)) or []]
     found = fold({number: value for number, value in enumerate(values) if value})
     return b"+" + found.hex().encode() + b"\r\n"
@@ -44,7 +43,7 @@ def as_version_10(data: bytes) -> bytes:
 
 
 def drop_what_is_new(call: Call, keys: list[bytes]) -> None:
-    """Delete keys that Redis 7.0 can't load, or has another digest of."""
+    """Delete the keys that Redis 7.0 cannot load, or for which it computes a different digest."""
     for key in keys:
         kind = call("TYPE", key)
         if kind == b"+zset\r\n":

@@ -1,6 +1,6 @@
-"""Sequences that once showed a difference, or that chance would seldom make.
+"""Command sequences that once differed from Redis, or that random generation rarely produces.
 
-What test_differential.py prints on a failure is pasted here, with a name that says what was wrong.
+When test_differential.py fails, paste the test that it prints here, and name it after the bug.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def test_a_swapped_database_shows_in_both_connections(replay: Replay) -> None:
 
 
 def test_a_list_keeps_its_encoding_on_the_way_to_another_shard(replay: Replay) -> None:
-    """A lower limit holds for what is pushed, not for what is copied."""
+    """Lowering the listpack limit affects later pushes, but not COPY or RENAME."""
     replay(
         2,
         Step(0, (command(b"RPUSH", b"m5", b"1", b"2", b"3", b"4", b"10"),)),
@@ -75,9 +75,10 @@ def test_a_list_keeps_its_encoding_on_the_way_to_another_shard(replay: Replay) -
 
 
 def test_a_cursor_clears_what_an_earlier_timeout_left(replay: Replay) -> None:
-    """redis-server's SORT takes the ERANGE of any earlier command for one of its weights.
+    """Redis's SORT mistakes an ERANGE left in errno by an earlier command for its own.
 
-    So the grammar of SORT reads a cursor first; without it, redis-server refuses this SORT.
+    The SORT grammar therefore sends HSCAN first, which clears errno when it parses the cursor.
+    Without that, Redis rejects this SORT.
     """
     case = (
         command(b"RPUSH", b"m1", b"1", b"2"),
@@ -91,7 +92,7 @@ def test_a_cursor_clears_what_an_earlier_timeout_left(replay: Replay) -> None:
 
 
 def test_a_sorted_set_keeps_its_encoding_on_the_way_to_another_shard(replay: Replay) -> None:
-    """One whose scores are equal is not taken over as it is, but member by member."""
+    """A sorted set with equal scores is rebuilt member by member, not copied as it is."""
     replay(
         3,
         Step(0, (command(b"ZADD", b"{x}lex", b"7", b"9999", b"7", b"a", b"7", b"b"),)),
@@ -108,7 +109,7 @@ def test_the_greatest_time_to_live_is_rounded_without_overflow(replay: Replay) -
 
 
 def test_a_list_keeps_its_limits_on_the_way_to_another_shard(server_pool: ServerPool) -> None:
-    """Only DEBUG OBJECT shows it, and only a redis-server 7.2 has the same nodes."""
+    """Only DEBUG OBJECT shows the limits. No oracle is used, since Redis 7.0's nodes differ."""
     with server_pool.get(Configuration(shards=3)).client() as client:
         try:
             client.call("CONFIG", "SET", "list-max-listpack-size", "2")
@@ -126,7 +127,7 @@ def test_a_list_keeps_its_limits_on_the_way_to_another_shard(server_pool: Server
 def test_an_error_comes_after_the_same_lookups(
     shards: int, machine_for: Callable[..., Machine]
 ) -> None:
-    """An expired key goes by a lookup, even if the command then refuses its arguments."""
+    """A lookup removes an expired key, even if the command then rejects its arguments."""
     keys = (b"a", b"b", b"c", b"d")
     case = [
         *(command(b"XADD", key, b"1-1", b"f", b"v") for key in keys),
@@ -151,7 +152,7 @@ def test_an_error_comes_after_the_same_lookups(
 
 
 def test_a_wrong_id_of_one_stream_takes_nothing_from_others(replay: Replay) -> None:
-    """Their shards had read for the group before this one's found the fault."""
+    """Regression: other shards read for the group before one shard rejected its stream's ID."""
     streams = (b"a", b"b", b"c")
     pending = tuple(command(b"XPENDING", key, b"g") for key in streams)
 

@@ -36,8 +36,8 @@ IDS = ["$", "1-1", "3", "5-2", "0", "-", "+", "(3-1", "4-", "x", "18446744073709
 POLICIES = ["KEEPREF", "delref", "ACKED", "x"]
 GROUPS = ["g", "h", "", "i" * 30]
 
-# Drawn words: k key, n number, t text, s score, i and j id, g group, p policy, d idle time.
-# The others are written as they are.
+# Placeholders for random args: k key, n number, t text, s score, i and j ID, g group or consumer, p
+# policy, d idle time. All other args are literal.
 FAMILIES = {
     "lists": """
         RPUSH k t t t t ; LPUSH k t t ; RPUSH k t ; RPUSH k 3 1 2 10 -5 ; SADD k t t ; DEL k
@@ -92,7 +92,7 @@ CALLS: list[list[bytes | str | int]] = [
 ]  # fmt: skip
 
 COUNTERS = (b"rdb_changes_since_last_save", b"keyspace_hits", b"keyspace_misses")
-# Parts of replies that depend on the clock or on the tree's layout
+# Parts of replies that depend on the clock or on the radix tree's layout.
 VARIABLE = {
     b"XINFO": rb"(idle|inactive|radix-tree-nodes)\r\n:\d+|:\d{13}\r",
     b"XPENDING": rb":\d+\r\n(?=:)",
@@ -106,7 +106,7 @@ def comparable(args, reply):
         words = [one.value for one in parse(reply).value]
         if b"nosort" in args:  # a set has no order
             return sorted(words)
-        return [word.partition(b"\0")[0] for word in words]  # equal up to a NUL is a tie
+        return [word.partition(b"\0")[0] for word in words]  # elements equal up to a NUL are ties
     return re.sub(VARIABLE[args[0]], b"", reply) if args[0] in VARIABLE else reply
 
 
@@ -116,7 +116,7 @@ def counters(client):
 
 
 def compare(oracle, calls, resp, limits):
-    """Assert equal replies. Returns how the counters have grown, here and in Redis."""
+    """Assert equal replies. Return the increases in `COUNTERS`, for our shard and for Redis."""
     shard = Shard()
     shard.keyspace.set_limits(limits)
     sent, ours = [], []

@@ -10,7 +10,7 @@ from tests.support.servers import Oracle, Shardis, oracle_predates
 
 
 def history(random: Random) -> list[str]:
-    """Commands over a few small IDs, so that they often coincide."""
+    """Generate stream commands that use a few small IDs, so that the IDs often coincide."""
     commands = ["DEL s", f"XGROUP CREATE s g 0 MKSTREAM ENTRIESREAD {random.choice([-1, 0, 7])}"]
     last = 0
     for _ in range(30):

@@ -1,4 +1,4 @@
-"""XADD IDMP: its replies against Redis 8, and that its state survives wherever a stream goes."""
+"""XADD IDMP replies as in Redis 8, and its state survives persistence, replication and moves."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_state_survives(own_server: Callable[..., Shardis], oracle: Oracle) -> N
             assert client.call(*step) == b"+OK\r\n"
             assert {token: add(client, token) for token in ids} == ids, step
 
-        # The script's first run, in one shard, is rolled back when it needs another.
+        # The script first runs in one shard, and is rolled back when it needs another shard.
         other = next(key for key in "abcdef" if slot(key.encode()) // 8192 != slot(b"s") // 8192)
         script = f"""local id = redis.call('XADD', KEYS[1], 'IDMP', 'p', 'script', '*', 'f', 'v')
             redis.call('INCR', '{other}') return id"""

@@ -1,7 +1,7 @@
-"""CLIENT TRACKING: who caches keys hears of their changes as from redis-server, byte for byte.
+"""CLIENT TRACKING sends the same invalidation messages as Redis, byte for byte.
 
-A script is a sequence of (client, command). Each step waits until all that it causes has come: what
-a client has got then, replies and messages in their order, is compared.
+A script is a sequence of (client number, command) steps. After each step, the test waits for the
+resulting replies and push messages, and compares what each client received, in order.
 """
 
 from __future__ import annotations
@@ -27,12 +27,15 @@ def alone(*calls: str) -> Script:
 
 
 def between(first: str, *calls: str) -> Script:
-    """One client tracks; the others' commands are marked by a >."""
+    """Build a script in which client 0 sends `first` and the calls, except those marked ">".
+
+    Client 1 sends the marked calls.
+    """
     return [(0, first), *((1, call[1:]) if call[0] == ">" else (0, call) for call in calls)]
 
 
 ON = "CLIENT TRACKING ON"
-SILENT = re.compile("BLMOVE|BLOCK|REPLY OFF")  # commands without a reply of their own
+SILENT = re.compile("BLMOVE|BLOCK|REPLY OFF")  # commands with no immediate reply
 SCRIPTS: dict[str, Script] = {
     "reads": between(
         ON, "GET a", ">SET a 1", ">SET a 2", "GET a", ">DEL a", ">DEL a", "GET b", ">GET b",
@@ -137,27 +140,35 @@ SCRIPTS: dict[str, Script] = {
 
 
 ALIKE_IN_7_0 = {"blocked": 8}
-"""Redis 7.2 runs a command that has waited anew, and so remembers once more what it has read."""
+"""For scripts that differ in Redis 7.0, the number of leading steps that can be compared.
+
+Redis 7.2 runs a blocked command again when it wakes, and so tracks its keys again.
+"""
 
 
 def play(
     server: Server, script: Script, resp: int, expected: list[list[bytes]] | None = None
 ) -> list[list[bytes]]:
-    """What each client gets at each step: what is expected is waited for, the rest shows later."""
+    """Run a script, and return the bytes that each client received in each step.
+
+    `expected` is the oracle's result. If it is given, each step waits for that many bytes, and any
+    extra bytes that arrive late show up in a later step.
+    """
     server.flush()
     clients = [server.client(resp=resp) for _ in range(1 + max(client for client, _ in script))]
     steps = []
     target = ""
     try:
         for at, (number, call) in enumerate(script):
-            if call == "CLIENT ID":  # which is what a % stands for
+            if call == "CLIENT ID":  # % in later commands stands for this ID
                 target = clients[number].call("CLIENT", "ID")[1:-2].decode()
                 steps.append([b""] * len(clients))
                 continue
             clients[number].send(f"{call.replace('%', target)}\r\n".encode())
             reply = b""
             if expected is None and not SILENT.search(call):
-                # Others hear of the command only once it has run, which a slow machine delays.
+                # Wait for the reply first. On a slow machine, the command and its invalidations may
+                # be delayed.
                 deadline = time.monotonic() + 0.3
                 while not reply and time.monotonic() < deadline:
                     reply = clients[number].read_until_quiet(0.001)
@@ -181,7 +192,7 @@ def play(
 
 
 def in_any_order(got: bytes) -> list[bytes]:
-    """What a client got, with messages in a row put in order: each shard tells of its own keys."""
+    """Sort consecutive invalidation messages, since each shard sends its own independently."""
     return [
         b"".join(sorted(re.split(rb"(?=>2\r\n)", part)))
         for part in re.split(rb"((?:>2\r\n\$10\r\ninvalidate\r\n\*1\r\n\$\d+\r\n.*?\r\n)+)", got)
@@ -274,7 +285,7 @@ def test_clients_at_a_shards_port_hear_what_those_of_a_node_do(server_pool: Serv
 
 @pytest.mark.usefixtures("ours_only")
 def test_of_a_scripts_keys_those_are_remembered_that_it_has_read(ours: Shardis) -> None:
-    """As in Redis 7.2; 7.0 takes what was declared."""
+    """This matches Redis 7.2. Redis 7.0 tracks the declared keys instead."""
     reads, asks = "redis.call('get', ARGV[1])", "redis.call('ping')"
     with ours.client(resp=3) as client, ours.client() as other:
         client.call("CLIENT", "TRACKING", "ON")
@@ -322,7 +333,8 @@ def test_clients_of_a_shard_that_has_died_forget_everything(
             assert one.read_reply(5) == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
         with ours.client() as other:
             until(lambda: not other.call("DBSIZE").startswith(b"-"), 10, ignoring=())
-            # Once more when the successor knows who listens; from then on it tells of each key.
+            # A second flush message comes when the restarted shard learns the BCAST subscriptions.
+            # After that, it reports each key.
             assert broadcasts.read_reply(5) == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
             other.call("MSET", "a", 1, "b", 1, "c", 1)
             heard = b"".join(broadcasts.read_reply(5) for _ in range(2))

@@ -1,4 +1,4 @@
-"""Vector sets beside Redis 8.8: replies, payloads, replication in both directions and migration."""
+"""Compare vector sets with Redis 8.8: replies, payloads, replication both ways and migration."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.vector_sets import ATTRIBUTES, blob, execute, expression, gau
 pytestmark = pytest.mark.usefixtures("ours_only")
 
 COMMANDS = int(os.environ.get("SHARDIS_VECTOR_SET_COMMANDS", "3000"))
-SETS = {  # the dimension, and what goes before and after the vector
+SETS = {  # the dimension, and VADD's args before and after the vector
     "int8": (19, [], []),
     "f32": (21, [], ["NOQUANT", "M", 4]),
     "bin": (70, [], ["BIN"]),
@@ -66,7 +66,7 @@ def random_command(rng):
 
 
 def comparable(command, raw, resp, approximately=float):
-    """Without what depends on the graph, on chance, or on the order of ties and of sums."""
+    """Reduce a reply to what is independent of the graph, randomness, ties and summation order."""
     if raw.startswith(b"-"):
         return raw.lower()  # Redis spells these commands in upper case
     found = plain(raw)
@@ -104,7 +104,8 @@ def test_random_commands(redis8, resp):
             if command[0] == "VADD" and command[-2:] == ["SETATTR", ""]:
                 continue  # Redis keeps an empty attribute until its next restart
             arity = TABLE.table[command[0]].arity
-            if len(command) < abs(arity) or 0 < arity < len(command):  # a worker's check
+            # Workers check the arity, so a shard never sees such a call.
+            if len(command) < abs(arity) or 0 < arity < len(command):
                 assert b"wrong number of arguments" in client.call(*command)
                 continue
             theirs, ours = client.call(*command), execute(shard, *command, resp=resp)
@@ -192,7 +193,7 @@ def test_replication_in_both_directions_and_migration(source):
         ours.flush()
         assert "does not replicate a VADD" in migrations.migrate(source, ours, "--check")
         migrations.migrate(source, ours, "--json")
-        write(source, rng, range(300, 320))  # each server links these in its own way
+        write(source, rng, range(300, 320))  # each server builds its own graph links
         migrations.migrate(source, ours, "--yes")
         assert state_of(ours) == state_of(source)
 

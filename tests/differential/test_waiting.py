@@ -1,7 +1,7 @@
-"""Blocking commands of several clients, step by step, against redis-server: who is woken by what.
+"""Each command wakes the same blocked clients as in Redis, with the same replies.
 
-Redis 7.2 runs a woken client's command again; earlier ones served it otherwise, and in other
-orders. The oracle has to be a 7.2 for that (SHARDIS_ORACLE).
+Redis 7.2 runs a woken client's command again. Earlier versions served such clients differently and
+in another order, so the oracle (SHARDIS_ORACLE) must be Redis 7.2.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ KEYS = {"one shard": ("{k}1", "{k}2", "{k}3"), "several": ("k1", "k2", "k3")}
 
 
 def story_of(*lines: str) -> list[tuple[int, list[object]]]:
-    """Steps, written as `0 RPUSH k a`."""
+    """Parse lines such as `0 RPUSH k a` into (client number, args) steps."""
     return [(int(line[0]), [*line.split()[1:]]) for line in lines]
 
 
@@ -162,7 +162,7 @@ STORIES_OF_OLD: dict[str, list[tuple[int, list[object]]]] = {
 
 
 def random_words(rng: random.Random, names: Sequence[str]) -> list[object]:
-    """One command, over few keys of all types that can be waited for."""
+    """Draw a command on the keys in `names`, which may be lists, sorted sets or streams."""
     key, other = (rng.choice(names) for _ in range(2))
     keys = rng.sample(names, rng.randint(1, 3))
     side, other_side = (rng.choice(("LEFT", "RIGHT")) for _ in range(2))
@@ -207,7 +207,7 @@ def random_story(seed: int, names: Sequence[str]) -> Story:
 
 
 def without_ids(replies: list[list[tuple[int, bytes]]]) -> list[list[tuple[int, bytes]]]:
-    """What is XADD's own choice is left out: the number of milliseconds."""
+    """Mask the stream IDs that XADD generated from the clock."""
     return [
         [(at, re.sub(rb"\$15\r\n\d{13}-0\r\n", b"<id>", reply)) for at, reply in step]
         for step in replies
@@ -216,7 +216,7 @@ def without_ids(replies: list[list[tuple[int, bytes]]]) -> list[list[tuple[int, 
 
 @pytest.fixture(scope="module")
 def theirs(oracle_server: Oracle) -> Teller:
-    """The oracle's replies to a story. It hears each one once, for all configurations."""
+    """Return a function that runs steps on the oracle, and caches the replies for reuse."""
     if not is_72(oracle_server):
         pytest.skip("woken clients are served otherwise by a redis-server before 7.2")
     told: dict[str, Replies] = {}

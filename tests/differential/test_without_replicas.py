@@ -1,4 +1,4 @@
-"""What clients and tools send at their start, to a server without replicas and an AOF."""
+"""Commands that clients and tools send at startup, on a server with no replicas and no AOF."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CALLS = (
     *("WAIT 0", "WAIT x x"),
 )
 SINCE_7_2 = {
-    "WAIT 1 9223372036854775807": b"-ERR timeout is out of range\r\n",  # before, it waited for ever
+    "WAIT 1 9223372036854775807": b"-ERR timeout is out of range\r\n",  # Redis 7.0 waits forever
     "WAITAOF 0 0 0": b"*2\r\n:0\r\n:0\r\n",
     "WAITAOF 0 1 10": b"*2\r\n:0\r\n:0\r\n",
     "WAITAOF 1 0 0": (
@@ -53,7 +53,7 @@ def test_they_get_what_redis_answers(connect: Connect, oracle: Oracle, resp: int
 
 def test_what_is_a_server_s_own(connect: Connect) -> None:
     client = connect()
-    # A redis-server that has had a replica counts on.
+    # Not compared with the oracle, whose offset keeps growing once it has had a replica.
     assert client.call("ROLE") == b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n"
     assert client.call("LASTSAVE").startswith(b":17")
     assert client.call("LOLWUT") == b"$17\r\nRedis ver. 7.4.0\n\r\n"

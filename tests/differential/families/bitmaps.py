@@ -15,7 +15,7 @@ def offset(draw: Draw) -> bytes:
 
 
 def position(draw: Draw) -> bytes:
-    """A position in a range, in bytes or bits, from either end."""
+    """Draw a start or end index for BITCOUNT and BITPOS, which may be negative."""
     if draw.chance(0.5):
         return b"%d" % draw.randint(-12, 12)
     if draw.chance(0.9):
@@ -28,7 +28,7 @@ def unit(draw: Draw) -> bytes:
 
 
 def bits(draw: Draw) -> bytes:
-    """A string that has something to find: runs of equal bytes, their ends anywhere."""
+    """Draw a bitmap: random bytes, or a run of zeros or ones followed by up to two random bytes."""
     kind = draw.random()
     if kind < 0.4:
         return draw.randbytes(draw.choice([1, 2, 8, 9, 33]))

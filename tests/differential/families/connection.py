@@ -1,4 +1,4 @@
-"""Grammar of the commands on the connection itself."""
+"""Grammar of the connection commands."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def client(draw: Draw) -> list[Args]:
 
 @CONNECTION.command(weight=0.7)
 def client_options(draw: Draw) -> list[Args]:
-    """Subcommands about other clients, with arguments that fit nobody, or that are wrong."""
+    """Draw a CLIENT subcommand such as KILL, with args that are invalid or affect no client."""
     subcommand = draw.choice([b"KILL", b"LIST", b"PAUSE", b"UNBLOCK", b"UNPAUSE", b"REPLY"])
     numbers = [b"999999999", b"0", b"-1", b"x", b"", b"9223372036854775808"]
     if subcommand == b"PAUSE":

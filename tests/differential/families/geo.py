@@ -1,4 +1,4 @@
-"""Grammar of the geo commands: a few places of the world, its edges, and what is near to them."""
+"""Grammar of the geo commands, using a few real places and the edges of the coordinate range."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def place(draw: Draw) -> tuple[bytes, bytes]:
 
 
 def place_of(draw: Draw, member: bytes) -> tuple[bytes, bytes]:
-    """Two members are never at one place: which comes first is a matter of the sort."""
+    """Draw a position for `member` that other members rarely share, since ties sort arbitrarily."""
     if draw.chance(0.5):
         return place(draw) if draw.chance(0.1) else scattered(draw)
     return PLACES[(2 * MEMBERS.index(member) + draw.randint(0, 1)) % len(PLACES)]

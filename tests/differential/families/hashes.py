@@ -12,7 +12,7 @@ FIELDS = [
     *(b"f1", b"f2", b"f3", b"f4", b"f5", b"f6", b"10", b"-1", b"007", b"9223372036854775807"),
     *(b"", b"\x00\xff\r\n", b"f" * 64, b"f" * 65, b"*", b"9223372036854775808"),
 ]
-# What decides the encoding, and small enough that a few fields exceed it.
+# Directives that decide the encoding, with some limits small enough for a few fields to exceed.
 LIMITS = {
     b"hash-max-listpack-entries": [b"512", b"512", b"0", b"1", b"3", b"8"],
     b"hash-max-listpack-value": [b"64", b"64", b"0", b"2", b"8", b"20", b"100000"],
@@ -20,7 +20,7 @@ LIMITS = {
 
 
 def hash_key(draw: Draw) -> bytes:
-    """A key that holds a hash, nothing, or sometimes a string."""
+    """Draw a key that usually holds a hash or does not exist, but sometimes holds a string."""
     return draw.choice(KEYS)
 
 
@@ -48,7 +48,7 @@ def set_fields(draw: Draw) -> list[Args]:
 
 @HASHES.command(weight=0.3)
 def set_many(draw: Draw) -> list[Args]:
-    """About as many as a listpack may have, or more than one bucket of a table."""
+    """Set many fields: around the listpack limit, or more than fit in one hash table bucket."""
     key = hash_key(draw)
     count = draw.choice([7, 8, 9, 30, 511, 512, 513, 700])
     start = draw.choice([0, 0, 500])
@@ -89,7 +89,7 @@ def delete(draw: Draw) -> list[Args]:
 
 @HASHES.command(weight=2)
 def increment(draw: Draw) -> list[Args]:
-    """Half of them on a number just set, or most replies would be errors."""
+    """Draw HINCRBY, half the time after setting a number, or most replies would be errors."""
     key, one = hash_key(draw), field(draw)
     change = [b"HINCRBY", key, one, draw.integer()]
     return [change] if draw.chance(0.5) else [[b"HSET", key, one, draw.integer()], change]
@@ -143,7 +143,7 @@ def limits(draw: Draw) -> list[Args]:
 
 @HASHES.command(weight=0.7)
 def other_use(draw: Draw) -> list[Args]:
-    """What makes a hash's key something else, or something else of it."""
+    """Draw a string or generic command that reads, replaces, moves or deletes a hash's key."""
     key = hash_key(draw)
     source, target = any_key(draw), any_key(draw)
     return draw.choice(

@@ -1,7 +1,7 @@
-"""Grammar of the HyperLogLog commands, on keys of their own.
+"""Grammar of the HyperLogLog commands, on keys that no other family uses.
 
-Other commands could break a value, of which a failing PFADD leaves some changes in Redis, but
-nothing here. Values are looked at by GET, so that the bytes of sparse and dense ones are compared.
+Other commands could corrupt a value. PFADD then fails, and leaves partial changes in Redis but none
+in shardis. Values are read with GET, to compare the bytes of the sparse and dense encodings.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def hll_key(draw: Draw) -> bytes:
 
 
 def elements(draw: Draw) -> Args:
-    """A few of a small alphabet, or so many new ones that runs get long and become dense."""
+    """Draw a few elements, or sometimes enough new ones to force the dense encoding."""
     if draw.chance(0.7):
         return [b"%d" % draw.randrange(300) for _ in range(draw.randint(0, 8))]
     if draw.chance(0.5):
@@ -73,7 +73,7 @@ def inside(draw: Draw) -> list[Args]:
 
 @HYPERLOGLOGS.command(weight=1)
 def crafted(draw: Draw) -> list[Args]:
-    """A value that somebody else wrote. What a failing PFADD leaves behind is not compared."""
+    """Run a command on a handcrafted value, then delete it, since a failed PFADD may differ."""
     key = hll_key(draw)
     command = draw.choice(
         [[b"PFCOUNT", key], [b"PFADD", key, *elements(draw)[:1]], [b"PFCOUNT", key, b"{p}1"]]

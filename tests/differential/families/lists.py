@@ -1,9 +1,9 @@
 """Grammar of the list commands.
 
-Limits are made tiny in places, so that listpacks become quicklists, and nodes split and merge, in
-small lists; OBJECT ENCODING and DEBUG OBJECT show whether both servers did so alike.
+The limits are sometimes set very low, so that even small lists become quicklists, and their nodes
+split and merge. OBJECT ENCODING and DEBUG OBJECT show whether both servers did the same.
 
-Whatever would wait in Redis is given a timeout of a millisecond, which ends it in the same reply.
+Blocking commands get a timeout of one millisecond or an invalid one, so they always reply at once.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def count(draw: Draw) -> bytes:
 
 
 def shown(key: bytes) -> list[Args]:
-    """What tells of a list all that replies can."""
+    """Return the commands that read a list's elements and encoding."""
     return [[b"LRANGE", key, b"0", b"-1"], [b"OBJECT", b"ENCODING", key]]
 
 
@@ -72,7 +72,7 @@ def push(draw: Draw) -> list[Args]:
 
 @LISTS.command(weight=0.5)
 def push_many(draw: Draw) -> list[Args]:
-    """A list of many nodes even under the usual limits."""
+    """Create a list that can span many nodes even with the default limits."""
     size = draw.choice([3, 40, 300, 3000])
     values = [b"%d:" % number + bytes([97 + number % 3]) * size for number in range(40)]
     key = list_key(draw)

@@ -7,12 +7,12 @@ from tests.differential.grammar import Args, Draw, Family
 
 SERVER = Family("server", weight=0.9)
 
-# Directives that change little of what other commands show, with what to set them to; the first
-# value is Redis's default, which the machine restores after each case.
+# Directives that have little effect on other commands' replies, with values to set. The first value
+# is Redis's default, which the machine restores after each case.
 DIRECTIVES: dict[bytes, list[bytes]] = {
     b"slowlog-log-slower-than": [b"10000", b"0", b"-1", b"abc"],
     b"slowlog-max-len": [b"128", b"0", b"1", b"-1"],
-    b"maxmemory-samples": [b"5", b"10", b"", b"1.5"],  # test_versions.py has its range
+    b"maxmemory-samples": [b"5", b"10", b"", b"1.5"],  # test_versions.py tests its range
     b"latency-monitor-threshold": [b"0", b"100", b"-1"],
     b"lfu-log-factor": [b"10", b"1", b"-1", b"1x"],
     b"proto-max-bulk-len": [b"536870912", b"512mb", b"100mb", b"1", b"10kbx"],
@@ -72,7 +72,7 @@ def config(draw: Draw) -> list[Args]:
     if draw.chance(0.05):
         pairs += [b"no-such-directive", b"1"]
     changed = [b"CONFIG", draw.cased(b"SET"), *pairs]
-    # Bulks must not be refused by the limit that the change is about.
+    # Restore proto-max-bulk-len, so that later commands are not rejected as too long.
     return [
         changed,
         [b"CONFIG", b"GET", *names],

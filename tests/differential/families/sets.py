@@ -1,8 +1,8 @@
 """Grammar of the set commands.
 
-What is popped by chance differs between the servers, so it is popped where only the number of
-members shows afterwards: from keys of its own, whose members are new each time. From the others
-all is popped, or nothing.
+SPOP removes different members on the two servers. Partial pops therefore use dedicated keys, which
+are refilled each time, and whose members are never compared. On other keys, SPOP removes all
+members or none.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ SETS = Family("sets", weight=2.6)
 KEYS = [b"s", b"s1", b"s2", b"s3", b"{x}s", b"{x}s2"]
 STORED_SETS = [b"d", b"d1", b"d2"]
 POPPED_KEYS = [b"pop:i", b"pop:l", b"pop:h"]
-ALL = b"100000"  # more members than any set here has; as grammar.is_unfit knows
+ALL = b"100000"  # more than any set's size here; grammar.is_unfit rejects smaller SPOP counts
 MEMBERS = [
     *(b"a", b"b", b"c", b"d", b"e", b"f", b"0", b"1", b"2", b"3", b"4", b"5", b"-1", b"70000"),
     *(b"007", b"+1", b"-0", b"", b"\x00\xff\r\n", b"m" * 64, b"m" * 65, b"*", b"[a]", b"1.5"),
     b"9223372036854775808",
 ]
-# What decides the encoding, and small enough that a few members exceed it. Only the first of them
-# is known to Redis 7.0.
+# Directives that decide the encoding, with some limits small enough for a few members to exceed.
+# Redis 7.0 has only the first.
 SET_LIMITS = {
     b"set-max-intset-entries": [b"512", b"512", b"0", b"1", b"3", b"8"],
     b"set-max-listpack-entries": [b"128", b"128", b"0", b"1", b"3", b"8"],
@@ -32,12 +32,12 @@ LIMITS_SINCE_72 = [b"set-max-listpack-entries", b"set-max-listpack-value"]
 
 
 def any_key(draw: Draw) -> bytes:
-    """A key that holds a set, nothing, or sometimes a string."""
+    """Draw a key that usually holds a set or does not exist, but sometimes holds a string."""
     return draw.choice(KEYS) if draw.chance(0.9) else draw.key()
 
 
 def sources(draw: Draw) -> Args:
-    """Sets; the same ones again, missing ones and strings are wanted."""
+    """Draw source keys, deliberately including repeated keys, missing keys and other types."""
     kinds = [*KEYS, *STORED_SETS]
     if draw.chance(0.1):
         kinds += [draw.key(), draw.choice(MIXED_KEYS)]
@@ -68,7 +68,7 @@ def add(draw: Draw) -> list[Args]:
 
 @SETS.command(weight=0.5)
 def add_many(draw: Draw) -> list[Args]:
-    """About as many as a listpack or an intset may have, or more than one bucket of a table."""
+    """Add many members: around the listpack or intset limit, or enough for several hash buckets."""
     key = draw.choice(KEYS)
     count = draw.choice([7, 8, 9, 30, 127, 128, 129, 511, 512, 513, 700])
     start = draw.choice([0, 0, 500, 40_000])
@@ -116,9 +116,10 @@ def combine(draw: Draw) -> list[Args]:
 
 @SETS.command(weight=3)
 def combine_and_store(draw: Draw) -> list[Args]:
-    """The encoding is looked at where it doesn't depend on the order of a hash table.
+    """Draw a storing set operation. Check the encoding only with the default intset limit.
 
-    Under a low limit for intsets it does: integers before the first other member exceed it.
+    With a low limit, the encoding depends on hash table order: the integers that precede the first
+    non-integer member may exceed the limit.
     """
     name = draw.choice([b"SINTERSTORE", b"SUNIONSTORE", b"SDIFFSTORE"])
     target = draw.choice(STORED_SETS)
@@ -147,7 +148,7 @@ def count_common(draw: Draw) -> list[Args]:
 
 @SETS.command(weight=2)
 def pop(draw: Draw) -> list[Args]:
-    """By chance, from members that nobody has seen."""
+    """Fill a key with new members, pop some, and check only its size and encoding."""
     key = draw.choice(POPPED_KEYS)
     count = {b"pop:i": 40, b"pop:l": 60, b"pop:h": 300}[key]
     names = [b"%d" % draw.randrange(-(1 << 62), 1 << 62) for _ in range(draw.randint(1, count))]
@@ -209,7 +210,7 @@ def limits(draw: Draw) -> list[Args]:
 
 @SETS.command()
 def other_use(draw: Draw) -> list[Args]:
-    """What makes a set's key something else, or something else of it."""
+    """Draw a string or generic command that reads, replaces, moves or deletes a set's key."""
     key = draw.choice(KEYS)
     pair = [any_key(draw), any_key(draw)]
     return draw.choice(

@@ -1,6 +1,6 @@
-"""Grammar of SORT, over keys of any type, which other families meet for theirs, too.
+"""Grammar of SORT. Its keys can have any type, and other families sometimes use them too.
 
-Elements are numbers, so that SORT works on them and finds the keys that its patterns mean.
+Most elements are numbers, so that SORT succeeds and its patterns refer to existing keys.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def elements(draw: Draw) -> Args:
 
 
 def shown(key: bytes) -> list[Args]:
-    """What tells of a key of any type; SORT shows what has no order."""
+    """Return commands that read a key's type, elements and encoding. SORT gives sets an order."""
     return [[b"TYPE", key], Exact([b"SORT", key, b"ALPHA"]), [b"OBJECT", b"ENCODING", key]]
 
 
@@ -33,7 +33,8 @@ def fill(draw: Draw) -> list[Args]:
         return [*fresh, [b"SADD", key, *elements(draw)]]
     if kind == 2:
         pairs = [word for one in elements(draw) for word in (draw.choice([b"1", b"2.5"]), one)]
-        return [*fresh, Exact([b"ZADD", key, *pairs])]  # 7.0 digests huge scores otherwise
+        # Keep the scores small, since Redis 7.0 computes other digests for huge ones.
+        return [*fresh, Exact([b"ZADD", key, *pairs])]
     if kind == 3:
         return [*fresh, [b"HSET", key, b"f", draw.choice(ELEMENTS)]]
     return [[b"SET", key, draw.choice(ELEMENTS)]]
@@ -41,7 +42,7 @@ def fill(draw: Draw) -> list[Args]:
 
 @SORTING.command(weight=2)
 def references(draw: Draw) -> list[Args]:
-    """What SORT's patterns refer to."""
+    """Set or delete a key that SORT's BY and GET patterns refer to."""
     element = draw.choice(ELEMENTS)
     kind = draw.randrange(4)
     if kind == 0:
@@ -64,12 +65,12 @@ def sort(draw: Draw) -> list[Args]:
     if draw.chance(0.03):
         options.append(b"bad")
     name = draw.choice([b"SORT", b"SORT", b"SORT_RO"])
-    # Without an order to sort by, a set's is up to chance; and so is that of equal weights.
+    # Avoid an arbitrary order: that of an unsorted set, or of elements with equal weights.
     upper = [option.upper() for option in options]
     if (b"BY" in upper and b"ALPHA" in upper) or b"w_" in options:
         return [[b"TYPE", key], [b"DEL", key], [b"RPUSH", key, *ELEMENTS[:5]]]
-    # redis-server's SORT takes an ERANGE that an earlier command met for its own. Reading a cursor
-    # clears it.
+    # Redis's SORT mistakes an ERANGE left in errno by an earlier command for its own. HSCAN clears
+    # errno when it parses the cursor.
     return [Exact([b"HSCAN", b"h_1", b"0"]), [name, key, *options], *shown(target)]
 
 
@@ -89,6 +90,6 @@ def expiring(draw: Draw) -> list[Args]:
 
 @SORTING.command()
 def digests(draw: Draw) -> list[Args]:
-    """Of keys, one by one: what SPOP has left elsewhere is up to chance."""
+    """Compare digests of single keys. The whole dataset differs, because SPOP is random."""
     keys = [draw.choice(MIXED_KEYS) for _ in range(draw.randint(1, 3))]
     return [[b"DEBUG", b"DIGEST-VALUE", *keys]]

@@ -1,7 +1,7 @@
 """Grammar of the stream commands.
 
-Ids are small, so that they meet each other. Where the server chooses one, the stream has an id of
-the year 2128 before, so that the clock has no say in it.
+IDs are small, so that commands often refer to the same entries. Before the server generates an ID,
+the stream gets an entry dated 2128, so that the new ID does not depend on the clock.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ FAR_MS = b"5000000000000"
 
 
 def stream_key(draw: Draw) -> bytes:
-    """A key to look at; streams are only made under keys of their own."""
+    """Draw a stream key, or sometimes another family's. Not for commands that create a stream."""
     return draw.choice(KEYS) if draw.chance(0.9) else draw.key()
 
 
@@ -43,7 +43,7 @@ def entry_id(draw: Draw) -> bytes:
 
 
 def rising_id(draw: Draw) -> bytes:
-    """Mostly one that can be added."""
+    """Draw an ID that XADD is likely to accept."""
     kind = draw.random()
     if kind < 0.45:
         return b"40-*"
@@ -57,19 +57,19 @@ def group_name(draw: Draw) -> bytes:
 
 
 def few(draw: Draw) -> int:
-    """A sequence, mostly the same."""
+    """Draw the sequence number of an ID, usually 0."""
     return 0 if draw.chance(0.85) else draw.randint(0, 3)
 
 
 def existing_ids(draw: Draw) -> Args:
-    """Some ids of which a few may be there, and at times one that is none."""
+    """Draw IDs of which a few may exist, and occasionally one that may be malformed."""
     ids = [b"%d-%d" % (draw.randint(1, 20), few(draw)) for _ in range(draw.randint(1, 12))]
     return [*ids, entry_id(draw)] if draw.chance(0.2) else ids
 
 
 @STREAMS.command(weight=2.5)
 def scene(draw: Draw) -> list[Args]:
-    """A stream of rising ids, a group of it, and consumers that have read some of them."""
+    """Create a stream, a consumer group, and consumers that have read some of the entries."""
     key = draw.choice(KEYS)
     commands: list[Args] = [[b"DEL", key]]
     ms = 0
@@ -170,7 +170,7 @@ def set_id(draw: Draw) -> list[Args]:
         draw, [b"ENTRIESADDED", draw.small()], [b"MAXDELETEDID", entry_id(draw)], chance=0.4
     )
     key = stream_key(draw)
-    # An id that may be below a deleted one is refused by 7.2 only: the stream goes then.
+    # Only Redis 7.2 rejects an ID below a deleted one, so delete the stream afterwards.
     if draw.chance(0.6):
         low = Exact([b"XSETID", key, entry_id(draw), *options])
         return [low, Exact([b"DEL", key])]
@@ -196,7 +196,7 @@ def whole(draw: Draw) -> list[Args]:
 
 
 def sources(draw: Draw, *special: bytes) -> tuple[Args, Args]:
-    """Keys, and an id for each."""
+    """Draw keys and an ID for each. About half of the IDs come from `special`."""
     keys = [stream_key(draw) for _ in range(draw.choice([1, 1, 1, 2, 3]))]
     return keys, [draw.choice(special) if draw.chance(0.5) else entry_id(draw) for _ in keys]
 

@@ -8,7 +8,7 @@ STRINGS = Family("strings", weight=4.0)
 
 
 def optional(draw: Draw, *options: Args, chance: float = 0.3) -> Args:
-    """Some of the options, in any order, words in any case."""
+    """Pick each option with probability `chance`, shuffle them, and vary their keywords' case."""
     chosen = [option for option in options if draw.chance(chance)]
     draw.shuffle(chosen)
     return [
@@ -19,7 +19,7 @@ def optional(draw: Draw, *options: Args, chance: float = 0.3) -> Args:
 
 
 def looked_at(args: Args, key: bytes) -> list[Args]:
-    """The command, and a look at its key: one that is already expired is gone for sure then."""
+    """Return the command followed by EXISTS, which removes the key if it has already expired."""
     return [args, [b"EXISTS", key]]
 
 
@@ -103,7 +103,7 @@ def increment_by(draw: Draw) -> list[Args]:
 
 @STRINGS.command(weight=2)
 def increment_by_float(draw: Draw) -> list[Args]:
-    """Mostly on a number just set, or nearly every reply would be an error."""
+    """Draw INCRBYFLOAT, half the time after setting a number, or most replies would be errors."""
     key = draw.key()
     change = [b"INCRBYFLOAT", key, draw.float()]
     if draw.chance(0.5):
@@ -138,5 +138,5 @@ def longest_common(draw: Draw) -> list[Args]:
     if draw.chance(0.4):
         return [lcs]
     words = [draw.choice([b"ohmytext", b"mynewtext", b"aaab", b"abab", b""]) for _ in range(2)]
-    # The strings are set here, so that the quadratic algorithm meets short ones.
+    # Set short strings first, because the algorithm is quadratic.
     return [[b"MSET", first, words[0], second, words[1]], lcs]

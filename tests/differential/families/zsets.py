@@ -1,8 +1,10 @@
 """Grammar of the sorted set commands.
 
-Few members, so that commands meet each other's; now and then many at once, or a long one, or a
-limit of encodings that is changed, so that listpacks become skip lists. Ranges by bytes are asked
-for on sorted sets of one score only: on others the answer of a skip list is a matter of chance.
+There are few members, so that commands often share them. Occasionally a command adds many members
+or a long one, or changes an encoding limit, so that listpacks become skip lists.
+
+Lexicographic ranges are used only on sorted sets whose scores are all equal. With mixed scores, a
+skip list's reply is arbitrary.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ ZSETS = Family("zset", weight=3.5)
 
 KEYS = [b"z1", b"z2", b"z3", b"{x}z1", b"{x}z2", b"z\x00\xff\r\n"]
 LEX_KEYS = [b"lex", b"lex1", b"{x}lex"]
-SETS = [b"zs", b"zs2"]  # which ZUNION and its like read too
+SETS = [b"zs", b"zs2"]  # plain sets, which ZUNION and related commands also accept
 LONG = [b"m" * 8, b"n" * 64, b"o" * 65, b"\x00" * 63, b"p" * 300]
 MEMBERS = [
     *(b"a", b"b", b"c", b"d", b"aa", b"ab", b"b\x00", b"", b"\xff", b"A", b"0", b"1", b"-1", b"10"),
@@ -44,7 +46,7 @@ ZSET_DIRECTIVES: dict[bytes, list[bytes]] = {
     b"zset-max-listpack-entries": [b"128", b"128", b"5", b"3", b"0"],
     b"zset-max-listpack-value": [b"64", b"64", b"2"],
 }
-WIDE_COUNT = 140  # more than a listpack takes
+WIDE_COUNT = 140  # above the default listpack limit
 
 
 def key(draw: Draw) -> bytes:
@@ -54,7 +56,7 @@ def key(draw: Draw) -> bytes:
 
 
 def keys(draw: Draw, most: int = 4) -> Args:
-    """Sources; the same ones again, missing ones and sets are wanted."""
+    """Draw source keys, deliberately including repeated keys, missing keys and plain sets."""
     kinds = [*KEYS, *LEX_KEYS, *SETS, b"none", draw.key(), draw.choice(MIXED_KEYS)]
     if draw.chance(0.4):
         kinds = [b"{x}z1", b"{x}z2", b"{x}lex", b"{x}none"]
@@ -62,7 +64,7 @@ def keys(draw: Draw, most: int = 4) -> Args:
 
 
 def numbered(draw: Draw, names: Args) -> Args:
-    """Keys after their number, which is sometimes wrong."""
+    """Return `names` preceded by numkeys, which is sometimes wrong."""
     if draw.chance(0.93):
         return [b"%d" % len(names), *names]
     wrong = [b"0", b"-1", b"%d" % (len(names) + 1), b"abc", b"", b"9223372036854775807", b"1.0"]
@@ -110,7 +112,7 @@ def add(draw: Draw) -> list[Args]:
 
 @ZSETS.command(weight=2)
 def add_alike(draw: Draw) -> list[Args]:
-    """Members of one score, for ranges by bytes."""
+    """Add members with equal scores, for lexicographic ranges."""
     name = draw.choice(LEX_KEYS)
     pairs = [word for _ in range(draw.randint(1, 8)) for word in (b"7", member(draw))]
     return [Exact([b"ZADD", name, *pairs]), encoding(name)]
@@ -255,7 +257,7 @@ def pop_of_several(draw: Draw) -> list[Args]:
 
 @ZSETS.command(weight=1)
 def pop_without_waiting(draw: Draw) -> list[Args]:
-    """Of a key that has members, or with a moment's wait, or a timeout that is refused."""
+    """Draw a blocking pop that replies at once: one key has members, or the timeout is invalid."""
     name = draw.choice([b"full", b"{x}full"])
     fill = [b"ZADD", name, b"1", b"a", b"2", b"b"]
     timeout = draw.choice([b"0.001", *TIMEOUTS])
