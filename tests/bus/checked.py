@@ -1,4 +1,4 @@
-"""Simulated nodes with a disk, which check the protocol's invariants as they run."""
+"""Simulated cluster nodes that keep a nodes file and check the bus protocol's invariants."""
 
 from __future__ import annotations
 

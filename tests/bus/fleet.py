@@ -1,4 +1,4 @@
-"""Cluster nodes on loopback: ours and Redis's."""
+"""Real shardis and Redis cluster nodes on loopback."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.servers import Server, free_ports, oracle_binary
 
 OURS = "shardis"
 CALM_MS = 600_000
-"""A node timeout that no overloaded machine reaches."""
+"""A node timeout so long that even an overloaded machine never reaches it."""
 DIRECTIVES = (
     f"--bind 127.0.0.1 --cluster-enabled yes --cluster-node-timeout {CALM_MS} "
     "--cluster-ping-interval 200 --cluster-replica-validity-factor 0 --appendonly yes "
@@ -24,14 +24,14 @@ DIRECTIVES = (
 
 
 def node_port() -> int:
-    """A port that is no other test's bus port, and whose bus port is no other test's port."""
+    """Return a free port such that neither it nor its bus port collides with another test."""
     while (port := free_ports(1)) not in range(12_100, 20_000):
         pass
     return port
 
 
 class Member(Server):
-    """`kind` is OURS or the name of an oracle."""
+    """A cluster node's process. `kind` is OURS, or the name of an oracle such as "redis72"."""
 
     def __init__(self, kind: str, *options: str) -> None:
         super().__init__(kind)
@@ -45,7 +45,7 @@ class Member(Server):
         return [*program, "--port", str(self.port), *DIRECTIVES.split(), *self.options]
 
     def crash(self) -> None:
-        """kill -9, keeping the files."""
+        """Kill the node's processes with SIGKILL, keeping its files."""
         pids = self.pids()
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.pid, signal.SIGKILL)
@@ -71,7 +71,7 @@ class Member(Server):
         return self.ask("ROLE")[2:4] == [str(primary.port), "connected"]
 
     def topology(self) -> list[list[str]]:
-        """CLUSTER NODES without what depends on who is asked, and when."""
+        """Return the sorted CLUSTER NODES rows, without "myself", ping times and epochs."""
         rows = map(str.split, self.ask("CLUSTER NODES").replace("myself,", "").splitlines())
         return sorted(row[:4] + row[7:] for row in rows)
 
@@ -86,7 +86,7 @@ class Fleet(fleet.Fleet):
         return members
 
     def join(self, *primaries: Member, port: int = 0) -> None:
-        """Introduce all nodes to the first primary, and divide the slots."""
+        """Divide the slots among `primaries`, and make all nodes MEET the first (or `port`)."""
         for at, member in enumerate(primaries):
             first, end = (16384 * n // len(primaries) for n in (at, at + 1))
             assert member.ask(f"CLUSTER ADDSLOTSRANGE {first} {end - 1}") == "OK"

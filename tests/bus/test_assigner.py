@@ -1,4 +1,4 @@
-"""How changes reach the server, and which unapplied ones keep the bus from renewing its lease."""
+"""How the bus applies changes to the server, and which pending ones stop its lease renewal."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ OWN, FOREIGN = 0, 16383
 def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
     member: int, moves: list[tuple[int, int]], renews: bool
 ) -> None:
-    """Any resharding in the cluster used to make a busy node answer CLUSTERDOWN."""
+    """Regression: any resharding in the cluster made a busy node reply CLUSTERDOWN."""
     world = CheckedWorld(3, 1)
     state = world.members[member].state
 
@@ -67,7 +67,10 @@ def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
 
 
 class Server(SharedView):
-    """Records which way each view has come, and can hold up the router's."""
+    """A fake server that records whether the bus or the router published each cluster view.
+
+    Clearing `responsive` stalls the router.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -89,7 +92,7 @@ class Server(SharedView):
         super().publish(view)
 
     def execute(self, line: str) -> None:
-        """`{0}` stands for this node's ID, and `{1}` and `{2}` for the other primaries'."""
+        """Run a CLUSTER subcommand. `{0}` is this node's ID; `{1}` and `{2}` are its peers'."""
         self.member.command(*line.format(*(member.id for member in self.world.members)).split())
         self.assigner.committed()
 
@@ -104,7 +107,7 @@ class Server(SharedView):
 def test_only_changes_that_may_displace_clients_go_through_the_router() -> None:
     async def scenario() -> None:
         server = Server()
-        assert await server.settle() == ["router"]  # a new bus knows nothing of the server
+        assert await server.settle() == ["router"]  # a new bus does not know the server's state
         for line, ways in [
             (f"SETSLOT {OWN} MIGRATING {{1}}", ["bus"]),
             (f"SETSLOT {OWN} STABLE", ["bus"]),
@@ -132,7 +135,7 @@ def test_the_bus_publishes_nothing_while_the_router_may_be_publishing() -> None:
         server.responsive.clear()
         server.execute(f"SETSLOT {OWN} NODE {{1}}")
         await asyncio.sleep(0)
-        server.execute(f"SETSLOT {OWN} NODE {{0}}")  # no different from the last applied view
+        server.execute(f"SETSLOT {OWN} NODE {{0}}")  # back to the last applied view
         server.execute("SETSLOT 1 MIGRATING {1}")
         assert not server.assigner.is_settled
         server.responsive.set()
@@ -144,7 +147,7 @@ def test_the_bus_publishes_nothing_while_the_router_may_be_publishing() -> None:
 
 @pytest.mark.parametrize("action", ["IMPORTING {1}", "NODE {0}"])
 def test_a_slot_comes_back_through_the_router_while_its_keys_are_deleted(action: str) -> None:
-    """A stalled worker may have decided on an UNLINK, which would delete a later write."""
+    """A stalled worker may still send a cleanup UNLINK, which would delete a later write."""
 
     async def scenario() -> None:
         deleted = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Real clusters in which our nodes and Redis's replace each other."""
+"""Failovers between shardis and Redis nodes in real mixed clusters."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ def replicate(fleet: Fleet, *pairs: tuple[Member, Member]) -> None:
 
 
 def await_promotion(fleet: Fleet, replica: Member) -> None:
-    """Only this replica may stand for election, so a slow machine causes no other failover."""
+    """Wait for `replica` to be promoted, with failover disabled on all other replicas.
+
+    Otherwise a slow machine could cause other failovers.
+    """
     fleet.tell_all("CONFIG SET cluster-replica-no-failover yes cluster-node-timeout 1000")
     replica.ask("CONFIG SET cluster-replica-no-failover no")
     fleet.until(lambda: replica.ask("ROLE")[0] == "master")
@@ -57,7 +60,7 @@ def test_a_mixed_cluster_fails_over_after_kill_9(fleet: Fleet) -> None:
     with redis.RedisCluster("127.0.0.1", members[2].port, socket_timeout=60) as client:
         assert all(client.set(key, key) for key in KEYS)
         fleet.until(lambda: all(a.ask("DBSIZE") == b.ask("DBSIZE") for a, b in pairs))
-        for primary, replica in pairs[:2]:  # Redis replaces us, then we replace Redis
+        for primary, replica in pairs[:2]:  # Redis replaces shardis, then shardis replaces Redis
             primary.crash()
             await_promotion(fleet, replica)
             fleet.until(client_works)

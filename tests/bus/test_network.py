@@ -1,4 +1,4 @@
-"""What the bus buffers for connections of unknown peers."""
+"""Limits on the memory that the bus buffers for connections from unknown peers."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ def fleet() -> Iterator[Fleet]:
 
 
 def launch(fleet: Fleet, release: str, *options: str) -> tuple[Member, ...]:
-    """A source with the lower slots, a target, and a node of ours."""
+    """Start and return a source (with the lower slots), a target, and a shardis node."""
     source, target, ours = fleet.launch(Member(release), Member(release), Member(OURS, *options))
     fleet.join(source, target)
     for line in ("SET b 1", "HSET {b}h f v", "XADD {b}s * f v", "SET c 1", "SET {c}2 1"):
@@ -85,7 +85,7 @@ def test_a_promotion_drops_an_unfinished_import(
 
 
 def test_a_replica_restarts_after_a_sync_during_an_import(fleet: Fleet) -> None:
-    """Without persistence, the sync's file would become a dump.rdb that a start refuses."""
+    """Without persistence, the sync's RDB must not be kept as dump.rdb: startup would refuse it."""
     source, target, ours = launch(fleet, "valkey9", "--appendonly", "no", "--save", "")
     assert source.ask("DEBUG SLOTMIGRATION PREVENT-PAUSE 1") == "OK"
     migrate(source, target, SLOT_OF_C)

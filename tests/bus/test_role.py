@@ -1,4 +1,4 @@
-"""In a manual failover, the router tells the bus of offsets without waiting for a heartbeat."""
+"""In a manual failover, the router reports offsets to the bus without waiting for a heartbeat."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Single rules of the protocol, on the simulated network. Member 3 + n replicates member n % 3."""
+"""One bus protocol rule per test, on the simulated network.
+
+By default, members 0-2 are primaries, and member 3 + n is a replica of member n % 3.
+"""
 
 from __future__ import annotations
 

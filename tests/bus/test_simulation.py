@@ -1,4 +1,4 @@
-"""Seeded schedules of faults. The invariants are in checked.py."""
+"""Seeded random faults in a simulated cluster. checked.py checks the invariants."""
 
 from __future__ import annotations
 
