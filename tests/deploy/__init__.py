@@ -1,1 +1,1 @@
-"""The Helm chart and the Compose file, on a real API server and as processes."""
+"""Tests of the Helm chart and the Compose file, with containers run as plain processes."""

@@ -1,7 +1,7 @@
-"""Runs containers' commands as processes, in network namespaces that have no route out.
+"""Run containers' commands as processes, in network namespaces with no outside route.
 
-Each host has a stable address, as from a Service, and a source address that changes as a pod's
-does. Names resolve through a private /etc/hosts, and mount paths are rewritten to test folders.
+Each host has a stable address, like a Service's, and a source address that can change, like a
+pod's. Names resolve through a private /etc/hosts, and mount paths are rewritten to test folders.
 """
 
 import contextlib
@@ -65,7 +65,7 @@ class Runtime(Network):
             ip(f"-n {host} address add {each}/24 dev eth0")
 
     def inside(self, function):
-        """Call it in a thread whose sockets are on the containers' network."""
+        """Call `function` in a thread on the containers' network, and return its result."""
 
         def call():
             with Path("/run/netns", self.switch).open() as namespace:

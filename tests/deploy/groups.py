@@ -24,7 +24,7 @@ class Group:
             return [plain(parse(client.call(*command.split()))) for command in commands]
 
     def primary(self):
-        """Wait for one primary with two synced replicas, and return its number."""
+        """Wait for one primary with two synced replicas, and return the primary's number."""
 
         def settled():
             roles = [self.call(number, SERVER, "ROLE")[0] for number in range(3)]

@@ -103,7 +103,10 @@ class Kubernetes(contextlib.ExitStack):
         }
 
     def helm(self, verb, values, *flags):
-        """Returns errors and warnings. Helm inherits no variable that could name a real cluster."""
+        """Run Helm on the chart with these values, and return its errors and warnings.
+
+        Helm inherits no environment variable that could point to a real cluster.
+        """
         options = ["--kubeconfig", self.folder / "kubeconfig", "--namespace=shop", "--values=-"]
         done = subprocess.run(
             [self._helm, verb, "db", CHART, *options, *flags],

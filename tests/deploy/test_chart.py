@@ -78,7 +78,7 @@ def check_rollout_guard(api, installed):
     held = release(api, "upgrade", "--server-side=false", updateStrategy="OnDelete")
     assert held.servers["spec"]["updateStrategy"] == {"type": "OnDelete"}
     api.set_ready(f"{NAME}-0", True)
-    api.set_ready(f"{NAME}-2", False)  # the rollout starts with it
+    api.set_ready(f"{NAME}-2", False)  # the rollout replaces this pod first
     assert release(api, "upgrade").servers["spec"]["updateStrategy"]["type"] == "RollingUpdate"
 
 
@@ -122,7 +122,7 @@ class StatefulSet(Group):
 
 
 def test_a_release_keeps_its_passwords_roles_and_data(tmp_path):
-    """One scenario, because starting the API server and the group is most of the cost."""
+    """This is one long scenario, because starting the API server and the group is slow."""
     with api_server(tmp_path) as api:
         for name, values in INVALID.items():
             assert name in api.helm("install", values)
@@ -138,7 +138,7 @@ def test_a_release_keeps_its_passwords_roles_and_data(tmp_path):
         group = StatefulSet(runtime, first, passwords["password"])
         pods = group.pods
 
-        # A pod without a majority is neither restarted nor given clients.
+        # A pod that cannot reach a majority is alive but not ready: no restart, and no clients.
         group.start(first, 0)
         group.until(lambda: group.call(0, SERVER, "PING")[0].startswith("NOPRIMARY"))
         group.until(lambda: pods[0].passes("startupProbe") and pods[0].passes("livenessProbe"))
@@ -152,7 +152,7 @@ def test_a_release_keeps_its_passwords_roles_and_data(tmp_path):
         for port in (PRIMARY, SERVER, SENTINEL):
             assert group.call(primary, port, "PING", login=["wrong"])[0].startswith("NOAUTH")
 
-        # The primary returns at once, without its data or its sentinel's state.
+        # The primary restarts immediately, without its data or its sentinel's state.
         pods[primary].kill()
         assert not pods[primary].passes("livenessProbe")
         shutil.rmtree(runtime.volume(pods[primary].name))
@@ -204,7 +204,7 @@ def test_a_release_with_mutual_tls_survives_a_handover_and_a_crash_of_all_pods(t
         assert successor != primary
         group.check_data()
 
-        # All return with a new password, and the first primary without its volumes.
+        # All pods restart with a new password, and the original primary has lost its volumes.
         for pod in group.pods.values():
             pod.kill()
         shutil.rmtree(runtime.volume(group.pods[primary].name))

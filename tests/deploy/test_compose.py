@@ -1,4 +1,4 @@
-"""Have Compose resolve compose.ha.yaml, which needs no Docker daemon, and run its services."""
+"""Resolve compose.ha.yaml with Compose (no Docker daemon needed), and run its services."""
 
 import json
 import shutil
