@@ -1,1 +1,1 @@
-"""A checker of acknowledged writes, run against a real group of three with a backup follower."""
+"""Check that a real group of three servers, with a continuous backup, keeps acknowledged writes."""

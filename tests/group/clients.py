@@ -1,8 +1,8 @@
-"""Clients of the one address, and the ledger of what they were told.
+"""Clients that connect to the group's `primary-port` and record the outcome of each write.
 
-Every write appends a unique ID to a list, or to two lists in a transaction. Each writer keeps to
-its own keys, so a stalled shard holds up only some of them. Blocked consumers move jobs from one
-list to another, and others pop probes that show whether a job reaches a live client.
+Every write appends a unique ID to a list, or to two lists in a transaction. Each writer has its own
+keys, so a stalled shard delays only some writers. Some blocked consumers move jobs from one list to
+another. Others pop probe items, which show whether a pushed item reaches a live client.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ class Outcome(enum.Enum):
 
 
 def violations(outcomes, lists, may_lose):
-    """Compare one writer's outcomes with the lists that it wrote to."""
+    """Compare one writer's outcomes with the lists that it wrote to, and yield each problem.
+
+    With `may_lose`, acknowledged writes may be missing unless WAIT confirmed them.
+    """
     if any(other != lists[0] for other in lists):
         yield "a transaction ran in part"
     counts = Counter(lists[0])
@@ -67,7 +70,7 @@ class Clients(contextlib.ExitStack):
         self._running = [pool.submit(self._reconnecting, *job) for job in jobs]
 
     def _reconnecting(self, step, number):
-        """Go round the machines as a load balancer would."""
+        """Call `step` repeatedly. After a connection error, move on to the next machine."""
         for turn in itertools.count(number):
             machine = self.machines[turn % 3]
             with (
@@ -82,7 +85,7 @@ class Clients(contextlib.ExitStack):
                 return
 
     def _read(self, client, machine):
-        """Wait as long as a client with TCP keepalive would."""
+        """Wait for a reply until the machine is lost or the test ends, as with TCP keepalive."""
         while not (machine.is_lost or self._stop.is_set()):
             with contextlib.suppress(TimeoutError):
                 return client.read_reply(0.2)
@@ -131,7 +134,7 @@ class Clients(contextlib.ExitStack):
         until(all_have_written, what="a client cannot write", ignoring=())
 
     def probe(self, primary):
-        """Every job must reach a live consumer."""
+        """Push probe items, and check that each one reaches a live consumer."""
         probes = {str(next(self._ids)) for _ in range(10)}
         for one in probes:
             assert primary.ask("RPUSH", "probes", one).isdigit()
@@ -145,7 +148,7 @@ class Clients(contextlib.ExitStack):
         self._is_paused = False
 
     def check(self, primary, may_lose):
-        """Check the paused clients' writes. The caller has seen that all members are equal."""
+        """Check the paused clients' writes on the primary. The caller compares the replicas."""
         keys = [*itertools.chain(*TARGETS), "done"]
         with connect(primary.host) as client:
             reads = [("MULTI",), *(("LRANGE", key, 0, -1) for key in keys), ("EXEC",)]
@@ -155,7 +158,7 @@ class Clients(contextlib.ExitStack):
         for targets, outcomes in zip(TARGETS, self.outcomes, strict=True):
             lists = [found[key] for key in targets]
             problems += [f"{targets}: {one}" for one in violations(outcomes, lists, may_lose)]
-            # From now on, nothing that is there may vanish, and nothing else may appear.
+            # From now on, every ID in the list must stay, and no missing one may appear.
             outcomes.clear()
             outcomes.update(dict.fromkeys(lists[0], Outcome.CONFIRMED))
         assert not problems, "\n".join(problems)

@@ -1,7 +1,8 @@
-"""Faults that cause an unplanned failover, and a schedule that needs each election rule.
+"""Faults that cause an unplanned failover, and one schedule of faults per election rule.
 
-A schedule loses acknowledged writes if its rule is removed. Otherwise it must lose nothing.
-A is the primary at its start, and B and C are the replicas.
+Each schedule is named after a rule in replication/election/rules.py. It loses acknowledged writes
+if that rule is skipped, and must lose none otherwise. A is the primary at the start of a schedule,
+and B and C are the replicas. A member "reports" when it sends its ballot to the election's leader.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ FAULTS, SCHEDULES = {}, {}
 FROM_SERVER, TO_SERVER = f"sport {PORT}", f"dport {PORT}"
 SHARDS = "shardis-s0", "shardis-s1", "shardis-s2"
 ELECTION_SECONDS = 12
-"""Long enough for an election that the rules forbid."""
+"""Long enough for a forbidden election to complete, if a rule fails to prevent it."""
 
 
 def fault(step):
@@ -39,7 +40,7 @@ def await_successor(*machines):
 
 
 def allow(condition, seconds=ELECTION_SECONDS):
-    """Give the group time to do what a rule forbids. Returns whether it did."""
+    """Wait up to `seconds` for a condition that may never hold. Return whether it held."""
     with contextlib.suppress(AssertionError):
         return bool(poll(condition, seconds))
     return False
@@ -47,7 +48,7 @@ def allow(condition, seconds=ELECTION_SECONDS):
 
 @contextlib.contextmanager
 def lagging(run):
-    """The fault strikes while some replicas lack the last writes."""
+    """Block replication to a random subset of the replicas, so that they lack the last writes."""
     with contextlib.ExitStack() as stack:
         for replica in run.random.sample(run.replicas, run.random.choice([0, 1, 1, 2])):
             stack.enter_context(run.primary.muted(replica, FROM_SERVER))
@@ -107,7 +108,7 @@ def freeze(run):
 
 @fault
 def stalled_shard(run):
-    """The sentinels may not notice, and then writes resume with the shard."""
+    """Freeze a shard of the primary. If the sentinels do not notice, writes resume on SIGCONT."""
     server = run.primary.server
     with frozen(server, [run.random.choice(server.named(SHARDS))]):
         allow(lambda: primaries(*run.replicas))
@@ -122,7 +123,7 @@ def crashed_shard(run):
 
 
 def await_event(run, event):
-    """The next one, from any sentinel."""
+    """Wait until any sentinel logs `event` again."""
 
     def count():
         return sum(one.sentinel.log.read_text().count(event) for one in run.group.machines)
@@ -133,7 +134,10 @@ def await_event(run, event):
 
 @contextlib.contextmanager
 def during_election(run):
-    """B and C have reported, and C will win once A's lease has ended. A has not noticed."""
+    """Run the body mid-election, after B and C have reported but before A has noticed.
+
+    C will win once A's lease has expired.
+    """
     a, (b, c) = run.primary, run.replicas
     with contextlib.ExitStack() as to_c, a.muted(b, FROM_SERVER), a.muted(c, FROM_SERVER):
         link_to_b = a.streaming(b)
@@ -168,7 +172,7 @@ def quorum(run):
 
 @schedule
 def epoch_order(run):
-    """A has a long tail that nobody confirmed, and competes with C after B's short reign."""
+    """A has a long tail of unconfirmed writes, and competes with C after B briefly leads."""
     a = run.primary
     with a.cut_from(*run.replicas):
         with connect(a.host) as client, contextlib.suppress(OSError):
@@ -183,7 +187,7 @@ def epoch_order(run):
 
 @schedule
 def first_byte(run):
-    """C has begun to follow B, but still lacks A's writes when it competes with A."""
+    """C has started to replicate from B, but still lacks A's writes when it competes with A."""
     a, (b, c) = run.primary, run.replicas
     with c.throttled():
         with a.muted(c, FROM_SERVER):
@@ -201,7 +205,7 @@ def first_byte(run):
 
 @schedule
 def abstain(run):
-    """B, the only replica with the last writes, reports without its volume."""
+    """B, the only replica with the last writes, loses its volume before it reports."""
     a, (b, c) = run.primary, run.replicas
     with a.muted(c, FROM_SERVER):
         run.clients.await_writes(20)
@@ -215,7 +219,7 @@ def abstain(run):
 
 @schedule
 def remember(run):
-    """B reports, restarts and follows A again, while the order to promote C is delayed."""
+    """B reports, restarts and replicates from A again, while C's promotion is delayed."""
     a, (b, c) = run.primary, run.replicas
     c.ask_sentinel("SET", "main", "quorum", 3)  # so that B's sentinel leads
     for one in a, b, c:

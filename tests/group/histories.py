@@ -1,6 +1,6 @@
-"""Clients of registers, a queue and a lock, which record what they asked and were told.
+"""Clients that use registers, a queue and a lock, and record each operation and its result.
 
-They use redis-py without its retries, because a command that is sent twice is two operations.
+They use redis-py with retries disabled, because a command that is sent twice is two operations.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.support.patience import until
 REGISTERS = "register:1", "register:2", "register:3"
 MODELS = {**dict.fromkeys(REGISTERS, register), "lock": register, "queue": queue}
 QUEUE_LENGTH = 8
-"""Each pair of items in an uncertain order doubles the checker's states, until one is popped."""
+"""Keep the queue short: each pair of items in uncertain order doubles the checker's states."""
 COMPARE_AND_SET = """
 local old = redis.call('GET', KEYS[1])
 if (old or '') ~= ARGV[1] then return old end
@@ -35,7 +35,7 @@ return old
 
 
 def plain_client(**options):
-    """Of the load balancer."""
+    """Return a redis-py client that connects to the load balancer."""
     return redis.Redis("127.0.0.1", PORT, password=PASSWORD, decode_responses=True, **options)
 
 
@@ -63,7 +63,10 @@ class Histories(contextlib.ExitStack):
                         job(client, random, f"{threading.get_native_id()}:{next(self._ids)}")
 
     def _attempt(self, call, *arguments):
-        """Returns the operation, or None if it was refused, and so must have had no effect."""
+        """Run `call` and return it as an `Operation`, built from `arguments` and its result.
+
+        Return None after an error reply, since a refused command must have had no effect.
+        """
         start = time.monotonic()
         try:
             result = call()
@@ -105,13 +108,16 @@ class Histories(contextlib.ExitStack):
             self._pop(client, random, id)
 
     def _pop(self, client, random, id):
-        """Into a list of its own, which later shows what a pop without a reply took."""
+        """Pop an item into a new list, which shows the result later if the reply is lost."""
         keys = "queue", f"taken:{id}"
         call = random.choice([lambda: client.lmove(*keys), lambda: client.blmove(*keys, 1)])
         self._record("queue", call, "pop", None, keys[1])
 
     def _lock(self, client, random, id):
-        """Release the lock at the next turn, which also finds a grant whose reply was lost."""
+        """Try to acquire the lock, or release it if this thread turns out to hold it already.
+
+        Releasing on a later call also covers an acquisition whose reply was lost.
+        """
         holder = self._record("lock", lambda: client.set("lock", id, nx=True, get=True), "cas", id)
         if holder is None or not holder.startswith(f"{threading.get_native_id()}:"):
             return
@@ -131,7 +137,7 @@ class Histories(contextlib.ExitStack):
             self._stop.wait(self._pause)
 
     def await_writes(self, count=5):
-        """Until there are replies to that many new writes, and to some on each object."""
+        """Wait until `count` new writes are acknowledged, including at least one per key."""
         since = time.monotonic()
 
         def writes(history):
@@ -146,13 +152,13 @@ class Histories(contextlib.ExitStack):
         until(have_written, what=lambda: f"clients cannot write: {self.errors}", ignoring=())
 
     def longest_pause(self):
-        """Between two acknowledged writes, in seconds."""
+        """Return the longest gap between two acknowledged writes, in seconds."""
         writes = [one for one in itertools.chain(*self.operations.values()) if one.value]
         ends = sorted(one.end for one in writes if one.end < math.inf)
         return max(later - earlier for earlier, later in itertools.pairwise(ends))
 
     def complete(self):
-        """The histories so far, each with a final read. Call it while the group is healthy."""
+        """Return each key's history so far, ending with a read. The group must be healthy."""
         self._is_paused = True
         until(lambda: not any(lock.locked() for lock in self._busy), what="a client hangs")
         found = {key: list(history) for key, history in self.operations.items()}

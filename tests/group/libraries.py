@@ -70,7 +70,7 @@ class Libraries(contextlib.ExitStack):
             self._worker.start(may_log_tracebacks=True)
 
     def _lock(self, client, name):
-        """Some hold it for longer than a failover takes."""
+        """Try to take the lock, and sometimes hold it for longer than a failover takes."""
         lock, expiry = client.lock("mutex", LOCK_SECONDS), time.monotonic() + LOCK_SECONDS
         if lock.acquire(blocking=False):
             granted = time.monotonic()
@@ -84,7 +84,7 @@ class Libraries(contextlib.ExitStack):
         return set(re.findall(rf"^{state} (\d+)\n", text, re.MULTILINE))
 
     def violations(self):
-        """Call it while the group is healthy."""
+        """Yield a message for each lock overlap or lost write. The group must be healthy."""
         assert not [client.result() for client in self._running if client.done()]
         for first, second in itertools.pairwise(sorted(self.grants)):
             if second[0] < first[1]:
@@ -108,7 +108,11 @@ class Libraries(contextlib.ExitStack):
                 self._await_jobs(client, enqueued, added)
 
     def _await_jobs(self, client, enqueued, added):
-        """RQ does not run a job that a worker took without getting the reply, but must keep it."""
+        """Wait until all acknowledged jobs have run, except those that RQ has stranded.
+
+        If a worker takes a job but misses the reply, RQ never runs the job. It must still be in one
+        of RQ's lists or registries.
+        """
 
         def missing():
             places = client.pipeline().lrange("rq:queue:default:intermediate", 0, -1)

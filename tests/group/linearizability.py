@@ -14,15 +14,18 @@ ANY = "(unknown)"
 
 class Operation(NamedTuple):
     start: float
-    end: float  # infinite without a reply: it takes effect at any later time, or never
+    end: float  # infinite if there was no reply: it may take effect at any later time, or never
     name: str
-    value: str | None = None  # that it writes
-    expected: str | None = None  # by "cas"
+    value: str | None = None  # the value written, if any
+    expected: str | None = None  # the value that "cas" expects, or the destination key of "pop"
     result: Any = ANY
 
 
 def register(state, operation):
-    """Returns the next state and the result. A lock is a register that only "cas" changes."""
+    """Apply an operation to a register, and return the next state and the result.
+
+    A lock is a register that only "cas" changes.
+    """
     match operation.name:
         case "set":
             return operation.value, True
@@ -44,7 +47,11 @@ def queue(state, operation):
 
 
 def resolved(history):
-    """A write without a reply ended before its value was first seen, or else it changed nothing."""
+    """Yield the operations, resolving the writes that got no reply.
+
+    Such a write ends when its value was first seen. If the value was never seen, the write is
+    dropped.
+    """
     seen = {}
     for one in sorted(history, key=lambda one: one.end, reverse=True):
         values = one.result if isinstance(one.result, tuple) else [one.result]
@@ -57,7 +64,10 @@ def resolved(history):
 
 
 def first_violation(model, history):
-    """The first operation that no order can explain, and the states that were possible; or None."""
+    """Return the first operation that no order can explain, and the possible states before it.
+
+    Return None if the history is linearizable.
+    """
     operations = list(resolved(history))
     events = [(one.start, False, at) for at, one in enumerate(operations)]
     events += [(one.end, True, at) for at, one in enumerate(operations)]

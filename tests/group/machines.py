@@ -1,7 +1,7 @@
-"""Three machines as the manual sets them up, each with a network namespace and a volume.
+"""Three machines, each with a network namespace and a volume, set up as the manual describes.
 
-The config files are read from the manual itself.
-The calling thread moves to a namespace of its own, with the bridge and no route to anything else.
+The config files are read from docs/availability.md. The calling thread moves to its own network
+namespace, which has the bridge and no other route.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ NAMES = "a.example", "b.example", "c.example"
 PASSWORD = "secret"
 CLONE_NEWNET = 0x40000000
 SETTLE_SECONDS = 120
-# Another built source tree, to show that the checker finds a fault that this one has fixed.
+# SHARDIS_GROUP_TREE selects another built source tree, for example to show that the checker finds a
+# bug that is fixed in this one.
 TREE = Path(os.environ.get("SHARDIS_GROUP_TREE", ROOT))
 
 
@@ -59,14 +60,14 @@ def poll(condition, seconds=SETTLE_SECONDS, what=None):
 
 
 def from_manual(tree, name):
-    """The code block that starts with a comment with this file name."""
+    """Return the code block of docs/availability.md whose first line is `# name`."""
     manual = (tree / "docs/availability.md").read_text()
     block = re.search(rf"^# {re.escape(name)}.*?(?=^```)", manual, re.MULTILINE | re.DOTALL)[0]
     return block.replace("PASSWORD", PASSWORD)
 
 
 def with_names(directory):
-    """The prefix of a command that can resolve the machines' names."""
+    """Return a command prefix that mounts an /etc/hosts with the machines' names."""
     script = 'mount --bind "$0" /etc/hosts && exec "$@"'
     return "unshare", "--mount", "sh", "-c", script, str(directory / "hosts")
 
@@ -84,7 +85,7 @@ def ask(host, port, *words, timeout=60):
 
 
 class Program:
-    """A process tree that can be stopped and started again. It outlives a live upgrade."""
+    """A process tree that can be stopped and restarted, and is still tracked after an upgrade."""
 
     def __init__(self, words, log, **variables):
         self.words, self.log, self.process = [*with_names(log.parent), *map(str, words)], log, None
@@ -171,7 +172,7 @@ class Machine:
         sentinel.write_text(own("sentinel.conf"))
 
     def install(self, tree):
-        """Programs that start from now on run this source tree."""
+        """Make programs that start from now on run the source tree `tree`."""
         self._installed.unlink(missing_ok=True)
         self._installed.symlink_to(tree)
 
@@ -188,7 +189,7 @@ class Machine:
         return dict(re.findall(r"^(\w+):(.*)\r$", self.ask("INFO", section), re.MULTILINE))
 
     def allow_nonlocal_bind(self):
-        """Guides to HAProxy and keepalived set this, and then any address can be bound."""
+        """Allow binding to any address, as guides for HAProxy and keepalived recommend."""
         setting = "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind"
         subprocess.check_call([*self._inside, "sh", "-c", setting])
 
@@ -202,7 +203,7 @@ class Machine:
 
     @contextlib.contextmanager
     def unplugged(self):
-        """Drop its packets silently, so that its peers' connections stay open."""
+        """Silently drop this machine's packets, so that its peers' connections stay open."""
         ip(f"link set {self.link} nomaster")
         self.is_lost = True
         yield
@@ -211,7 +212,7 @@ class Machine:
 
     @contextlib.contextmanager
     def _rule(self, rule, first_priority):
-        """The lowest priority applies first. A unique one identifies the rule."""
+        """Add a routing rule temporarily. Its priority is unique, and the lowest applies first."""
         command, priority = (*self._inside, "ip", "rule"), str(first_priority + next(self._rules))
         subprocess.check_call([*command, "add", "priority", priority, *rule.split()])
         try:
@@ -220,18 +221,21 @@ class Machine:
             subprocess.check_call([*command, "delete", "priority", priority])
 
     def muted(self, towards, selector=""):
-        """Drop what it sends to a machine. Connections stay open, and resume without backoff."""
+        """Drop packets to the machine `towards` that match the `ip rule` selector.
+
+        Connections stay open, and resume without backoff.
+        """
         return self._rule(f"to {towards.host} {selector} blackhole", 10_000)
 
     def streaming(self, replica):
-        """Exempt a replica's current link from `muted`."""
+        """Exempt the replica's current replication connection from `muted`."""
         links = self.ask("CLIENT", "LIST", "TYPE", "replica")
         port = re.search(rf" addr={replica.host}:(\d+)", links)[1]
         return self._rule(f"to {replica.host} dport {port} lookup main", 1)
 
     @contextlib.contextmanager
     def cut_from(self, *others):
-        """Clients can still reach all of them."""
+        """Partition this machine from `others`. Clients can still reach every machine."""
         with contextlib.ExitStack() as stack:
             for other in others:
                 stack.enter_context(self.muted(other))
@@ -240,7 +244,7 @@ class Machine:
 
     @contextlib.contextmanager
     def throttled(self):
-        """It receives 1 MB a second."""
+        """Limit this machine's incoming traffic to 1 MB per second."""
         limit = f"dev {self.link} root tbf rate 8mbit burst 64kb latency 50ms".split()
         subprocess.check_call(["tc", "qdisc", "add", *limit])
         yield
@@ -259,7 +263,7 @@ class Machine:
 
 
 class Group(contextlib.ExitStack):
-    """The machines, and a backup follower that connects to the last one's `primary-port`."""
+    """Three machines, and a `shardctl backup --follow` on the last one's `primary-port`."""
 
     def __init__(self, tree=TREE, skipped_rule=""):
         super().__init__()
@@ -303,7 +307,7 @@ class Group(contextlib.ExitStack):
         return done.stdout
 
     def primary_among(self, machines):
-        """The primary, if these machines' servers and sentinels all agree and are in sync."""
+        """Return the primary if these machines all agree on it and are in sync, else None."""
         states = {one: one.info() for one in machines}
         self._seen = dict(states)
         primaries = [one for one, state in states.items() if state.get("role") == "master"]
@@ -329,7 +333,7 @@ class Group(contextlib.ExitStack):
         return primary if primary.ask("PING") == "PONG" else None
 
     def settle(self, without=None):
-        """Wait for a healthy group, and return its primary."""
+        """Wait for a healthy group, ignoring the machine `without`, and return its primary."""
         machines, self._seen = [one for one in self.machines if one is not without], {}
         return poll(lambda: self.primary_among(machines), what=lambda: self._seen)
 

@@ -1,4 +1,4 @@
-"""One seed: a group with data, clients and a follower, and the checks after each step."""
+"""Run one seed's steps on a group with data, clients and a backup, checking after each step."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DIGEST_KEYS = 50
 
 
 def fill(primary, megabytes):
-    """Half in large values, half in many small fields. Returns the keys."""
+    """Write test data, half as large strings and half as small hash fields. Return the keys."""
     random, keys = Random(0), []
     with connect(primary.host) as client:
         for number in range(megabytes // 2):
@@ -34,7 +34,7 @@ def fill(primary, megabytes):
 
 
 def digests(host):
-    """Every key's digest. DEBUG DIGEST could block a primary for long enough to depose it."""
+    """Return each key's digest. DEBUG DIGEST could block for long enough to cause a failover."""
     keys = ask(host, PORT, "KEYS", "*")
     found = {"databases": re.findall(r"db\d+", ask(host, PORT, "INFO", "keyspace"))}
     for first in range(0, len(keys), DIGEST_KEYS):
@@ -90,7 +90,10 @@ class Run:
         return step in (MULTIPLE_FAILURES if self.is_sync else FAILURES)
 
     def await_equal_members(self):
-        """With the clients paused. Returns their digests."""
+        """Wait for the replicas to catch up, check that all digests match, and return them.
+
+        The clients must be paused.
+        """
         until(lambda: self.primary.ask("EXISTS", "jobs", "probes") == "0", what="jobs wait")
         offset = int(self.primary.info()["master_repl_offset"])
         for replica in self.replicas:
@@ -101,7 +104,7 @@ class Run:
         return expected
 
     def await_backup(self):
-        """Wait until the backup claims to have all that was written before the call."""
+        """Wait until INFO reports that the backup has every write from before this call."""
         since = time.monotonic()
 
         def is_covered():
@@ -129,7 +132,7 @@ class Run:
 
 
 def run(directory, seed, steps, megabytes, *, is_sync=False):
-    """With `is_sync`, the group has min-sync-replicas 1, and clients send no WAIT."""
+    """Start a group and run `steps`. `is_sync` sets min-sync-replicas 1 instead of using WAIT."""
     with Group() as group:
         this = Run(seed, group, is_sync)
         shape = f"shards {this.random.randint(2, 3)}", f"io-workers {this.random.randint(1, 2)}"

@@ -1,7 +1,8 @@
-"""What happens to a group. Each step starts with a healthy one, whose clients keep writing.
+"""Operations and failures to apply to a healthy group while its clients keep writing.
 
-A routine step may lose no acknowledged write. After a failure, only those that `WAIT 2` confirmed
-must remain. With min-sync-replicas, a single failure may lose none either.
+A routine step must lose no acknowledged write. After a failure, only the writes that `WAIT 2`
+confirmed must remain. With min-sync-replicas, a single failure must lose no acknowledged write
+either.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def failure(step):
 
 
 def insist(machine, *words):
-    """Repeat a command that is refused while other maintenance runs."""
+    """Retry a command until it succeeds, since it may be refused during other maintenance."""
     with connect(machine.host) as client:
         until(lambda: not client.call(*words).startswith(b"-"), what=words, ignoring=())
 
@@ -52,7 +53,7 @@ def rolling_restart(run):
 
 @routine
 def stop_all(run):
-    """In the order that loses nothing: the sentinels, the primary, then its replicas."""
+    """Stop everything in the safe order (sentinels, primary, replicas), then start it again."""
     machines = [run.primary, *run.replicas]
     for machine in machines:
         machine.sentinel.terminate()
@@ -90,7 +91,7 @@ def resize(run):
 
 @routine
 def reshape(run):
-    """With `shards auto`, the replicas follow the primary's resize, even through a switch."""
+    """With `shards auto`, the replicas copy the primary's resize, even across a failover."""
 
     def counts():
         found = [machine.info("shards") for machine in run.group.machines]
@@ -176,7 +177,7 @@ def configure(run):
 
 @routine
 def slow_script(run):
-    """One shard is busy for longer than the sentinels wait, while the others could serve."""
+    """Keep one shard busy for longer than the sentinels' timeout, while the others are free."""
     started = time.monotonic()
     run.primary.ask("EVAL", SLOW_SCRIPT, 1, "slow", 50, "write")
     rounds = int(50 * 12 / (time.monotonic() - started))

@@ -1,4 +1,4 @@
-"""A real group with a follower keeps what it acknowledged, through operations and failures."""
+"""A real group and its backup keep acknowledged writes through operations and failures."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ STEPS_PER_SEED = 9
 
 
 def schedule(seed):
-    """Consecutive seeds deal from one shuffled deck, so that a few of them take every step."""
+    """Return a seed's steps. Consecutive seeds share one shuffle, so a few cover every step."""
     if names := os.environ.get("SHARDIS_GROUP_STEPS"):
         return names.split(",")
     deck, hand = divmod(seed, -(-len(STEPS) // STEPS_PER_SEED))

@@ -1,4 +1,4 @@
-"""With min-sync-replicas, what plain clients of a real group are told is never undone."""
+"""With min-sync-replicas, a real group is linearizable for clients that do not use WAIT."""
 
 from __future__ import annotations
 

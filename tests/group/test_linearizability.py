@@ -1,4 +1,4 @@
-"""The linearizability checker agrees with a search of all orders, and reports known anomalies."""
+"""The linearizability checker agrees with a brute-force search, and reports known anomalies."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ def has_an_order(model, history):
                 return False
         return True
 
-    # An operation without a reply that never ran may as well run last.
+    # An unanswered operation that never ran is equivalent to one that ran last.
     return any(map(explains, itertools.permutations(history)))
 
 
 def random_history(random, model):
-    """A correct one, in which some results are then swapped or lost."""
+    """Generate a linearizable history, then replace or drop some of its results."""
     history, state = [], None
     for at in range(5):
         name = random.choice(["push", "pop"] if model is queue else ["get", "set", "swap", "cas"])

@@ -1,4 +1,4 @@
-"""A group of the real 0.3.0 is upgraded and turns min-sync-replicas on, while its clients write.
+"""A group on release 0.3.0 is upgraded and enables min-sync-replicas while its clients write.
 
 That release is built from the git history, unless SHARDIS_GROUP_RELEASE names a built source tree.
 """

@@ -1,4 +1,4 @@
-"""A group behind the manual's load balancer, whose clients send no WAIT and record histories."""
+"""Run a group behind the manual's HAProxy, with clients that record histories and never WAIT."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ ALL_STEPS = {**STEPS, **FAULTS, **SCHEDULES}
 
 
 class BrokenPromise(Exception):
-    """Clients were told something that was later undone."""
+    """Clients saw a result that was later undone, such as a lost acknowledged write."""
 
 
 class Trial(Run):
     libraries = None
-    failovers = 0  # unplanned ones that changed the primary
+    failovers = 0  # number of injected faults that changed the primary
 
     def start(self, seed, pause, node_path):
         group, config = self.group, self.group.directory / "haproxy.cfg"
@@ -61,7 +61,12 @@ class Trial(Run):
 
 @contextlib.contextmanager
 def trial(directory, seed=0, *, is_sync=True, pause=0.1, node_path=None, **options):
-    """`pause` is a client's mean time between operations. `options` are those of the group."""
+    """Start a group with clients, yield the `Trial`, and check the histories on exit.
+
+    `pause` is a client's mean time between operations, in seconds. `is_sync` sets min-sync-replicas
+    1. `node_path` is the NODE_PATH for BullMQ, and also enables the `Libraries` clients. `options`
+    are passed to `Group`.
+    """
     if shutil.which("haproxy") is None:
         pytest.skip("haproxy is not installed")
     with Group(**options) as group:
