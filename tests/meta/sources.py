@@ -1,4 +1,4 @@
-"""What the checks of the tree look at: the import packages and their files."""
+"""List the packages and files that the source tree checks examine."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PACKAGES = tuple(
 
 @cache
 def tracked() -> tuple[Path, ...]:
-    """Files that belong to the tree, committed or not, but not ignored; relative to ROOT."""
+    """Return all files that git does not ignore, committed or not, relative to ROOT."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     if done.returncode != 0:  # an unpacked archive
@@ -31,5 +31,5 @@ def tracked() -> tuple[Path, ...]:
 
 
 def modules(*suffixes: str) -> list[Path]:
-    """The packages' files with one of these suffixes."""
+    """Return the files in `PACKAGES` that have one of these suffixes."""
     return [path for path in tracked() if path.parts[0] in PACKAGES and path.suffix in suffixes]

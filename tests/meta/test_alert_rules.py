@@ -1,4 +1,4 @@
-"""promtool evaluates the shipped rules: each alert fires for its fault alone, and only then."""
+"""Evaluate the shipped alert rules with promtool: each fault fires exactly its own alert."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ HEALTHY = {
     "shardis_backup_age_seconds": 60,
 }  # all other metrics are 0
 LABELS = {"shardis_shape_decisions_total": ',decision="failed"'}
-# The samples that follow five healthy minutes, and the alert that fires ten minutes later.
+# Each case has the samples that follow five healthy minutes, and the alert that must be firing ten
+# minutes later, if any.
 CASES = [
     ({}, None),
     ({"redis_up": "0+0x10"}, "Down"),

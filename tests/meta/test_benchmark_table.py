@@ -1,4 +1,4 @@
-"""The command sweep leaves none out: a new one needs its line in the benchmark's table."""
+"""Every data type command is in the per-command benchmark, or is listed in its `LEFT_OUT`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from protocol.commands import CommandTable, F
 
 
 def declared() -> set[str]:
-    """The commands of the data types that a client can send."""
+    """Return the names of the public commands of the data types."""
     importlib.import_module("shards.commands")
     table: CommandTable = importlib.import_module("router.table").full_table()
     return {c.name for c in table if c.group in GROUPS and F.INTERNAL not in c.flags}

@@ -1,8 +1,7 @@
-"""Every declared command equals Redis 7.2's own: arity, flags, keys, ACL categories, tips.
+"""Every Redis 7.2 command is declared with Redis's arity, flags, keys, ACL categories and tips.
 
-The facts are in tests/data/commands-7.2.json, and digests of what a live server says of them in
-command-info-7.2.json. A command that is not declared yet is not an error;
-`pytest -rP -k missing` prints which ones these are, and what each waits for.
+tests/data/commands-7.2.json has Redis's command definitions. tests/data/command-info-7.2.json has
+digests of a live server's COMMAND INFO replies.
 """
 
 from __future__ import annotations
@@ -25,14 +24,15 @@ from tests.support.resp_client import parse
 
 Facts = dict[str, Any]
 
-# Where a command is offered, not what it does; and what Redis computes from the key specs.
+# Flags that are not compared. Redis's Sentinel flags only say where a command is available.
+# MOVABLEKEYS follows from the key specs, and INTERNAL and LINKED are our own.
 SENTINEL_FLAGS = {"SENTINEL", "ONLY_SENTINEL"}
 COMPUTED_FLAGS = {"MOVABLEKEYS", "INTERNAL", "LINKED"}
 
 
 @pytest.fixture(scope="module")
 def reference() -> dict[str, Facts]:
-    """The facts by our names: upper case, a subcommand as CONTAINER|NAME."""
+    """Redis's command definitions by uppercase name, with subcommands as CONTAINER|NAME."""
     facts = json.loads((ROOT / "tests/data/commands-7.2.json").read_text())
     return {
         "|".join(filter(None, [fact.get("container"), fact["name"]])).upper(): fact
@@ -67,7 +67,7 @@ def own_tips(declared: Command) -> set[str]:
 
 
 def own_key_spec(keys: Keys) -> Facts:
-    """A declared key specification in the reference's words."""
+    """Convert one of our key specs to the format of Redis's command definitions."""
     begin: Facts
     find: Facts
     if keys.first == 0 and not keys.keyword:
@@ -133,7 +133,7 @@ def test_declared_facts_equal_the_reference(
 
 
 def described(table: CommandTable) -> dict[str, str]:
-    """COMMAND INFO of what clients see of a table, by name."""
+    """Return the COMMAND INFO entry of each public command in `table`, by name."""
     shown = [one for one in table if one.container is None and F.INTERNAL not in one.flags]
     reply = Reply(3)
     reply.array(len(shown))

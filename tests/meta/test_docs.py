@@ -1,4 +1,4 @@
-"""The documentation: its links lead somewhere, its commands can be run, and nothing is left out."""
+"""Check the documentation: links resolve, example commands are valid, and nothing is missing."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def anchors(page: Path) -> set[str]:
 
 
 def commands() -> Iterator[tuple[Path, str, list[str]]]:
-    """What the pages tell people to run: the page, the program and its arguments."""
+    """Yield (page, program, args) for each example command in the documentation."""
     for page in PAGES:
         for _, block in BLOCK.findall(text_of(page)):
             for line in block.replace("\\\n", "").splitlines():

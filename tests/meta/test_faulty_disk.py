@@ -1,4 +1,4 @@
-"""The faulty disk does to a real Redis what it promises."""
+"""Test the `FaultyDisk` helper itself, against a real Redis."""
 
 import subprocess
 

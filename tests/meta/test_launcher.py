@@ -1,4 +1,4 @@
-"""A forked server behaves like an executed one, and tests get the kind that they need."""
+"""A server forked by the test launcher behaves like an exec'd one, and tests get the right kind."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [
 
 
 def observe(server: Shardis) -> list[object]:
-    """What the kernel and a client see, without the server's own port and directory."""
+    """Describe the server as /proc and a client see it, without its port and directory."""
     proc = Path(f"/proc/{server.pid}")
     status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
     with server.client() as client:

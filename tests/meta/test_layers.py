@@ -1,8 +1,8 @@
-"""Imports point down only, and form no cycle between modules or between folders.
+"""Imports never point to a higher layer, and form no cycle between modules or between folders.
 
-Read from the syntax tree of .py and .pyi files, and from the import and cimport lines of .pyx and
-.pxd files, wherever in a file they are: a late import inside a function is a dependency too, and so
-is one that only serves type annotations.
+Imports are read from the syntax tree of .py and .pyi files, and from the import and cimport lines
+of .pyx and .pxd files. Imports inside functions count too, as do those used only for type
+annotations.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import pytest
 
 from tests.meta.sources import PACKAGES, PROJECT, ROOT, modules, tracked
 
-# Rooms from the ground up; what is in one layer may import each other.
+# The layers, lowest first. Packages in the same layer may import each other.
 ROOMS = (
     ("protocol", "actors"),
     ("shards.memory",),
@@ -46,7 +46,7 @@ ROOMS = (
 )
 LAYERS = {room: layer for layer, rooms in enumerate(ROOMS) for room in rooms}
 LAYERS["shards"] = LAYERS["shards.process"]  # the package itself, whose __init__ imports nothing
-# Importer -> what it must not import although its layer would allow it, and why.
+# For each importer: the packages that it must not import although the layers allow it, and why.
 FORBIDDEN = {
     "protocol": (("actors",), "protocol does no I/O and knows no processes"),
     "router": (
@@ -69,7 +69,7 @@ def dotted(module: str) -> tuple[str, ...]:
 
 
 def layer_of(module: str) -> str | None:
-    """The most specific layer a dotted name belongs to; None: it is not ours."""
+    """Return the most specific layer that a dotted name belongs to, or None if it is external."""
     parts = dotted(module)
     for length in range(len(parts), 0, -1):
         name = ".".join(parts[:length])
@@ -79,7 +79,7 @@ def layer_of(module: str) -> str | None:
 
 
 def resolve(importer: str, source: str, is_package: bool) -> str:
-    """The absolute name of a possibly relative `from` source."""
+    """Return the absolute name of `source`, the possibly relative module of a `from` import."""
     dots = len(source) - len(source.lstrip("."))
     if dots == 0:
         return source
@@ -110,7 +110,7 @@ def cython_imports(text: str, importer: str, is_package: bool) -> Iterator[str]:
 
 
 def module_of(path: Path) -> str:
-    """The dotted name of a source file; a .pyx, its .pxd and its .pyi are one module."""
+    """Return a source file's module name. A .pyx file, its .pxd and its .pyi are one module."""
     return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
 
 
@@ -125,7 +125,7 @@ def is_within(module: str, package: str) -> bool:
 
 
 def violations(path: Path, text: str) -> list[str]:
-    """What this file (relative to the root) imports against the rules."""
+    """Return a message for each import in `text` that breaks a rule. `path` is relative to ROOT."""
     importer = module_of(path)
     own = layer_of(importer)
     assert own is not None, f"{path} belongs to no layer"
@@ -141,7 +141,7 @@ def violations(path: Path, text: str) -> list[str]:
 
 
 def dependencies(sources: Mapping[Path, str]) -> Iterator[tuple[Path, Path]]:
-    """(importer, imported) for every import between these files."""
+    """Yield (importer, imported) for every import between these files."""
     by_name = {module_of(path): path for path in sources}
     for path, text in sources.items():
         for target in imports(path, text):
@@ -151,7 +151,10 @@ def dependencies(sources: Mapping[Path, str]) -> Iterator[tuple[Path, Path]]:
 
 
 def find_cycle(edges: Iterable[tuple[Path, Path]], node_of: Callable[[Path], str]) -> list[str]:
-    """The imports that make up one cycle between the files' nodes; empty if there is none."""
+    """Return the imports that form one cycle, or an empty list if there is none.
+
+    `node_of` maps a file to its node in the graph, such as its module or its folder.
+    """
     graph: dict[str, dict[str, str]] = {}
     for importer, imported in edges:
         source, target = node_of(importer), node_of(imported)

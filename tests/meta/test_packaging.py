@@ -1,8 +1,8 @@
-"""What is installed: one name in site-packages, that serves from anywhere and collides with nobody.
+"""The wheel installs one top-level package, runs from any directory, and causes no name clashes.
 
-The wheel of most tests is made of what is built in this tree, which takes seconds. The slow ones
-install the dependencies anew: one goes from sdist to wheel to server with the newest versions, and
-one runs this tree's wheel with the oldest.
+Most tests use a wheel of the extensions already built in this tree, which takes seconds. The slow
+tests install the dependencies afresh. One builds a wheel from the sdist, and runs it with the
+newest versions. The other runs this tree's wheel with the oldest.
 """
 
 from __future__ import annotations
@@ -79,10 +79,10 @@ def run(*command: str | Path, cwd: Path, **environment: str) -> str:
 
 
 class Environment:
-    """A virtual environment that can import what this one has, but for the tree under test."""
+    """A virtual environment that can import the current one's packages, but not this tree."""
 
     def __init__(self, home: Path, *, bare: Path | None = None) -> None:
-        """With `bare`, an interpreter, it holds nothing but pip."""
+        """If `bare` is the path of an interpreter, use it to create a venv that has only pip."""
         self.home = home
         if bare:
             run(bare, "-m", "venv", home, cwd=home.parent)
@@ -99,7 +99,7 @@ class Environment:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel of the kernels as they are built in this tree."""
+    """A wheel with the extension modules that are already built in this tree."""
     place = tmp_path_factory.mktemp("wheel")
     for source in EXTENSIONS:
         for built in (ROOT / source).parent.glob(f"{source.stem}.*.so"):
@@ -120,7 +120,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """An environment in which the wheel is installed, and nothing else."""
+    """A new environment with the wheel installed, which must add only the name `shardis`."""
     fresh = Environment(tmp_path_factory.mktemp("environment"))
     before = fresh.names()
     run(
@@ -135,7 +135,7 @@ def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Enviro
 
 @pytest.fixture
 def application(tmp_path: Path) -> Path:
-    """The folder of a program that has modules of the server's names."""
+    """An application's folder, with modules named like the server's internal packages."""
     for name in ("router", "protocol", "actors", "shardctl"):
         (tmp_path / f"{name}.py").write_text("raise ImportError('this is the application')\n")
     return tmp_path
@@ -253,7 +253,10 @@ def test_what_is_published_builds_and_serves_without_this_tree(sdist: Path, tmp_
 
 
 def oldest_compatible_python() -> Path:
-    """The system's Python, if it is an older patch release that loads this tree's extensions."""
+    """Return the system's Python if it is an older patch release of our minor version.
+
+    Such a Python can load this tree's extensions. Otherwise return the current interpreter.
+    """
     system = Path("/usr/bin/python3")
     series, _, patch = oracles.version(system).rpartition(".")
     is_older = patch.isdecimal() and int(patch) < sys.version_info.micro

@@ -1,6 +1,6 @@
-"""The source avoids what Python leaves out when it is built against an old C library.
+"""The source avoids APIs that Python omits when it is built against an old C library.
 
-conda-forge's Python is built for glibc 2.17 and the kernel headers of its time.
+conda-forge's Python is built for glibc 2.17 and the Linux headers of that time.
 """
 
 from __future__ import annotations

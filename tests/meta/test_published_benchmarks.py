@@ -1,4 +1,4 @@
-"""The documented figures are those of the one published benchmark run."""
+"""The benchmark results in the documentation match the published benchmark run."""
 
 from __future__ import annotations
 

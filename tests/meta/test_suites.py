@@ -1,4 +1,4 @@
-"""The split into suites is current, and CI runs every part."""
+"""The assignment of tests to suites is up to date, and CI runs every suite."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_ci_runs_each_test_that_is_not_slow_in_exactly_one_suite():
     )
     for extended, distributed, safety in itertools.product([False, True], repeat=3):
         if safety and not (extended or distributed):
-            continue  # only longer tests get that marker
+            continue  # only extended and distributed tests have the safety marker
         markers = dict(slow=False, extended=extended, distributed=distributed, safety=safety)
         (suite,) = [name for name, expression in suites if eval(expression, markers)]
         assert (run + full).count(suite) == 1

@@ -1,4 +1,4 @@
-"""The state of the tree itself: no stray files, no undocumented module, no leftover print."""
+"""Check the source tree: no stray files, no undocumented modules, no leftover prints."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from collections import Counter
 from tests.meta.sources import ROOT, modules, tracked
 
 FILE_BYTES_MAX = 256 * 1024
-RESULT_BYTES_MAX = 1024 * 1024  # raw samples of a benchmark
-LINE_CHARACTERS_MAX = 100  # as ruff holds for .py
-WITH_LONG_LINES = re.compile(  # to shrink, never to grow
+RESULT_BYTES_MAX = 1024 * 1024  # for benchmark results, which hold raw samples
+LINE_CHARACTERS_MAX = 100  # the limit that ruff enforces for .py files
+WITH_LONG_LINES = re.compile(  # exempt files; do not add to this list
     r"shards/execution/(batch/(executor|replay)|call/(runner|serving)|undo/undo)\.p..|"
     r"shards/execution/state/(blocking|locks|memory_limit|waiting)\.p..|"
     r"shards/migration/(leaving|following)\.p..|"
@@ -19,7 +19,7 @@ WITH_LONG_LINES = re.compile(  # to shrink, never to grow
     r"shards/port/dispatcher\.p..|protocol/envelope\.pxd"
 )
 MAY_PRINT = ("shardctl/", "router/main.py")
-MAY_SLEEP = {  # they wait for another process or thread, and look again and again
+MAY_SLEEP = {  # these poll while they wait for another process or thread
     "tests/unit/bench/test_macro.py",
     "tests/unit/protocol/conftest.py",
     "tests/unit/replication/test_stream.py",
@@ -68,7 +68,7 @@ def test_no_build_product_is_in_the_tree() -> None:
 
 
 def test_programs_compiled_when_needed_are_in_the_tree() -> None:
-    """.gitignore leaves C out, as Cython generates it."""
+    """Handwritten C files are easy to forget, since .gitignore excludes C for Cython's output."""
     named = {
         path.parents[-2] / "macro" / name
         for path in tracked()
@@ -141,7 +141,7 @@ def test_nothing_prints_but_the_command_lines() -> None:
 
 
 def test_no_kernel_overrides_the_build_mode() -> None:
-    """A directive line in a file beats the debug build's directives, and checks nothing there."""
+    """A `# cython:` line would override the debug build's directives, and disable its checks."""
     found = [
         str(path)
         for path in modules(".pyx", ".pxd")
