@@ -20,7 +20,7 @@ class Nodes(Fleet):
         return self.add(kind, "cluster-enabled yes", *own, *NEVER_FAILS, *lines, password=password)
 
     def join(self, nodes: Sequence[Process], ranges: Sequence[str]) -> None:
-        """Introduce the nodes, and give the first ones these slots."""
+        """Make the nodes meet, and give each of the first ones its slot range from `ranges`."""
         self.ready()
         for epoch, node in enumerate(nodes, 1):
             self.insist(node, f"CLUSTER SET-CONFIG-EPOCH {epoch}")
@@ -56,7 +56,7 @@ def address(node: Process) -> str:
 
 
 def manage(line: str) -> str:
-    """The output of a `redis-cli --cluster` command, which must succeed."""
+    """Run a `redis-cli --cluster` command, which must succeed, and return its output."""
     cli = Path(oracle_binary()).with_name("redis-cli")
     done = subprocess.run(
         [cli, "--cluster", *line.split(), "--cluster-yes"],

@@ -19,7 +19,7 @@ def ip(line: str) -> None:
 
 
 class Host(Process):
-    """The test reaches it by a Unix socket, which works across partitions."""
+    """A process in a network namespace. Tests reach it by Unix socket, even during a partition."""
 
     def __init__(self, kind: str, namespace: str, host: str, *lines: str) -> None:
         super().__init__(kind, f"bind {host}", "protected-mode no", "unixsocket socket", *lines)
@@ -36,7 +36,7 @@ class Host(Process):
 
 
 class Network(Nodes):
-    """Each process gets a host of its own."""
+    """A set of nodes in which each process runs in its own network namespace."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -69,7 +69,7 @@ class Network(Nodes):
         return process
 
     def isolate(self, process: Process) -> None:
-        """Drop its packets silently, so that connections stay open."""
+        """Silently drop the process's packets, so that its connections stay open."""
         ip(f"-n {self.switch} link set v{self.processes.index(process) + 1} nomaster")
 
     def heal(self, process: Process) -> None:

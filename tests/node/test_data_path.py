@@ -1,7 +1,8 @@
-"""A shardis node must answer as a Redis node does in its place.
+"""A shardis cluster node must reply as a Redis node would.
 
-Two clusters get the same commands. In each, the node under test owns slots 0-8191 and has a
-replica of its own kind, and a Redis peer owns the rest. Tags b, c and f are local; a and d are not.
+Two clusters get the same commands. In each, the node under test owns slots 0-8191 and has a replica
+of its own kind, and a Redis peer owns the rest. The keys and hash tags b, c and f belong to the
+node under test, and a and d to the peer.
 """
 
 from __future__ import annotations
@@ -39,7 +40,11 @@ class Side:
     replica: Process
 
     def run(self, script: str, where: str = "node") -> list[tuple[str, bytes]]:
-        """Pipeline commands separated by semicolons or lines. Ports become names."""
+        """Pipeline the commands in `script`, and return (command, reply) pairs.
+
+        Semicolons or newlines separate the commands. `where` is "node", "peer" or "replica". In the
+        replies, ports are replaced by "node" and "peer".
+        """
         lines = [line.strip() for line in script.replace(";", "\n").splitlines() if line.strip()]
         commands = [shlex.split(line.replace("\\n", "\n")) for line in lines]
         with getattr(self, where).client(PATIENCE_SECONDS) as client:
@@ -63,7 +68,7 @@ class Side:
         self.fleet.settle([self.node, self.peer, self.replica])
 
     def seize(self, taker: Process, number: int) -> None:
-        """Take a slot by a higher epoch, without its keys."""
+        """Make `taker` claim slot `number` with a higher epoch, without migrating its keys."""
         self.settle()
         taker.ask("CLUSTER BUMPEPOCH")
         assert taker.ask(f"CLUSTER SETSLOT {number} NODE {id_of(taker)}") == "OK"
@@ -169,7 +174,8 @@ def test_migrating_and_importing_slots(sides: list[Side]) -> None:
             ASKING; MULTI; INCR a; INCR {{a}}2; EXEC; ASKING; MULTI; INCR a; PING; GET {{a}}2; EXEC
             ASKING; EVAL "{GET}" 1 a; EVAL "{GET}" 1 a; RESTORE-ASKING {{a}}3 0 x""",
         )
-        # Redis already says this while queueing; only a shard can tell which keys exist.
+        # Redis sends these errors while queueing. We send them from EXEC, because only a shard
+        # knows which keys exist.
         for block, error in {
             "MULTI; SET {b}x 1; EXEC": b"-ASK %d 127.0.0.1:peer" % B,
             "MULTI; SET {b}x 1; PING; EXEC": b"-ASK %d 127.0.0.1:peer" % B,

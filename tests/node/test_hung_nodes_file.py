@@ -1,4 +1,4 @@
-"""The bus stays responsive while an fsync of the nodes file hangs, and promises nothing."""
+"""While an fsync of the nodes file hangs, the bus answers queries but acknowledges no change."""
 
 import pytest
 

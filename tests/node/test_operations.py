@@ -1,4 +1,4 @@
-"""Running cluster nodes: redis-cli --cluster, crashes, TLS and the demos."""
+"""Operating cluster nodes: redis-cli --cluster, crashes, TLS and the demos."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def test_redis_cli_manages_a_mixed_cluster_under_load(fleet: Nodes) -> None:
     assert "cluster_known_nodes:1" in added.ask("CLUSTER INFO")
     assert added.ask("DBSIZE") == "0"
 
-    # A half-migrated slot, and one that nobody serves.
+    # Have redis-cli fix a half-migrated slot, and then an unassigned one.
     assert first.ask("MSET b 1 {b}2 2") == first.ask("SET f 3") == "OK"
     third.ask(f"CLUSTER SETSLOT {slot(b'b')} IMPORTING {id_of(first)}")
     first.ask(f"CLUSTER SETSLOT {slot(b'b')} MIGRATING {id_of(third)}")
@@ -192,7 +192,7 @@ def test_migrate_and_redirects_use_tls(fleet: Nodes) -> None:
 
 
 def start_demo(fleet: Nodes, topology: str, port: int) -> tuple[subprocess.Popen[str], list[str]]:
-    """Also returns the lines that it has printed."""
+    """Start `shardctl demo`. Once it is ready, return the process and the lines that it printed."""
     words = command(None, "demo", topology, "--port", port)
     demo = fleet.enter_context(subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, text=True))
     fleet.callback(demo.terminate)

@@ -1,4 +1,4 @@
-"""After SETSLOT, every process routes by the new view, whatever has happened to it meanwhile."""
+"""After CLUSTER SETSLOT, every process routes by the new slot map, even if it stalled or died."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support import processes
 from tests.support.resp_client import encode
 from tests.support.slots import slot
 
-A, B = slot(b"a"), slot(b"b")  # the peer's, and ours
+A, B = slot(b"a"), slot(b"b")  # the peer owns A, and our node owns B
 GET = "return redis.call('GET', ARGV[1])"
 READS = {
     "command": [("GET", "b")],
@@ -172,7 +172,7 @@ def test_a_process_that_dies_between_two_changes_gets_both(pair: Pair, name: str
 
 @pytest.mark.parametrize("in_exec", [False, True])
 def test_a_running_script_keeps_its_view(pair: Pair, in_exec: bool) -> None:
-    """In the new view, both reads of the missing key would be refused."""
+    """A running script or EXEC keeps the old slot map. The new one would refuse the missing key."""
     script = f"""redis.call('CLUSTER', 'NODES')  -- this may restart the script
         redis.log(redis.LOG_WARNING, 'waiting {in_exec}')
         while not redis.call('CLUSTER', 'NODES'):find('->-', 1, true) do end
