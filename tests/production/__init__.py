@@ -1,1 +1,1 @@
-"""Soak tests at production size, with default settings and no shrunk threshold."""
+"""Soak tests at production size, with default settings and default internal thresholds."""

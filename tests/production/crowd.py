@@ -21,7 +21,8 @@ from tests.swarm.values import read
 
 CLIENTS = int(os.environ.get("SHARDIS_SOAK_CLIENTS", "5000"))
 PAUSE_SECONDS = float(os.environ.get("SHARDIS_SOAK_PAUSE", "5"))  # between a client's requests
-PROBE_SECONDS = PAUSE_SECONDS / 500  # for the first client, which gives pauses their resolution
+# The first client sends requests this often, which sets the precision of the measured pauses.
+PROBE_SECONDS = PAUSE_SECONDS / 500
 BLOCK_SECONDS = 2
 UNAVAILABLE = re.compile(rb"-(LOADING|READONLY|UNBLOCKED|EXECABORT)")
 COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
@@ -32,7 +33,10 @@ def _keys(number: int) -> list[str]:
 
 
 class Client:
-    """Increments two counters together, and writes to the large collections."""
+    """One client. Most increment two counters atomically and write to the large collections.
+
+    One in ten calls BRPOP instead, and one in ten subscribes to a channel.
+    """
 
     def __init__(self, crowd: Crowd, number: int) -> None:
         self.crowd, self.number, self.random = crowd, number, Random(number)
@@ -68,7 +72,7 @@ class Client:
 
     @property
     def in_outage(self) -> bool:
-        """Whether there has been an outage since it was last served."""
+        """Whether there has been a planned outage since this client's last successful request."""
         return self.served < self.crowd.outage_end
 
     def _close(self) -> None:
@@ -124,7 +128,7 @@ class Client:
 
 
 class Crowd:
-    """The clients are connected within the `with` block."""
+    """All the clients, which run in a background thread for the duration of the `with` block."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -157,14 +161,14 @@ class Crowd:
 
     @contextlib.contextmanager
     def outage(self) -> Iterator[None]:
-        """Clients may be disconnected or refused, where the manual says so."""
+        """Tolerate disconnects and refusals, around an operation documented to cause them."""
         self.outage_end = float("inf")
         yield
         self.outage_end = time.monotonic()
         self.await_service()
 
     def await_service(self, count: int = CLIENTS) -> None:
-        """Wait until the first clients have each had a new request served."""
+        """Wait until each of the first `count` clients has completed a new request."""
         now, clients = time.monotonic(), self._clients[:count]
         until(
             "the clients are served",
@@ -182,12 +186,15 @@ class Crowd:
         return longest
 
     def counts(self) -> list[int]:
-        """The acknowledged increments of each client."""
+        """Return each client's last acknowledged counter value."""
         return [client.count for client in self._clients]
 
 
 def check_and_remove_writes(node: Production, counts: list[int]) -> None:
-    """The counters agree and have at least these values. Afterwards only the dataset is left."""
+    """Check that each client's counters are equal and at least its entry in `counts`.
+
+    Then remove everything that the clients wrote, leaving only the dataset.
+    """
     keys = [_keys(number) for number in range(CLIENTS + 10)]
     members = [left for left, _, _ in keys]
     with node.client(PATIENCE_SECONDS) as client:

@@ -49,7 +49,7 @@ def load(node: Production) -> None:
 
 
 def check(node: Production) -> None:
-    """The large collections are whole, and so is the index, which no digest covers."""
+    """Check the sizes of the large collections, and of the search index, which has no digest."""
     for kind, command in LENGTHS.items():
         assert int(node.insist(command, f"large:{kind}")) == ELEMENTS
     (found,) = node.insist("FT.SEARCH", "items", "@n:[0 inf]", "LIMIT", 0, 0, "TIMEOUT", 0)
@@ -69,7 +69,7 @@ def _elements(numbers: range, text: Texts) -> Iterator[Command]:
 
 
 def _keys(batch: int, text: Texts) -> Iterator[Command]:
-    """About 3,000 keys and 3 MB."""
+    """Yield the commands for one batch of about 3,000 keys and 3 MB."""
     for size, count in ((50, 2000), (1500, 1000), (100_000, 5)):
         keys = (b"string:%d:%d:%d" % (size, batch, n) for n in range(count))
         yield "MSET", *(word for key in keys for word in (key, text(size)))

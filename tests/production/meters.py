@@ -1,4 +1,4 @@
-"""Peak memory, and each process's growth from round to round."""
+"""Measure peak memory, and each process's growth from one round of the soak test to the next."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ GROWTH_SHARE_MIN = 0.005
 
 
 def memory_bytes(pid: int) -> int:
-    """Resident anonymous memory. Mapped files are left out, since the kernel can drop them."""
+    """Return a process's resident anonymous memory. The kernel can drop mapped files anyway."""
     with contextlib.suppress(OSError):
         if found := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text()):
             return int(found[1]) * 1024
@@ -30,7 +30,7 @@ def memory_bytes(pid: int) -> int:
 
 
 class PeakMemory(contextlib.ExitStack):
-    """Samples the sum over a server's processes."""
+    """Tracks the peak total memory of a server's processes, by sampling in a thread."""
 
     def __init__(self, server: Server) -> None:
         super().__init__()
@@ -49,14 +49,14 @@ class PeakMemory(contextlib.ExitStack):
         self._peak = max(self._peak, total)
 
     def take(self) -> int:
-        """The peak since the last call."""
+        """Return the peak since the last call, in bytes."""
         self._sample()
         peak, self._peak = self._peak, 0
         return peak
 
 
 def grows_steadily(samples: Sequence[int], step: float) -> bool:
-    """Whether each of the last rounds added at least `step`."""
+    """Return whether each of the last `GROWTH_ROUNDS` samples grew by at least `step`."""
     gains = [after - before for before, after in itertools.pairwise(samples)]
     return len(gains) >= GROWTH_ROUNDS and min(gains[-GROWTH_ROUNDS:]) >= step
 

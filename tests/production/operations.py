@@ -1,4 +1,4 @@
-"""What an operator does to a busy server. To add an operation, decorate a function."""
+"""Admin operations to run on a busy server. To add one, use `@operation` or `@replacement`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Round(contextlib.ExitStack):
         self.copies: list[tuple[Production, list[int]]] = []
 
     def new_copy(self, name: str, **settings: object) -> Production:
-        """A server that is started after the round, and must have all that is acknowledged now."""
+        """Create a server to start after the round. It must have all writes acknowledged so far."""
         node = self.enter_context(production(name, **settings))
         self.copies.append((node, self.crowd.counts()))
         return node
@@ -31,7 +31,7 @@ class Round(contextlib.ExitStack):
 Operation = Callable[[Round], None]
 OPERATIONS: list[Operation] = []
 REPLACEMENTS: list[Operation] = []
-"""These replace processes, which would hide their growth, so only the first round has them."""
+"""Operations that replace processes. They would hide leaks, so they run only in the first round."""
 
 
 def operation(action: Operation) -> Operation:

@@ -1,4 +1,4 @@
-"""Servers with all the shards that the machine allows, and the patience that gigabytes need."""
+"""Servers with the default shard count for this machine, and timeouts that suit large datasets."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Production(Node):
         self.insist("CONFIG", "REWRITE")
 
     def digest(self) -> str:
-        """This blocks the shards for so long that a replicated server would count as stuck."""
+        """Return DEBUG DIGEST, with the health check off because it would report stuck shards."""
         grace = self.insist("CONFIG", "GET", "health-grace-period")
         self.insist("CONFIG", "SET", "health-grace-period", 0)
         digest = self.insist("DEBUG", "DIGEST")
@@ -44,7 +44,7 @@ class Production(Node):
 
 @contextlib.contextmanager
 def production(name: str, **settings: object) -> Iterator[Production]:
-    """A server that is not started yet. DEBUG is enabled for its digests."""
+    """Yield a server that is not started yet. DEBUG is enabled, for DEBUG DIGEST."""
     node = Production(name, {"shards": default_shards(), "enable-debug-command": "yes", **settings})
     shutil.copy(ROOT / "configs/shardis.conf", node.directory)
     try:
@@ -66,7 +66,7 @@ def ctl(node: Production | None, *words: object) -> None:
 
 
 def await_replication(primary: Production, replica: Production) -> None:
-    """No client may be writing."""
+    """Wait until the replica has caught up with the primary. No client may be writing."""
     with primary.client(PATIENCE_SECONDS) as client:
         client.pipeline([("SET", "marker", 1), ("DEL", "marker"), ("WAIT", 1, 0)])
     replica.await_position(*primary.position())

@@ -1,4 +1,4 @@
-"""BullMQ on a full server that is administered, loses power and is restored from a backup."""
+"""BullMQ on a server near maxmemory, through admin operations, a power failure and a restore."""
 
 import contextlib
 import os
@@ -20,7 +20,11 @@ HEADROOM_SHARE, HEADROOM_BYTES = 0.03, 16 << 20  # for the jobs and the replicat
 
 @contextlib.contextmanager
 def job_queue(node, modules, log, inherited=()):
-    """On exit, every job that WAITAOF confirmed must complete, and so must the inherited ones."""
+    """Run a BullMQ producer and worker for the duration of the block.
+
+    On exit, every job that WAITAOF confirmed must complete. So must the jobs named in `inherited`,
+    which come from an earlier run.
+    """
     environment = {**os.environ, "NODE_PATH": str(modules), "PROGRAM_PORT": str(node.port)}
     command = ["node", SOURCE / "confirmed.cjs"]
     with (

@@ -43,7 +43,7 @@ def test_admin_operations_lose_nothing_and_leak_nothing(capsys):
 
 
 def _operate(run, operations):
-    """Yields the longest pause, the peak memory and the name of each operation."""
+    """Run the operations under load, and yield (longest pause, peak memory, name) for each."""
     with run.crowd as crowd, PeakMemory(run.primary) as memory:
         crowd.await_service()
         assert int(run.primary.fields("clients")["connected_clients"]) >= CLIENTS
