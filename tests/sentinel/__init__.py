@@ -1,1 +1,1 @@
-"""Sentinel: simulated, and as processes beside real Redis servers and sentinels."""
+"""Sentinel tests, in simulation and as processes alongside real Redis servers and sentinels."""

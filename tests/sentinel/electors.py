@@ -1,6 +1,7 @@
-"""Members of min-sync-replicas with the real election rules, whose data is a list of writes.
+"""Models of group members that use the real min-sync-replicas election rules.
 
-The check: a primary starts with every write that a client was told of in an earlier epoch.
+A member's data is a list of writes. `Ledger` checks that each new primary starts with every write
+that was acknowledged in an earlier epoch.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ class Node:
         self.restart(0, 0)
 
     def restart(self, kept, voted):
-        """With `kept` of its writes. None: without its volume."""
+        """Restart with the first `kept` writes, or with a lost volume if `kept` is None.
+
+        `voted` is the highest epoch in which the sentinels have voted.
+        """
         self.stored_epoch = max(self.stored_epoch, self.ballot().epoch) if self.log else NONE
         if kept is None:
             self.stored_epoch = self.led = NONE
@@ -89,7 +93,10 @@ class Node:
         return bool(self.source and self.source.is_primary and self.source.replid == self.replid)
 
     def receive(self, count=1):
-        """Apply and acknowledge. A new primary answers nothing until a replica has its start."""
+        """Apply and acknowledge up to `count` more of the primary's writes.
+
+        A new primary replies to no client until a replica has all the writes that it started with.
+        """
         if self.is_linked:
             self.log = self.source.log[: len(self.log) + count]
             if len(self.log) >= len(self.ledger.starts[epoch := self.source.led]):
@@ -113,7 +120,7 @@ class Node:
 
 
 class Trio:
-    """The steps of a group, in any order. It starts with `nodes[0]` as the primary of epoch 1."""
+    """A group whose election steps can run in any order. `nodes[0]` is the primary of epoch 1."""
 
     def __init__(self, members=3):
         self.ledger, self.voted, self.ballots = Ledger(), 0, {}
@@ -132,7 +139,7 @@ class Trio:
             self.ballots[epoch][node] = ballot
 
     def finish(self, epoch):
-        """Returns the new primary, if there is one."""
+        """Choose and promote the winner of `epoch`. Return it, or None if no member is promoted."""
         if winner := choose(self.ballots.get(epoch, {}), self.nodes[0]):
             del self.ballots[epoch]
             return winner if winner.lead(epoch) else None

@@ -17,7 +17,7 @@ FAST_TIMERS = "info-period 200 ask-period 100 publish-period 100 tilt-period 500
 
 
 class Process(Server):
-    """`kind` is "ours" or "theirs" for a sentinel, or "redis" or "shardis" for a data server."""
+    """A sentinel (`kind` "ours" or "theirs") or a data server (`kind` "redis" or "shardis")."""
 
     def __init__(self, kind: str, *lines: str) -> None:
         self.binary = oracle_binary()
@@ -38,7 +38,7 @@ class Process(Server):
         return [*program, str(self.file), *["--sentinel"] * self.is_sentinel]
 
     def crash(self) -> None:
-        """kill -9, keeping the files."""
+        """Kill the process with SIGKILL, keeping its files."""
         pids = self.pids()
         self._running().kill()
         self._running().wait()
@@ -51,7 +51,7 @@ class Process(Server):
             return plain(parse(client.call(*line.split())))
 
     def healthy(self, what: str) -> int:
-        """How many "replicas" or "sentinels" it is in touch with."""
+        """Count the healthy "replicas" or "sentinels" (`what`) that this sentinel knows."""
         nodes = map(fields, self.ask(f"SENTINEL {what} main"))
         return sum(
             node["flags"] == "sentinel"

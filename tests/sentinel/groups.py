@@ -14,9 +14,11 @@ TIMEOUTS = "sentinel down-after-milliseconds main 1500", "sentinel failover-time
 
 
 class Group:
-    """`addresses` are those of the servers, then the sentinel's. `lines`: for each server.
+    """Three servers and a sentinel, started in `fleet`.
 
-    `first` is a running server to form the group around, and `sentinel` a kind of `Process`.
+    `addresses` has the (host, port) of each server, then of the sentinel. `lines` has each server's
+    extra config lines. `first` is an already running server to use as the first member. `sentinel`
+    is the sentinel's kind, "ours" or "theirs".
     """
 
     def __init__(
@@ -44,7 +46,7 @@ class Group:
         return process
 
     def primary(self):
-        """Wait until both replicas have synced, and the sentinel knows that."""
+        """Wait until the sentinel sees that both replicas have synced, and return the primary."""
 
         def settled():
             found = [one for one in self.servers if info(one)["role"] == "master"]
@@ -56,7 +58,10 @@ class Group:
         return next(one for one in self.servers if one.port == self.sentinel.primary_port())
 
     def write(self, line, replicas=None):
-        """Return once the replicas have stored a position that includes the write."""
+        """Run a write on the primary, and wait until servers have stored a position that has it.
+
+        Waits for the servers in `replicas`, or by default for all of them.
+        """
         primary = next(one for one in self.servers if one.port == self.sentinel.primary_port())
         before = int(info(primary)["master_repl_offset"])
         self.until(lambda: "NOREPLICAS" not in primary.ask(line))

@@ -1,7 +1,8 @@
-"""Modelled servers with data, the fence, FAILOVER and sentinel-group, under real sentinel cores.
+"""Simulated `sentinel-group` servers, monitored by the real Sentinel logic.
 
-They take their role at startup with the server's own decision functions. Every primary that is not
-fenced acknowledges a write in each tick.
+They model data, FAILOVER, and refusing writes when they have no replica. At startup they choose
+their role with the real server's decision functions. A primary that has a replica acknowledges one
+write per tick.
 """
 
 from __future__ import annotations
@@ -56,7 +57,10 @@ class Member(Redis):
 
     @property
     def position(self):
-        """Epochs do not overlap in time, so the time of the last write stands for both parts."""
+        """The replication position, with the time of the last write as its offset.
+
+        Epochs never overlap in time, so one constant epoch gives the same order.
+        """
         at = self.data[-1][0] if self.data else 0
         return Position(1, at, at, "id") if self.has_volume else None
 
@@ -198,12 +202,12 @@ class Member(Redis):
 
 
 class Deployment(World):
-    """Three machines with the manual's timeouts, after their first start."""
+    """Three simulated machines with the manual's timeouts, once the group has formed."""
 
     def __init__(self, seed):
         Network.__init__(self, seed)
         self.facts, self.voter_restarts = {}, 0.0
-        self.acknowledged, self.confirmed = set(), set()  # the latter by WAIT 2
+        self.acknowledged, self.confirmed = set(), set()  # confirmed: by WAIT 2
         self.servers = [Member(self, port) for port in (1, 2, 3)]
         self.sentinels = [Sentinel(self, port, 2) for port in (1001, 1002, 1003)]
         for one in self.sentinels:
@@ -214,7 +218,10 @@ class Deployment(World):
         self.run(1000)
 
     def recover(self):
-        """End all faults and check that no confirmed write is lost. Returns the lost writes."""
+        """End all faults and check that no confirmed write is lost.
+
+        Return the writes that were acknowledged without confirmation and then lost.
+        """
         self.cuts.clear()
         for host in self.hosts.values():
             if not host.alive:

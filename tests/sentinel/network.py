@@ -19,7 +19,8 @@ class Network:
         self.rng = Random(seed)
         self.now = 0
         self.hosts: dict[int, Host] = {}  # by port
-        self.cuts: set[tuple[Host, Host]] = set()  # directed
+        # Packets are dropped between these (source, target) pairs, in that direction only.
+        self.cuts: set[tuple[Host, Host]] = set()
         self.delay_ms = 2
         self.loss = 0.0
         self._timers: list[tuple[int, int, Callable[[], object]]] = []

@@ -1,4 +1,4 @@
-"""A real group of three with short timeouts, and clients that record what it acknowledges."""
+"""A real group of three with short timeouts, and clients that record acknowledged writes."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Group(Fleet):
         process.start(wait=False)
 
     def primary(self):
-        """Waits until all sentinels agree, and both replicas are eligible."""
+        """Wait until all sentinels agree on a primary with two eligible replicas, and return it."""
 
         def settled():
             ports = {one.primary_port() for one in self.sentinels}
@@ -83,7 +83,7 @@ class Group(Fleet):
 
     @contextlib.contextmanager
     def writing(self):
-        """Writes to every shard, and across them. On exit, checks that none was lost."""
+        """Keep writing to single shards and across shards. On exit, check that no write is lost."""
         acknowledged, stop = {name: set() for name in ("a", "b", "c", "d", "ab")}, threading.Event()
 
         def write(name):

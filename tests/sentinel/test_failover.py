@@ -1,4 +1,4 @@
-"""Failovers of real Redis servers by real processes."""
+"""Real sentinel processes fail over real Redis servers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def fleet() -> Iterator[Fleet]:
 
 
 def crash_primary(primary: Process, sentinels: list[Process]) -> None:
-    """The timeouts are shortened only now, so that a slow start causes no failover."""
+    """Kill the primary, and only then shorten the timeouts, so a slow start causes no failover."""
     primary.crash()
     for one in sentinels:
         assert (
@@ -39,7 +39,7 @@ def test_a_mixed_group_fails_over_under_a_client(fleet: Fleet, leading: str, vot
     fleet.ready()
     follow = f"replicaof 127.0.0.1 {primary.port}"
     best, other = fleet.add("redis", follow), fleet.add("redis", follow, "replica-priority 0")
-    # Only the first can reach its quorum, and it needs both of the other kind for that.
+    # Only the first sentinel can reach its quorum, and it needs both of the others to do so.
     sentinels = [
         fleet.add(kind, f"sentinel monitor main 127.0.0.1 {primary.port} {quorum}")
         for kind, quorum in ((leading, 3), (voting, 4), (voting, 4))
@@ -70,7 +70,7 @@ def test_a_mixed_group_fails_over_under_a_client(fleet: Fleet, leading: str, vot
     primary.start(wait=False)
     fleet.until(lambda: primary.ask("SCARD set") == other.ask("SCARD set") == "2")
 
-    # The other implementation takes over the leader's file, with nobody left to learn from.
+    # The other implementation loads the leader's config file, with no peer running to learn from.
     leader, id = sentinels[0], sentinels[0].ask("SENTINEL MYID")
     for process in fleet.processes:
         process.crash()
@@ -112,7 +112,7 @@ def test_a_failover_with_tls_passwords_hostnames_and_scripts(fleet: Fleet, tmp_p
     pair = [add("ours", *(f"sentinel {option}" for option in options)) for _ in range(2)]
     fleet.ready()
     fleet.until(lambda: all(one.healthy("replicas") and one.healthy("sentinels") for one in pair))
-    pair[1].ask("SENTINEL SET main quorum 3")  # no split vote
+    pair[1].ask("SENTINEL SET main quorum 3")  # to avoid a split vote
     with RespClient(first + 2, timeout=120, tls=certificates.client_context("client")) as client:
         assert client.call("SENTINEL", "MASTERS").startswith(b"-NOAUTH")
         pair[0].ask("ACL SETUSER app on >app +subscribe &+switch-master")

@@ -1,4 +1,4 @@
-"""Real sentinel cores fail over members with min-sync-replicas, on the simulated network."""
+"""The real Sentinel logic fails over simulated servers that use min-sync-replicas."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ UNKNOWN = 9999
 
 
 class Member(Redis):
-    """A primary writes in every tick, and its replicas lag by a random amount."""
+    """A simulated server. A primary writes in every tick, and replicas lag by a random amount."""
 
     def __init__(self, world, port):
         self.node, self.kept, self.yields = Node(world.ledger), 0, False
@@ -108,7 +108,7 @@ class Member(Redis):
 
 
 class Deployment(World):
-    """Three machines with the manual's timeouts, after their first election."""
+    """Three simulated machines with the manual's timeouts, after their first election."""
 
     def __init__(self, seed=0):
         Network.__init__(self, seed)
@@ -126,7 +126,7 @@ class Deployment(World):
         return max((log[-1] for log in self.ledger.told.values()), default=0)
 
     def await_write(self, ms=120_000):
-        """Returns how long it took until a new write was confirmed."""
+        """Wait until a new write is confirmed, and return the simulated milliseconds it took."""
         since, first = self.now, next(self.ledger.ids)
         self.until(lambda: self.newest_write > first, ms)
         return self.now - since

@@ -29,7 +29,7 @@ LIBRARIES = "rq", "bullmq"
 
 
 class Application(contextlib.ExitStack):
-    """Producers and workers of both libraries, which know only the one address."""
+    """Producers and workers of RQ and BullMQ, which know only the load balancer's address."""
 
     def __init__(self, port, folder, node_path):
         super().__init__()
@@ -80,12 +80,12 @@ class Application(contextlib.ExitStack):
         until(lambda: all(len(self.jobs(one, "added")) >= wanted[one] for one in LIBRARIES))
 
     def await_acknowledged_jobs(self, stage):
-        """Including some that are added from now on."""
+        """Wait for a few new jobs, then until all acknowledged jobs have run."""
         self.await_new_jobs(2)
         added = {one: self.jobs(one, "added") for one in LIBRARIES}
 
         def missing():
-            if self._rq_worker.poll() is not None:  # as its supervisor would
+            if self._rq_worker.poll() is not None:  # restart it, as a supervisor would
                 self._start_rq_worker()
             return [(one, job) for one in LIBRARIES for job in added[one] - self.jobs(one, "ran")]
 
@@ -127,7 +127,7 @@ def routine_operations(demo):
 
 
 def flush_and_undo(demo, application, backup, prefix):
-    """The flush takes finished, running and waiting jobs, and the producers carry on."""
+    """Flush finished, running and waiting jobs while producers continue, then undo the flush."""
     covered_second(backup)
     (application.folder / "hold").touch()
     application.await_new_jobs(10)
@@ -151,7 +151,7 @@ def test_job_queues_finish_every_acknowledged_job(packages, tmp_path):  # noqa: 
             follow = command(None, "backup", "--follow", backup, "--spool", tmp_path, "-p", address)
             follower = application.spawn("follower", follow)
             application.await_acknowledged_jobs("the start")
-            flush_and_undo(demo, application, backup, "first:")  # new jobs get waiting jobs' IDs
+            flush_and_undo(demo, application, backup, "first:")  # new jobs reuse waiting jobs' IDs
             for name, operation in routine_operations(demo).items():
                 operation()
                 application.await_acknowledged_jobs(name)

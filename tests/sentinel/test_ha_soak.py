@@ -49,7 +49,7 @@ def namespace(packages):  # noqa: F811 (npm needs the network)
 
 
 class Machines(Demo):
-    """Each server and its sentinel connect from their own address, so that routes can cut them."""
+    """A demo in which each server and its sentinel share a source address, to allow partitions."""
 
     def spawn(self, role, lines):
         announce = "sentinel announce-ip" if role == "sentinel" else "replica-announce-ip"
@@ -58,7 +58,10 @@ class Machines(Demo):
 
     @contextlib.contextmanager
     def partitioned(self, server):
-        """Silently drop all packets between its machine and the others. Clients reach all three."""
+        """Silently drop all packets between this server's machine and the other two.
+
+        Clients can still reach all three.
+        """
         rules = [
             f"priority 10 {direction} {SOURCES[source]} {end} {port} lookup {DROP_TABLE}"
             for source, target in itertools.permutations(range(3), 2)
@@ -78,14 +81,15 @@ class Writers(contextlib.ExitStack):
 
     def __init__(self, port):
         super().__init__()
-        self.acknowledged, self.confirmed = set(), set()  # the latter by both replicas
+        self.acknowledged, self.confirmed = set(), set()  # confirmed: by both replicas
         self._counts, self._stop = [0] * 6, threading.Event()
         pool = self.enter_context(ThreadPoolExecutor(6))
         self.callback(self._stop.set)
         self._running = [pool.submit(self._write, port, number) for number in range(6)]
 
     def _write(self, port, number):
-        # Older releases have no timeout by default, so only the server can end their wait.
+        # Half of the clients have no timeout, like older redis-py releases, so only the server can
+        # end their wait.
         with redis.Redis(HOST, port, **{"socket_timeout": None} if number % 2 else {}) as client:
             while not self._stop.wait(0.1):
                 member = b"%d:%d" % (number, self._counts[number])
@@ -94,7 +98,7 @@ class Writers(contextlib.ExitStack):
                 if replies == [1, 2]:
                     self.confirmed.add(member)
                 self._counts[number] += 1
-                if number < 2:  # these keep trying all the servers behind the address
+                if number < 2:  # reconnect, to keep trying every server behind the balancer
                     client.connection_pool.disconnect()
 
     def await_progress(self):

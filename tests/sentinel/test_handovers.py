@@ -1,4 +1,4 @@
-"""Whatever would stall the primary of a group hands over first, or refuses."""
+"""An operation that would stall a group's primary either fails over first or is refused."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_an_upgrade_hands_over_first(group):
 
 
 def end(pid):
-    """The upgraded server is no child of this process."""
+    """Kill an upgraded server by PID, since it is not a child of this process."""
     pids = processes.tree(pid)
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, 9)

@@ -1,4 +1,4 @@
-"""When a server closes its primary-port. test_primary_port.py shows the effect on clients."""
+"""Test when a server closes its primary-port. test_primary_port.py covers the effect on clients."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-repl
 
 
 class Server(SimpleNamespace):
-    """Both Replication and Queries. By default, a replica whose primary has died at time 0."""
+    """A fake `Replication` and `Queries`. By default, a replica whose primary died at time 0."""
 
     primary = named = OTHER
     sentinels = answering = range(3)

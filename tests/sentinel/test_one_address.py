@@ -1,4 +1,4 @@
-"""Plain redis-py on the one address of `shardctl demo ha`."""
+"""Unmodified redis-py, connected to the load balancer of `shardctl demo ha`."""
 
 from __future__ import annotations
 
@@ -27,14 +27,17 @@ HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
 
 
 def connect(port):
-    """Retries after a lost connection. An error reply raises."""
+    """Return a client that retries after a lost connection, but raises on an error reply."""
     retry = Retry(ConstantBackoff(0.05), 200)
     return redis.Redis(HOST, port, retry=retry, socket_timeout=PATIENCE_SECONDS)
 
 
 @contextlib.contextmanager
 def writing(port, key):
-    """Three clients, one for each server at first. Yields the acknowledged members of a set."""
+    """Keep adding members to the set `key`, and yield the set of acknowledged members.
+
+    There are three clients, so that the load balancer initially gives each server one.
+    """
     acknowledged, stop = set(), threading.Event()
 
     def write(number):
@@ -56,7 +59,7 @@ def writing(port, key):
 
 
 def settled_primary(demo):
-    """Waits until every sentinel sees two eligible replicas of the same primary."""
+    """Wait until every sentinel sees two eligible replicas of the same primary, and return it."""
     for server in demo.supervised:
         demo.wait_for(server, ("INFO", "replication"), "sentinel_state:ready")
     for _ in attempts(PATIENCE_SECONDS, "the group did not settle", 0.2):
@@ -120,7 +123,7 @@ def test_no_write_is_lost_in_a_rolling_restart_and_no_confirmed_one_in_a_kill(de
         primary.process.kill()
         primary.process.wait()
         assert not processes.wait_gone(pids, PATIENCE_SECONDS)
-        # It returns empty before the sentinels have noticed.
+        # The primary restarts with no data before the sentinels have noticed its death.
         for path in primary.log.parent.iterdir():
             if path.name not in (primary.log.name, demos.CONFIG):
                 shutil.rmtree(path) if path.is_dir() else path.unlink()

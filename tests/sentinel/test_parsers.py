@@ -1,4 +1,4 @@
-"""Damaged input from servers and peers."""
+"""Sentinel's parsers handle malformed input from servers and other sentinels."""
 
 from __future__ import annotations
 

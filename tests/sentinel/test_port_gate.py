@@ -1,4 +1,4 @@
-"""A member's primary-port listens only while it can lead to a primary."""
+"""A group member listens on its primary-port only while it is, or can relay to, a primary."""
 
 from __future__ import annotations
 

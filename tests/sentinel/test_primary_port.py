@@ -48,7 +48,7 @@ class Pair(Fleet):
             assert one.ask(f"CONFIG SET {settings} primary-port-timeout 120") == "OK"
         self.primary.ask("REPLICAOF NO ONE")
         self.follow(self.replica, self.primary)
-        # A link from before the promotion can still show as up, so compare the histories.
+        # A link from before the promotion can still show as up, so compare the replication IDs.
         self.until(lambda: len({info(one)["master_replid"] for one in self.processes}) == 1)
         self.shows(self.replica, "master_link_status:up")
         self.shows(self.replica, "relayed_clients:0")
@@ -193,7 +193,7 @@ def test_the_blocked_clients_of_a_lost_relay_take_no_jobs(pair):
     with send(pair.replica, b"BRPOP jobs 0") as relayed, send(pair.primary, b"BRPOP jobs 0") as own:
         pair.shows(pair.primary, "blocked_clients:2")
         pids = pair.replica.pids()
-        for pid in pids:  # like a lost machine, it closes no connection
+        for pid in pids:  # like a lost machine, a stopped replica closes no connection
             os.kill(pid, signal.SIGSTOP)
         try:
             pair.shows(pair.primary, "blocked_clients:1")

@@ -1,4 +1,4 @@
-"""Replies and events, compared byte for byte with those of a real sentinel."""
+"""Compare Sentinel's replies and events with those of Redis Sentinel, byte for byte."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_the_command_tables_match(fleet: Fleet) -> None:
     tables = []
     for one in fleet.processes[2:]:
         names = sorted(one.ask("COMMAND LIST"))
-        if one.kind == "ours":  # for min-sync-replicas
+        if one.kind == "ours":  # our own subcommand, for min-sync-replicas
             names.remove("sentinel|leader-epoch")
         with one.client(60) as client:
             entries = parse(client.call("COMMAND", "INFO", *names)).value

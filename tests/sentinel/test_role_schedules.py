@@ -122,7 +122,7 @@ def test_an_empty_primary_waits_for_the_operator_while_a_member_is_missing(world
     restart(world.servers[2])
     world.run(30_000)
     assert all(server.upstream for server in world.servers)
-    world.servers[2].awaits_sync = False  # shardctl accept-loss
+    world.servers[2].awaits_sync = False  # simulates shardctl accept-loss
     world.until(world.primary)
     world.recover()
     assert world.primary() is world.servers[2]

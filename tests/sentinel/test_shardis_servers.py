@@ -1,4 +1,4 @@
-"""A mixed sentinel group fails over shardis servers."""
+"""A mix of our sentinels and Redis's fails over shardis servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ACL users, settings and scripts among the real servers of a group."""
+"""The real servers of a group share their ACL users, settings and scripts."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def info(server):
 
 
 def settle(group):
-    """Returns the primary, then the replicas."""
+    """Wait until the group is healthy, and return its servers with the primary first."""
     wanted = {"sentinel_state": "ready", "sync_guarantee": "active"}
     group.until(lambda: all(wanted.items() <= info(one).items() for one in group.servers))
     group.until(lambda: group.sentinel.healthy("replicas") == 2)
@@ -67,7 +67,7 @@ def test_changes_reach_every_member_and_survive_failures(fleet):
     group.until(lambda: info(outsider)["master_link_status"] == "up")
 
     with a.client() as revoked, b.client() as also_revoked, b.client() as kept:
-        assert c.ask("ACL SETUSER app >second") == "OK"  # any member takes a change
+        assert c.ask("ACL SETUSER app >second") == "OK"  # any member accepts a change
         for client, password in (revoked, "first"), (also_revoked, "first"), (kept, "second"):
             assert client.call("AUTH", "app", password) == OK
         c.crash()

@@ -1,4 +1,4 @@
-"""A primary that stalls in part, or loses one process, loses no acknowledged write."""
+"""No acknowledged write is lost when one of the primary's processes stalls or dies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real group starts with its newest data, whatever became of the primary's."""
+"""A real group restarts with its newest data, whatever happened to the primary's copy."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ def test_a_lost_volume_empties_nobody_where_any_address_can_be_bound():
 
 
 def test_starts_compare_positions(tmp_path):
-    """One scenario, because forming the group is much of the cost."""
+    """This is one long scenario, because forming the group is slow."""
     with Fleet() as fleet:
         group = Group(fleet, lines=[["enable-debug-command local"]] * 3)
 
-        # The queue runs empty during an orderly stop.
+        # The queue is emptied during an orderly stop, so the newest data is an empty dataset.
         primary = group.primary()
         first, second = (one for one in group.servers if one is not primary)
         group.write("RPUSH queue job")
@@ -87,7 +87,7 @@ def test_starts_compare_positions(tmp_path):
         start(*group.servers)
         group.check("GET key", "3")
 
-        # A replica is unready during any full sync, not only its first.
+        # A replica is not ready during any full sync, not just its first.
         primary = group.primary()
         replica = next(one for one in group.servers if one is not primary)
         assert info(replica)["sentinel_state"] == "ready"

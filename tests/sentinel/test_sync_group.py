@@ -26,7 +26,7 @@ def fleet():
 
 
 def await_active(group):
-    """Returns the primary and the replicas, once the sentinel has seen that all are current."""
+    """Wait until the sentinel sees all members as up to date. Return them, primary first."""
 
     def is_whole():
         _, cached = group.sentinel.ask("SENTINEL INFO-CACHE main")
@@ -73,7 +73,7 @@ def test_only_an_election_changes_the_primary(fleet):
     third, replica, _ = await_active(group)
     increment(group, third, 3)
 
-    # A leader dies after it has fenced one replica.
+    # An election's leader dies after one replica has promised its epoch and stopped replicating.
     epoch = Ballot.parse(info(third)[FIELD]).epoch
     group.until(lambda: Ballot.parse(replica.ask(f"SHARDIS ELECT PROMISE {epoch + 5} dead")))
     group.until(lambda: Ballot.parse(info(replica)[FIELD]).epoch > epoch + 5)
@@ -179,7 +179,7 @@ def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
 
 
 def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fleet):
-    """Like 0.3.0, Redis announces no capability and shows no member ID."""
+    """Redis stands in for shardis 0.3.0, which also announces no capability and no member ID."""
     first = free_ports(4)
     ports = range(first, first + 3)
     member = *SERVER, *ON, "sentinel-group main", f"sentinel-addresses 127.0.0.1:{first + 3}"

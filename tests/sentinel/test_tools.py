@@ -1,4 +1,4 @@
-"""Tools that replace a server's data, used on a group. Each refusal names a way that works."""
+"""Migrate and restore into a group. Whenever a tool refuses, it must suggest a way that works."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_migrate_and_restore_into_a_group(tmp_path, monkeypatch):
         replica = group.servers[2]
         assert "group's primary" in migrate(source, replica, "--mode=scan", "--yes", code=1)
 
-        # The sentinel deposes the target at the last moment, and the target does not know yet.
+        # The sentinel fails over at the last moment, before the target learns of it.
         def depose(*_):
             assert group.sentinel.ask("SENTINEL FAILOVER main") == "OK"
             group.until(lambda: info(primary)["connected_slaves"] != "2")
@@ -82,7 +82,7 @@ def test_migrate_and_restore_into_a_group(tmp_path, monkeypatch):
 
 
 def test_a_group_forms_around_the_target_of_a_live_migration():
-    """The steps of "Into a group" in docs/migrating.md."""
+    """Follow the steps of "Into a group" in docs/migrating.md."""
     with Fleet() as fleet:
         source, target = fleet.add("redis"), fleet.add("shardis", "shards 1", "io-workers 1")
         fleet.ready()

@@ -1,7 +1,7 @@
-"""Real sentinel cores and modelled Redis servers on the simulated network.
+"""The real Sentinel logic (sentinel/core) and simulated Redis servers, on the simulated network.
 
-Every run checks that an epoch has at most one winner and one primary, that nobody votes twice in
-an epoch, and that a vote is on disk before it is sent.
+Every run checks that an epoch has at most one winner and one primary, that no sentinel votes twice
+in an epoch, and that a vote is on disk before it is sent.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Redis(Host):
 
 
 class Sentinel(Host):
-    """The core's Environment. Only `disk` survives a restart."""
+    """A simulated sentinel and its core's `Environment`. Only `disk` survives a restart."""
 
     def __init__(self, world: World, port: int, quorum: int) -> None:
         super().__init__(world, port)
@@ -176,7 +176,7 @@ class Sentinel(Host):
 
 
 class World(Network):
-    """Starts with discovery complete and servers[0] as the primary."""
+    """Simulated servers and sentinels that already know each other. `servers[0]` is the primary."""
 
     def __init__(self, seed: int = 0, sentinels: int = 3, quorum: int = 2, servers: int = 3):
         super().__init__(seed)
@@ -194,7 +194,7 @@ class World(Network):
         return [sentinel for sentinel in self.sentinels if event in sentinel.events]
 
     def primary(self) -> Redis | None:
-        """The primary, if all live sentinels and servers agree on it."""
+        """Return the primary if all live sentinels and servers agree on it, else None."""
         servers = [server for server in self.servers if server.alive]
         groups = [sentinel.group for sentinel in self.sentinels if sentinel.alive]
         if len({group.config_epoch for group in groups}) > 1 or any(g.failover for g in groups):
