@@ -33,8 +33,8 @@ from shardctl.archive.objects import (
 )
 from shardctl.archive.retention import prune
 from shardctl.archive.retention_setting import RetentionSetting
-from shardctl.archive.spool import Spool
 from shardctl.archive.stores import PARTIAL, S3, ArchiveError, Store, StoreError
+from shardctl.archive.upload_queue import UploadQueue
 
 SLOW_RETRY_SECONDS: Final = 60.0
 PRUNE_SECONDS: Final = 3600.0
@@ -48,7 +48,7 @@ _log = logging.getLogger("shardctl.backup")
 
 class Destination:
     def __init__(
-        self, store: Store, spool: Spool, retention: float | None, stopping: threading.Event
+        self, store: Store, spool: UploadQueue, retention: float | None, stopping: threading.Event
     ) -> None:
         self.store, self.spool, self._stopping = AuditedStore(store), spool, stopping
         self.lock = threading.Lock()  # for both catalogs

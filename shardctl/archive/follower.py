@@ -20,8 +20,8 @@ from shardctl.archive.destination import SLOW_RETRY_SECONDS, Destination
 from shardctl.archive.link import POLL_SECONDS, REFUSALS
 from shardctl.archive.receiver import Receiver
 from shardctl.archive.source import Source
-from shardctl.archive.spool import Spool
 from shardctl.archive.stores import ArchiveError, Store, StoreError
+from shardctl.archive.upload_queue import UploadQueue
 from shardctl.common.client import ProtocolError, ServerError, Target
 
 RETRY_SECONDS: Final = 0.5
@@ -43,7 +43,7 @@ class Follower:
     def __init__(self, target: Target, store: Store, options: Options) -> None:
         self.stopping = threading.Event()
         self._target, self._options = target, options
-        self._spool = Spool(options.spool, str(store), options.spool_size)
+        self._spool = UploadQueue(options.spool, str(store), options.spool_size)
         self.destination = Destination(store, self._spool, options.retention, self.stopping)
         self._source = Source(target, options.group, self.destination, self.stopping)
         self._failure: Exception | None = None

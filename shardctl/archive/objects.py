@@ -11,7 +11,7 @@ import json
 import os
 import re
 import tempfile
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime
 from itertools import accumulate, pairwise
 from pathlib import Path
@@ -182,13 +182,18 @@ def format_time(second: int) -> str:
 
 def pack(stem: str, chunks: Iterable[bytes], path: Path) -> str:
     """Write an object's contents to a file, and return its name. Raises OSError."""
-    compressor, checksum = zstandard.ZstdCompressor(level=1).compressobj(), xxhash.xxh3_64()
     with path.open("wb") as file:
-        for data in map(compressor.compress, chunks):
-            checksum.update(data)
-            file.write(data)
-        checksum.update(data := compressor.flush())
-        file.write(data)
+        return compress(stem, chunks, file.write)
+
+
+def compress(stem: str, chunks: Iterable[bytes], write: Callable[[bytes], object]) -> str:
+    """Pass an object's compressed contents to `write`, and return its name."""
+    compressor, checksum = zstandard.ZstdCompressor(level=1).compressobj(), xxhash.xxh3_64()
+    for data in map(compressor.compress, chunks):
+        checksum.update(data)
+        write(data)
+    checksum.update(data := compressor.flush())
+    write(data)
     return f"{stem}-{checksum.hexdigest()}.zst"
 
 

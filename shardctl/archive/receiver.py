@@ -25,8 +25,8 @@ from shardctl.archive.objects import (
 )
 from shardctl.archive.segmenter import Segmenter
 from shardctl.archive.source import Source, branch_of
-from shardctl.archive.spool import SNAPSHOT_SHARE, SpoolFull
 from shardctl.archive.stores import ArchiveError
+from shardctl.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull
 from shardctl.common.client import Client, ProtocolError, ServerError
 
 ACK_SECONDS: Final = 0.5

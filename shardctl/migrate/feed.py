@@ -1,4 +1,4 @@
-"""Replicates one primary of a migration's source: the snapshot to a file, the stream to a queue.
+"""Replicates one primary of a migration's source: the snapshot to a file, the stream to a spool.
 
 This module needs the compiled extensions.
 """
@@ -21,9 +21,9 @@ from replication.replica import handshake
 from replication.replica.errors import LinkError
 from shardctl.common import client
 from shardctl.common.replication_client import ReplicationClient
+from shardctl.common.spool import SpoolFile
 from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.servers import MigrationError, SourceChanged
-from shardctl.migrate.stream_buffer import StreamBuffer
 
 Result = TypeVar("Result")
 
@@ -103,7 +103,7 @@ class Feed(threading.Thread):
         self,
         address: client.Target,
         snapshot: Path,
-        buffer: StreamBuffer,
+        stream: SpoolFile,
         *,
         is_cluster: bool,
         types: TypeFilter | None = None,
@@ -116,9 +116,9 @@ class Feed(threading.Thread):
         self.replid = ""
         self.json_rules = 0
         self.types = types
-        self.offset = 0  # the buffer has the primary's stream up to here
+        self.offset = 0  # the spool has the primary's stream up to here
         self.error: MigrationError | None = None
-        self._buffer = buffer
+        self._stream = stream
         self._is_cluster = is_cluster
         try:
             self._link = ReplicationClient(address)
@@ -168,7 +168,7 @@ class Feed(threading.Thread):
                 self._link.send(ACK)
             if data := self._link.poll(ACK_SECONDS):
                 if batch := stream.feed(data):
-                    self._buffer.append(batch)
+                    self._stream.append(batch)
                 self.offset, received_at = stream.offset, time.monotonic()
         raise TimeoutError("timed out")
 

@@ -1,6 +1,6 @@
 """Merges the data of a migration's source primaries into one replication stream for the target.
 
-    primaries --PSYNC--> feed.py --> merged snapshot, stream_buffer.py <--PSYNC-- target
+    primaries --PSYNC--> feed.py --> merged snapshot, spooled stream <--PSYNC-- target
 
 The target is a real replica, not a server that is sent commands. It therefore never expires a key
 whose TTL is extended by a write still in flight, and rejects other writers.
@@ -29,18 +29,19 @@ from protocol.resp import Scanner
 from shardctl.common.client import Target
 from shardctl.common.render import human
 from shardctl.common.replication import Replication
+from shardctl.common.spool import Spool, SpoolFile
 from shardctl.common.type_filter import TypeFilter
 from shardctl.migrate.feed import Feed
 from shardctl.migrate.functions import replacing_libraries
 from shardctl.migrate.key_types import module_commands
 from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
-from shardctl.migrate.stream_buffer import StreamBuffer
 from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
 from shardctl.migrate.topology import Topology
 
 PING_SECONDS: Final = 1.0
 HANDSHAKE_SECONDS: Final = 10.0
 REQUEST_BYTES_MAX: Final = 4096
+SPOOL_BYTES_MAX: Final = 64 << 30
 
 
 @contextmanager
@@ -53,21 +54,26 @@ def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> I
         except OSError as error:
             raise MigrationError(f"Cannot listen on {host}: {error}. Check --relay-host.") from None
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="shardctl-migrate-")))
-        buffer = stack.enter_context(closing(StreamBuffer(directory / "stream")))
+        spool = Spool(directory, SPOOL_BYTES_MAX, _spool_full)
+        stream = stack.enter_context(closing(SpoolFile(spool, "stream")))
         feeds = []
         for index, primary in enumerate(topology.primaries):
             types = TypeFilter(module_commands=module_commands(primary)) if skips_types else None
             feed = Feed(
                 primary,
                 directory / f"{index}.rdb",
-                buffer,
+                stream,
                 is_cluster=topology.is_cluster,
                 types=types,
             )
             feed.start()
             feeds.append(stack.enter_context(closing(feed)))
-        with closing(Relay(topology, feeds, buffer, listener, directory / "merged.rdb")) as relay:
+        with closing(Relay(topology, feeds, stream, listener, directory / "merged.rdb")) as relay:
             yield relay
+
+
+def _spool_full() -> MigrationError:
+    return MigrationError(f"The target did not catch up within {human(SPOOL_BYTES_MAX)} of writes.")
 
 
 class Relay:
@@ -80,7 +86,7 @@ class Relay:
         self,
         topology: Topology,
         feeds: list[Feed],
-        buffer: StreamBuffer,
+        stream: SpoolFile,
         listener: socket.socket,
         snapshot: Path,
     ) -> None:
@@ -88,7 +94,7 @@ class Relay:
         self.address = Target(host, port, user=RELAY_USER, password=secrets.token_hex(20))
         self._topology = topology
         self._feeds = feeds
-        self._buffer = buffer
+        self._stream = stream
         self._listener = listener
         self._snapshot = snapshot
         self._replid = secrets.token_hex(20)
@@ -116,7 +122,7 @@ class Relay:
 
     def replication(self) -> Replication:
         self._require_feeds()
-        return Replication(id=self._replid, offset=self._buffer.offset)
+        return Replication(id=self._replid, offset=self._stream.offset)
 
     def catch_up(self, source: Server, target: Server) -> int:
         """Wait until the target has applied all writes so far of the primary `source`.
@@ -142,7 +148,7 @@ class Relay:
         """
         self._topology.require_unchanged()
         for words in replacing_libraries(sources):
-            self._buffer.append(encode([word.encode(errors="surrogateescape") for word in words]))
+            self._stream.append(encode([word.encode(errors="surrogateescape") for word in words]))
         return max(self.catch_up(source, target) for source in sources)
 
     def left_out(self, source: Server) -> list[str] | None:
@@ -162,7 +168,7 @@ class Relay:
                 if one is not None:
                     one.shutdown(socket.SHUT_RDWR)
         if self._thread.is_alive():
-            self._buffer.wake()
+            self._stream.wake()
             self._thread.join()
 
     def _require_feeds(self) -> None:
@@ -218,7 +224,7 @@ class Relay:
         acknowledgements = select.poll()
         acknowledgements.register(connection, select.POLLIN)
         while not acknowledgements.poll(0) or connection.recv(REQUEST_BYTES_MAX):
-            if data := self._buffer.take(PING_SECONDS):
+            if data := self._stream.take(PING_SECONDS):
                 connection.sendall(data)
             else:
-                self._buffer.append(encode([b"PING"]))
+                self._stream.append(encode([b"PING"]))

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from shardctl.archive import spool
+from shardctl.archive import upload_queue
 from shardctl.archive.link import Link
 from shardctl.archive.reader import Archive
 from shardctl.archive.stores import ArchiveError, open_store
@@ -179,7 +179,7 @@ def test_the_server_need_not_buffer_the_writes_made_during_a_snapshot(
 def test_full_syncs_back_off_while_the_spool_disk_is_full(
     start, archive, tmp_path, monkeypatch, caplog
 ):
-    server, pauses, wait, pack = start(), [], threading.Event.wait, spool.pack
+    server, pauses, wait, compress = start(), [], threading.Event.wait, upload_queue.compress
 
     def skip_pauses(event, timeout=None):
         if timeout and threading.current_thread().name == "Replication":
@@ -190,10 +190,10 @@ def test_full_syncs_back_off_while_the_spool_disk_is_full(
     def fail_three_syncs(*args):
         if full_syncs(server) <= 3:
             raise OSError(errno.ENOSPC, "No space left on device")
-        return pack(*args)
+        return compress(*args)
 
     monkeypatch.setattr(threading.Event, "wait", skip_pauses)
-    monkeypatch.setattr(spool, "pack", fail_three_syncs)
+    monkeypatch.setattr(upload_queue, "compress", fail_three_syncs)
     with following(server.port, archive, tmp_path):
         until(lambda: list(archive.glob("snapshot-*")))
     assert [pause for pause in pauses if pause >= 1] == [1, 2, 4]

@@ -28,8 +28,8 @@ from shardctl.archive.rebuild import write_commands
 from shardctl.archive.receiver import has_stalled
 from shardctl.archive.retention import prune
 from shardctl.archive.segmenter import Segmenter
-from shardctl.archive.spool import Spool, SpoolFull
 from shardctl.archive.stores import ArchiveError, DirectoryStore
+from shardctl.archive.upload_queue import SpoolFull, UploadQueue
 from shardctl.storage.undo import _catch_up
 from tests.support.backups import following, run
 from tests.support.patience import until
@@ -241,7 +241,7 @@ def test_the_stream_is_filtered_however_it_is_cut(tmp_path, size):
 
 
 def test_a_spool_is_bounded_private_and_inherited(tmp_path):
-    first, second = Spool(tmp_path, "there", 1000), Spool(tmp_path, "there", 1000)
+    first, second = UploadQueue(tmp_path, "there", 1000), UploadQueue(tmp_path, "there", 1000)
     first.discard(first.stage(snapshot_stem(A, 0, 0), [os.urandom(900)]))
     first.commit(kept := first.stage(snapshot_stem(A, 0, 0), [os.urandom(500)]))
     first.stage(snapshot_stem(A, 2, 0), [os.urandom(400)])
@@ -250,7 +250,7 @@ def test_a_spool_is_bounded_private_and_inherited(tmp_path):
     assert os.listdir(second.path) == []
     first.close()
     second.close()
-    heir = Spool(tmp_path, "there", 1000)
+    heir = UploadQueue(tmp_path, "there", 1000)
     assert list(heir.snapshots) == [kept]
     assert os.listdir(heir.path) == [kept.name]
     heir.close()
@@ -260,7 +260,7 @@ def test_a_spool_is_bounded_private_and_inherited(tmp_path):
 def inherited(tmp_path, pieces):
     """Return a dead follower's spool directory with the last segment, as version 0.3.0 left it."""
     (tmp_path / "group-1").touch()
-    spool = Spool(tmp_path / "spool", str(tmp_path), 1000)
+    spool = UploadQueue(tmp_path / "spool", str(tmp_path), 1000)
     pieces[-1].rename(spool.path / pieces[-1].name)
     spool.close()
     return spool.path
@@ -286,7 +286,7 @@ def test_an_inherited_spool_waits_for_an_unmounted_volume(tmp_path, pieces, inhe
 @pytest.mark.parametrize("is_inherited", [False, True])
 def test_only_a_new_backup_creates_its_directory(tmp_path, pieces, monkeypatch, is_inherited):
     destination = tmp_path / "missing"
-    spool = Spool(tmp_path / "spool", str(destination), 1000)
+    spool = UploadQueue(tmp_path / "spool", str(destination), 1000)
     if is_inherited:
         pieces[-1].rename(spool.path / pieces[-1].name)
     spool.close()

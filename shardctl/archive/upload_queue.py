@@ -1,4 +1,4 @@
-"""Queues backup objects for upload in bounded disk space, so a slow store never stalls a sync."""
+"""Keeps backup objects in a spool until they are uploaded, even across a crash."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ import fcntl
 import itertools
 import os
 import tempfile
-import threading
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 import xxhash
 
 from persistence.files.durable import put_in_place, sync_file
-from shardctl.archive.objects import GROUP, Branch, Ended, Entry, Snapshot, pack, parse
+from shardctl.archive.objects import GROUP, Branch, Ended, Entry, Snapshot, compress, parse
 from shardctl.archive.stores import PARTIAL, ArchiveError
+from shardctl.common.spool import Spool, SpoolFile
 
 OBJECTS_MAX: Final = 50_000
 SNAPSHOT_SHARE: Final = 0.9
@@ -32,32 +32,31 @@ class SpoolFull(OSError):
     """
 
 
-class Spool:
-    """A thread-safe spool. It adopts the files of a dead follower with the same destination."""
+class UploadQueue(Spool):
+    """A backup's spool. It adopts the files of a dead follower with the same destination."""
 
     def __init__(self, parent: Path | None, destination: str, bytes_max: int) -> None:
         key = f"shardis-spool-{os.getuid()}-{xxhash.xxh3_64_hexdigest(os.fsencode(destination))}"
         for slot in itertools.count():
-            self.path = Path(parent or tempfile.gettempdir(), f"{key}-{slot}")
-            self.path.mkdir(0o700, parents=True, exist_ok=True)
-            if self.path.lstat().st_uid != os.getuid():
-                raise ArchiveError(f"{self.path} belongs to another user")
-            self._descriptor = os.open(self.path, os.O_RDONLY)
+            path = Path(parent or tempfile.gettempdir(), f"{key}-{slot}")
+            path.mkdir(0o700, parents=True, exist_ok=True)
+            if path.lstat().st_uid != os.getuid():
+                raise ArchiveError(f"{path} belongs to another user")
+            self._descriptor = os.open(path, os.O_RDONLY)
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
             os.close(self._descriptor)
+        full = f"the spool {path} is full (see --spool-size)"
+        super().__init__(path, bytes_max, lambda: SpoolFull(full))
         self.snapshots: deque[Entry] = deque()
         self.stream: deque[Entry] = deque()  # a queue of its own, never stuck behind a snapshot
-        self._bytes_max = bytes_max
-        self._bytes = 0
-        self._lock = threading.Lock()
-        for path in self.path.glob(f"{PARTIAL}*"):
-            path.unlink()
+        for partial in path.glob(f"{PARTIAL}*"):
+            partial.unlink()
         for entry in parse(sorted(os.listdir(self.path))):
-            self._add_bytes((self.path / entry.name).stat().st_size)
+            self._bytes += (path / entry.name).stat().st_size  # even beyond the limit
             self._enqueue(entry)
-        self.group = next((path.name for path in self.path.glob(f"{GROUP}*")), "")
+        self.group = next((one.name for one in path.glob(f"{GROUP}*")), "")
         if not len(self):
             self.set_group("")
 
@@ -82,35 +81,31 @@ class Spool:
             (self.path / self.group).unlink()
         self.group = name
 
+    def reserve(self, size: int, share: float) -> None:
+        if len(self) >= OBJECTS_MAX:
+            raise self._overflow()
+        super().reserve(size, share)
+
     def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
         """Compress an object into the spool, and return its catalog entry.
 
         Until `commit`, it is not uploaded, and a crash discards it. Raises SpoolFull if the spool
         would exceed the fraction `share` of its size limit, and OSError for other failures.
         """
-        partial = self.path / f"{PARTIAL}{stem}"
-
-        def require_room() -> None:
-            used = self._bytes + partial.stat().st_size
-            if used > share * self._bytes_max or len(self) >= OBJECTS_MAX:
-                raise SpoolFull(f"the spool {self.path} is full (see --spool-size)")
-
-        def bounded() -> Iterator[bytes]:
-            for chunk in chunks:
-                require_room()
-                yield chunk
-
         try:
-            (entry,) = parse([pack(stem, bounded(), partial)])
-            require_room()
-            sync_file(partial)
-            self._add_bytes(partial.rename(self._staged(entry)).stat().st_size)
+            file = SpoolFile(self, f"{PARTIAL}{stem}", share)
+            try:
+                with contextlib.closing(file):
+                    (entry,) = parse([compress(stem, chunks, file.append)])
+                sync_file(file.path)
+                file.path.rename(self._staged(entry))
+            except BaseException:
+                file.delete()
+                raise
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise SpoolFull(error.errno, error.strerror, str(self.path)) from None
             raise
-        finally:
-            partial.unlink(missing_ok=True)
         return entry
 
     def commit(self, entry: Entry) -> None:
@@ -136,12 +131,8 @@ class Spool:
         return self.path / f"{PARTIAL}{entry.name}"
 
     def _delete(self, path: Path) -> None:
-        self._add_bytes(-path.stat().st_size)
+        self.free(path.stat().st_size)
         path.unlink()
-
-    def _add_bytes(self, size: int) -> None:
-        with self._lock:
-            self._bytes += size
 
     def _enqueue(self, entry: Entry) -> None:
         (self.snapshots if isinstance(entry, Snapshot) else self.stream).append(entry)

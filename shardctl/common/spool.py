@@ -1,0 +1,91 @@
+"""Holds replicated data in bounded disk space, so a slow consumer never stalls the server.
+
+A backup spools one file per object, and a migration one file for its whole stream. Nothing is
+fsynced here: a caller whose files must survive a crash syncs them once they are complete.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+READ_BYTES: Final = 1 << 20
+
+
+class Spool:
+    """A thread-safe directory of files that share a size limit.
+
+    `overflow` returns the exception for a write that would exceed the limit.
+    """
+
+    def __init__(self, path: Path, bytes_max: int, overflow: Callable[[], Exception]) -> None:
+        self.path, self._bytes_max, self._overflow = path, bytes_max, overflow
+        self._bytes = 0
+        self._lock = threading.Lock()
+
+    def reserve(self, size: int, share: float) -> None:
+        """Count `size` more bytes, unless the total would exceed this share of the limit."""
+        with self._lock:
+            if self._bytes + size > share * self._bytes_max:
+                raise self._overflow()
+            self._bytes += size
+
+    def free(self, size: int) -> None:
+        with self._lock:
+            self._bytes -= size
+
+
+class SpoolFile:
+    """A new file in a spool. Any thread may append; one reads. Every method raises OSError.
+
+    It may grow until the spool has reached the fraction `share` of its limit.
+    """
+
+    def __init__(self, spool: Spool, name: str, share: float = 1.0) -> None:
+        self.path, self._spool, self._share = spool.path / name, spool, share
+        self._file = self.path.open("w+b")
+        self._changed = threading.Condition()
+        self._size = self._read = 0
+        self.offset = 0  # all bytes ever appended
+
+    def append(self, data: bytes) -> None:
+        with self._changed:
+            self._spool.reserve(len(data), self._share)
+            try:
+                self._file.write(data)
+                self._file.flush()
+            except OSError:
+                self._spool.free(len(data))
+                raise
+            self._size += len(data)
+            self.offset += len(data)
+            self._changed.notify()
+
+    def take(self, timeout_seconds: float) -> bytes:
+        """Return the next unread bytes, or b"" after the timeout. Empty the file at its end."""
+        with self._changed:
+            if not self._size:
+                self._changed.wait(timeout_seconds)
+            data = os.pread(self._file.fileno(), READ_BYTES, self._read)
+            self._read += len(data)
+            if self._read == self._size:
+                self._file.seek(0)
+                self._file.truncate()
+                self._spool.free(self._size)
+                self._size = self._read = 0
+            return data
+
+    def wake(self) -> None:
+        """End the reader's wait early."""
+        with self._changed:
+            self._changed.notify()
+
+    def close(self) -> None:
+        self._file.close()
+
+    def delete(self) -> None:
+        self._spool.free(self._size)
+        self.path.unlink(missing_ok=True)
