@@ -14,16 +14,18 @@ from collections.abc import Sequence
 from struct import pack
 from typing import BinaryIO, Final
 
-from persistence.files.crc64 import checksum, checksums
+from persistence.files.crc64 import checksum
 from persistence.files.direct_writer import DirectWriter
 from persistence.files.rdb_header import has_signature
 from persistence.rdb.merging import (
-    AUX,
     CHECKSUM_BYTES,
     END,
+    SELECTDB,
     SIGNATURE_BYTES,
     MergeError,
     Output,
+    is_valid_trailer,
+    newest_signature,
 )
 from persistence.rdb.records import end_of_head, scan
 from protocol.knobs import knob
@@ -37,9 +39,7 @@ POLL_SHARE: Final = 0.05
 POLL_SECONDS_MAX: Final = 0.1
 RESCAN_REST: Final = 4
 """A large incomplete value is scanned again and again, so rest this many times as long."""
-SELECT_32_BITS: Final = b"\xfe\x80"
-ID_FIELD: Final = b"shardis-copy"
-"""A random aux field. It distinguishes two copies even without checksums."""
+SELECT_32_BITS: Final = SELECTDB + b"\x80"
 
 
 def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) -> None:
@@ -54,11 +54,10 @@ def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) 
             _wait(one, growing, 0)
         heads.append(head)
     writer = DirectWriter(output.fileno())
-    merged = _Output(writer)
-    merged.write(max(head[:SIGNATURE_BYTES] for head in heads))  # field TTLs raise the version
+    merged = Output(writer)
+    merged.write(newest_signature(heads))
     merged.write(heads[0][SIGNATURE_BYTES:])  # every shard has all function libraries
-    unique = os.urandom(16).hex().encode()
-    merged.write(bytes([AUX, len(ID_FIELD)]) + ID_FIELD + bytes([len(unique)]) + unique)
+    merged.mark_as_copy(os.urandom(16).hex().encode())  # copies differ even without checksums
     started = time.monotonic()
     while inputs:
         began = time.process_time()
@@ -76,14 +75,6 @@ def _wait(incomplete: _Input, growing: bool, seconds: float) -> None:
     if not growing:
         raise MergeError(f"{incomplete.name} is truncated")
     time.sleep(max(POLL_SECONDS, seconds))
-
-
-class _Output(Output):
-    def copy(self, data: memoryview, source_checksum: int) -> int:
-        """Write `data` from a source file, and return `source_checksum` updated with it."""
-        self._checksum, source_checksum = checksums(data, self._checksum, source_checksum)
-        self._file.write(data)
-        return source_checksum
 
 
 class _Input:
@@ -118,7 +109,7 @@ class _Input:
         self._offset, self._checksum = len(head), checksum(head)
         return head
 
-    def copy_turn(self, output: _Output) -> int:
+    def copy_turn(self, output: Output) -> int:
         """Copy about TURN_BYTES of whole records to `output`, and return the bytes copied.
 
         Return 0 if no further record is complete.
@@ -142,6 +133,6 @@ class _Input:
 
     def _check_end(self, rest: bytes) -> None:
         if rest.startswith(END) and len(rest) >= len(END) + CHECKSUM_BYTES:
-            if int.from_bytes(rest[1:], "little") not in (0, checksum(END, self._checksum)):
+            if not is_valid_trailer(rest, self._checksum):
                 raise MergeError(f"{self.name} is corrupt")
             self.is_done = True

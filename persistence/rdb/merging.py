@@ -10,13 +10,12 @@ import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from struct import pack
 from typing import BinaryIO, Final
 
-from persistence.files.crc64 import checksum
+from persistence.files.crc64 import checksum, checksums
 from persistence.files.direct_writer import DirectWriter
 from persistence.files.durable import sync_directory
-from persistence.files.rdb_header import HEAD_BYTES, has_signature
+from persistence.files.rdb_header import AUX, HEAD_BYTES, has_signature
 from persistence.files.save_stamp import COPY_FIELD, SAVE_FIELD
 from persistence.rdb.records import end_of_head
 from protocol.knobs import knob
@@ -24,7 +23,7 @@ from protocol.knobs import knob
 SIGNATURE_BYTES: Final = 9
 END: Final = b"\xff"
 CHECKSUM_BYTES: Final = 8
-AUX: Final = 0xFA
+SELECTDB: Final = b"\xfe"
 LIBRARY: Final = 0xF5
 HEAD_BYTES_MAX: Final = 64 << 20
 """The size limit for aux fields and libraries. No shard writes a larger header."""
@@ -42,14 +41,24 @@ def merge(sources: Iterable[BinaryIO], target: Path) -> int:
     """
     sources = list(sources)
     with replacing(target) as output:
-        # Only the shards that hold field TTLs write the newer version.
-        signatures = [os.pread(source.fileno(), SIGNATURE_BYTES, 0) for source in sources]
-        output.write(max(signatures, default=b""))
+        output.write(
+            newest_signature(os.pread(one.fileno(), SIGNATURE_BYTES, 0) for one in sources)
+        )
         if len(sources) > 1 and SAVE_FIELD in os.pread(sources[0].fileno(), HEAD_BYTES, 0):
-            output.write(bytes([AUX, len(COPY_FIELD)]) + COPY_FIELD + b"\0")
+            output.mark_as_copy(b"")
         for number, source in enumerate(sources):
             _copy(source, output, with_head=number == 0)
     return target.stat().st_size
+
+
+def newest_signature(heads: Iterable[bytes]) -> bytes:
+    """Return the signature for a merged file. Only shards with field TTLs write the newer one."""
+    return max((head[:SIGNATURE_BYTES] for head in heads), default=b"")
+
+
+def is_valid_trailer(data: bytes, before: int) -> bool:
+    """Whether `data` properly ends a file with the checksum `before`. A stored 0 is not checked."""
+    return data[:1] == END and int.from_bytes(data[1:], "little") in (0, checksum(END, before))
 
 
 @contextmanager
@@ -106,10 +115,20 @@ class Output:
         self._checksum = checksum(data, self._checksum)
         self._file.write(data)
 
+    def copy(self, data: bytes | memoryview, source_checksum: int) -> int:
+        """Write `data` from a source file, and return `source_checksum` updated with it."""
+        self._checksum, source_checksum = checksums(data, self._checksum, source_checksum)
+        self._file.write(data)
+        return source_checksum
+
+    def mark_as_copy(self, value: bytes) -> None:
+        """Write the aux field that marks a merged file, with a value of under 64 bytes."""
+        self.write(bytes([AUX, len(COPY_FIELD)]) + COPY_FIELD + bytes([len(value)]) + value)
+
     def finish(self) -> None:
         """Write the end marker and the checksum, and fsync."""
         self.write(END)
-        self._file.write(pack("<Q", self._checksum))
+        self._file.write(self._checksum.to_bytes(CHECKSUM_BYTES, "little"))
         self._file.flush()
         os.fsync(self._file.fileno())
 
@@ -125,19 +144,12 @@ def _copy(file: BinaryIO, output: Output, *, with_head: bool) -> None:
     except IndexError:
         raise MergeError(f"{path} is corrupt") from None
     end = size - CHECKSUM_BYTES - len(END)
-    file.seek(0)
-    seen = 0
-    sum_of_file = 0
-    while seen < end:
-        piece = file.read(min(PIECE_BYTES, end - seen))
-        if not piece:
+    skipped = min(SIGNATURE_BYTES if with_head else start, end)
+    sum_of_file = checksum(head[:skipped])
+    file.seek(skipped)
+    while left := end - file.tell():
+        if not (piece := file.read(min(PIECE_BYTES, left))):
             raise MergeError(f"{path} is truncated")
-        sum_of_file = checksum(piece, sum_of_file)
-        wanted = piece[max(0, (SIGNATURE_BYTES if with_head else start) - seen) :]
-        if wanted:
-            output.write(wanted)
-        seen += len(piece)
-    last = file.read()
-    found = int.from_bytes(last[1:], "little")
-    if last[:1] != END or (found and found != checksum(END, sum_of_file)):
+        sum_of_file = output.copy(piece, sum_of_file)
+    if not is_valid_trailer(file.read(), sum_of_file):
         raise MergeError(f"{path} is corrupt")

@@ -20,7 +20,7 @@ from typing import IO, Final
 from actors.system.disk_queue import DATA_DISK
 from persistence.files.crc64 import checksum
 from persistence.files.rdb_length import pack_length
-from persistence.rdb.merging import CHECKSUM_BYTES, END, SIGNATURE_BYTES
+from persistence.rdb.merging import CHECKSUM_BYTES, END, SELECTDB, SIGNATURE_BYTES, newest_signature
 from persistence.snapshot.snapshot_file import ENDS_INSIDE_VALUE, ENDS_SNAPSHOT
 from protocol.knobs import knob
 from replication.stream.endpoint import SnapshotReply
@@ -30,7 +30,6 @@ QUEUED_CHUNKS_MAX: Final = 8
 SPOOL_BYTES: Final = knob("sync-spool-bytes", 1 << 20, lowest=1024)
 """The size of each write to and read from the temporary RDB file."""
 FRAME: Final = Struct("=QQ")
-SELECTDB: Final = b"\xfe"
 RESIZEDB: Final = b"\xfb"
 ABORTED: Final = "a shard aborted its snapshot"
 
@@ -68,7 +67,7 @@ async def receive(listener: socket.socket, reply: SnapshotReply) -> AsyncIterato
             length, _ = await _read_frame(reader)
             heads.append(await _read(reader, length))
             stack.callback(asyncio.create_task(_forward(reader, turn, queue)).cancel)
-        head = max(head[:SIGNATURE_BYTES] for head in heads)
+        head = newest_signature(heads)
         head += b"".join(head[SIGNATURE_BYTES:] for head in heads) + _size_hints(reply)
         yield Rdb(_chunks(head, queue, len(heads), reply["checked"]))
 

@@ -18,7 +18,15 @@ from typing import BinaryIO, Final
 from persistence.files.rdb_length import pack_length
 from persistence.rdb.dump import dump_to_send
 from persistence.rdb.loader import RdbError
-from persistence.rdb.merging import LIBRARY, SIGNATURE_BYTES, MergeError, Output, merge, replacing
+from persistence.rdb.merging import (
+    LIBRARY,
+    SELECTDB,
+    SIGNATURE_BYTES,
+    MergeError,
+    Output,
+    merge,
+    replacing,
+)
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.storage.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
 from shardctl.storage.export_modules import module_keys
@@ -27,7 +35,6 @@ from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.views.hash import HashView
 
-SELECT: Final = b"\xfe"
 EXPIRY: Final = b"\xfc"
 HASH: Final = b"\x04"
 VALKEY_TIMED_HASH: Final = b"\x16"
@@ -162,7 +169,7 @@ class _Converter:
     def _write_database(self, keyspace: Keyspace, database: int) -> None:
         context = Context(keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
         context.database = database
-        self._write(SELECT + pack_length(database))
+        self._write(SELECTDB + pack_length(database))
         for key in list(keyspace.keys(database)):
             dumped = dump_to_send(context, key, self._wanted.version == RDB_70)
             assert dumped is not None
