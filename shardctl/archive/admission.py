@@ -17,7 +17,7 @@ from shardctl.archive.link import REFUSALS, read_info
 from shardctl.archive.objects import GROUP, Branch
 from shardctl.archive.reader import Archive
 from shardctl.archive.stores import ArchiveError, Store, StoreError
-from shardctl.common.client import Client, ServerError, Target
+from shardctl.common.client import Client, ServerError, Target, config_of
 
 WATCH_SECONDS: Final = 5.0
 """How long the backup must stand still before a promoted replica counts as its new primary."""
@@ -35,12 +35,11 @@ def default_group(client: Client, target: Target) -> str:
     This is its Sentinel group with the sentinels' addresses or, without a group, its own address.
     """
     try:
-        words = client.call("CONFIG", "GET", "sentinel-group", "sentinel-addresses")
+        settings = config_of(client, "sentinel-group", "sentinel-addresses")
     except ServerError as error:
         if not str(error).startswith(REFUSALS):
             raise
-        words = []
-    settings = dict(zip(words[::2], words[1::2], strict=True))
+        settings = {}
     if settings.get("sentinel-group"):
         return f"{settings['sentinel-group']} at {settings['sentinel-addresses']}"
     is_local = target.path or target.host in ("127.0.0.1", "::1", "localhost")

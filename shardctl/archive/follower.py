@@ -22,7 +22,7 @@ from shardctl.archive.receiver import Receiver
 from shardctl.archive.source import Source
 from shardctl.archive.stores import ArchiveError, Store, StoreError
 from shardctl.archive.upload_queue import UploadQueue
-from shardctl.common.client import ProtocolError, ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, ServerError, Target
 
 RETRY_SECONDS: Final = 0.5
 STOP_SECONDS_MAX: Final = 10.0
@@ -92,7 +92,7 @@ class Follower:
                 pause = pause_seconds
                 try:
                     job()
-                except (OSError, ProtocolError, ServerError, StoreError) as error:
+                except (*CLIENT_ERRORS, StoreError) as error:
                     pause = max(pause, RETRY_SECONDS)
                     if isinstance(error, ServerError) and str(error).startswith(REFUSALS):
                         return self._fail(ArchiveError(f"{self._target} refused: {error}"))

@@ -55,8 +55,8 @@ class Link(ReplicationClient):
 
     def _introduce(self) -> None:
         target = self.target
-        if target.password or target.user:
-            self._call("AUTH", *([target.user] if target.user else []), target.password)
+        if target.login:
+            self._call(*target.login)
         try:
             self._call("REPLCONF", "backup", 1)
         except ServerError as error:

@@ -27,7 +27,7 @@ from shardctl.archive.segmenter import Segmenter
 from shardctl.archive.source import Source, branch_of
 from shardctl.archive.stores import ArchiveError
 from shardctl.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull
-from shardctl.common.client import Client, ProtocolError, ServerError
+from shardctl.common.client import CLIENT_ERRORS, Client
 
 ACK_SECONDS: Final = 0.5
 SYNC_BACKOFF_SECONDS_MAX: Final = 300.0
@@ -190,7 +190,7 @@ class Receiver:
 
     def _last_offset(self, link: Link, lineage: dict[str, int]) -> int:
         target = replace(link.target, timeout_seconds=DRAIN_SECONDS_MAX)
-        with contextlib.suppress(OSError, ServerError, ProtocolError), Client(target) as client:
+        with contextlib.suppress(*CLIENT_ERRORS), Client(target) as client:
             if (mark := read_position(client)[0]).replid in lineage:
                 return mark.offset
         return 0

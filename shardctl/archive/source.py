@@ -15,7 +15,7 @@ from shardctl.archive.destination import Destination
 from shardctl.archive.link import Link, read_position
 from shardctl.archive.objects import Branch, Mark
 from shardctl.archive.stores import StoreError
-from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, Client, Target
 from shardctl.common.replication import replication_from
 
 PENDING_MARKS_MAX: Final = 86_400
@@ -57,7 +57,7 @@ class Source:
             return Client(self.target)
         except OSError:
             for replica in self._replicas:
-                with contextlib.suppress(OSError, ServerError, ProtocolError):
+                with contextlib.suppress(*CLIENT_ERRORS):
                     with Client(replica) as client:
                         _, info = read_position(client)
                     if self._is_related(info) and info.get("master_link_status") != "down":

@@ -65,7 +65,7 @@ class Monitor(Client):
         )
 
     def _info(self) -> dict[str, str]:
-        (reply,) = self.call_all([("INFO", "all")])
+        reply = self.optional("INFO", "all")
         return parse_info(reply) if isinstance(reply, str) else {}
 
     def capture(self, seconds: float) -> bytes:
@@ -91,5 +91,5 @@ class Monitor(Client):
 
 
 def sample_server(target: Target, seconds: float) -> tuple[Statistics, bytes]:
-    with contextlib.closing(Monitor(target)) as monitor:
+    with Monitor(target) as monitor:
         return monitor.statistics(), monitor.capture(seconds)

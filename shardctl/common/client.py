@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from protocol.reply_reader import ReplyReader
 from protocol.requests import encode
@@ -25,6 +25,9 @@ class ServerError(Exception):
 
 class ProtocolError(Exception):
     """The peer does not speak RESP, or is not shardis."""
+
+
+CLIENT_ERRORS: Final = (OSError, ProtocolError, ServerError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +50,12 @@ class Target:
 
     def __str__(self) -> str:
         return self.path or f"{self.host}:{self.port}"
+
+    @property
+    def login(self) -> list[str]:
+        """The AUTH command, or [] without credentials."""
+        user = [self.user] if self.user else []
+        return ["AUTH", *user, self.password] if user or self.password else []
 
     def context(self) -> ssl.SSLContext:
         """Build the TLS context. Raises OSError if a file cannot be read."""
@@ -81,15 +90,14 @@ class Client:
         self._pending = 0  # replies, including those to calls that timed out or were interrupted
         self._has_replied = False
         self._socket = connect(target)
-        if target.password or target.user:
+        if target.login:
             try:
-                user = [target.user] if target.user else []
-                self.call("AUTH", *user, target.password)
+                self.call(*target.login)
             except BaseException:
                 self.close()
                 raise
 
-    def __enter__(self) -> Client:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -121,6 +129,26 @@ class Client:
         """
         return self._exchange(commands)
 
+    def refusal(self, *words: str) -> str:
+        """Run a command, and return its error message, or "" if it succeeds."""
+        (reply,) = self.call_all([words])
+        return str(reply) if isinstance(reply, ServerError) else ""
+
+    def optional(self, *words: str) -> Any:
+        """Run a command that may be disabled, and return its reply, or None for an error reply."""
+        (reply,) = self.call_all([words])
+        return None if isinstance(reply, ServerError) else reply
+
+    def scan_pages(self, *options: str) -> Iterator[tuple[str, list[str]]]:
+        """SCAN the selected database, and yield each reply's cursor and keys."""
+        cursor = None
+        while cursor != "0":
+            reply = self.call("SCAN", cursor or "0", *options)
+            if not isinstance(reply, list) or len(reply) != 2:
+                raise ProtocolError("unexpected reply to SCAN")
+            cursor, keys = reply
+            yield cursor, keys
+
     def _exchange(self, commands: Sequence[Sequence[str | bytes]]) -> list[Any]:
         self._socket.sendall(b"".join(map(request, commands)))
         self._pending += len(commands)
@@ -148,6 +176,26 @@ class Client:
             raise ConnectionError(f"the server closed the connection{hint}")
         self._has_replied = True
         return data
+
+
+def checked(replies: list[Any], *tolerated: str) -> list[Any]:
+    """Return a pipeline's replies, or raise the first error without a `tolerated` prefix."""
+    for reply in replies:
+        if isinstance(reply, ServerError) and not str(reply).startswith(tolerated):
+            raise reply
+    return replies
+
+
+def as_dict(reply: Any, problem: str = "unexpected reply: expected a map") -> dict[str, Any]:
+    """Convert a RESP2 flat map to a dict. Raises ProtocolError with the text `problem`."""
+    if not isinstance(reply, list) or len(reply) % 2:
+        raise ProtocolError(problem)
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+def config_of(client: Client, *patterns: str) -> dict[str, str]:
+    """Return the directives that match. Raises ServerError, ProtocolError, OSError."""
+    return as_dict(client.call("CONFIG", "GET", *patterns), "unexpected reply to CONFIG GET")
 
 
 def request(words: Iterable[str | bytes]) -> bytes:

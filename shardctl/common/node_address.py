@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, Client, ProtocolError, Target
 from shardctl.common.nodes import ClusterStatus, Node, take_cluster
 
 
@@ -25,7 +25,7 @@ def connect_to_node(node: Node, cluster: ClusterStatus, seed: Target) -> Client:
             client = Client(replace(address, node_id=node.id), exact=True)
             require_identity(client)
             return client
-        except (OSError, ProtocolError, ServerError) as error:
+        except CLIENT_ERRORS as error:
             errors.append(error)
             if client is not None:
                 client.close()

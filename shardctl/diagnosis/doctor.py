@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from shardctl.common import render
-from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.client import Client, ServerError, Target, config_of
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import ClusterStatus, visible_cluster
 from shardctl.common.options import EXIT_NO, print_json, server_command
@@ -591,14 +591,10 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
 def examine(client: Client) -> tuple[Facts, list[Finding]]:
     """Run all checks, and return the findings, worst first. Raises ServerError, OSError."""
     text = str(client.call("INFO", "everything"))
-    status, pairs = status_from(text), client.call("CONFIG", "GET", "*")
-    if not isinstance(pairs, list):
-        raise ProtocolError("unexpected reply to CONFIG GET")
-    settings = dict(zip(pairs[::2], pairs[1::2], strict=True))
     facts = Facts(
-        status,
+        status_from(text),
         parse_info(text),
-        settings,
+        config_of(client, "*"),
         entries(client, -1),
         _is_public(client.call("ACL", "GETUSER", "default")),
         time.time(),

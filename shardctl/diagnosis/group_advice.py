@@ -18,7 +18,7 @@ from urllib.parse import unquote_to_bytes
 from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.words import bytes_of, text_of
-from shardctl.common.client import Client, ServerError, Target
+from shardctl.common.client import Client, ServerError, Target, checked
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.render import human, number
@@ -182,19 +182,13 @@ def _scan(client: Client, prefix: bytes) -> tuple[set[bytes], float]:
     pattern = text_of(re.sub(rb"[\\*?\[\]]", rb"\\\g<0>", prefix) + b"*")
     deadline = time.monotonic() + SCAN_SECONDS_MAX
     found: set[bytes] = set()
-    cursor = "0"
-    while True:
-        cursor, keys = client.call("SCAN", cursor, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
+    for cursor, keys in client.scan_pages("MATCH", pattern, "COUNT", str(SCAN_COUNT)):
         found.update(map(bytes_of, keys))
-        if cursor == "0":
-            return found, 1.0
-        if len(found) >= SCANNED_KEYS_MAX or time.monotonic() > deadline:
+        if cursor != "0" and (len(found) >= SCANNED_KEYS_MAX or time.monotonic() > deadline):
             return found, SLOTS / (int(cursor) % SLOTS + 1)  # SCAN visits the slots in order
+    return found, 1.0
 
 
 def _memory(client: Client, keys: list[bytes]) -> int:
     sizes = client.call_all([("MEMORY", "USAGE", text_of(key)) for key in keys])
-    for size in sizes:
-        if isinstance(size, ServerError):
-            raise size
-    return sum(filter(None, sizes))
+    return sum(filter(None, checked(sizes)))

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from shardctl.common.client import Client, ProtocolError, Target
+from shardctl.common.client import Client, Target, config_of
 from shardctl.common.completion import directives
 from shardctl.common.escaping import printable
 from shardctl.common.options import EXIT_NO, print_json, server_command
@@ -29,10 +29,7 @@ def config_get(target: Target, as_json: bool, patterns: tuple[str, ...]) -> None
     Prints "name value" lines in config file syntax. Exits with 1 if nothing matches.
     """
     with Client(target) as client:
-        flat = client.call("CONFIG", "GET", *patterns)
-    if not isinstance(flat, list) or len(flat) % 2:
-        raise ProtocolError("unexpected reply to CONFIG GET")
-    found = dict(sorted(zip(flat[::2], flat[1::2], strict=True)))
+        found = dict(sorted(config_of(client, *patterns).items()))
     if as_json:
         print_json(found)
     else:
@@ -84,8 +81,7 @@ def config_diff(target: Target, as_json: bool, file: str | None) -> None:
     """
     expected = _expected(file)
     with Client(target) as client:
-        flat = client.call("CONFIG", "GET", *expected)
-    running = dict(zip(flat[::2], flat[1::2], strict=True))
+        running = config_of(client, *expected)
     found = {
         name: {"value": _redacted(name, value), "expected": _redacted(name, expected[name])}
         for name, value in sorted(running.items())

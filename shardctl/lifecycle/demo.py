@@ -18,7 +18,7 @@ from typing import Any, Final
 import click
 
 from shardctl.common import render
-from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, Client, ProtocolError, Target
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.options import refuse
 from shardctl.lifecycle.demo_balancer import Balancer
@@ -148,7 +148,7 @@ class Demo:
         """Return once the reply to a command contains the text. Exits if it never does."""
         deadline = time.monotonic() + START_SECONDS
         while member.pid and time.monotonic() < deadline:
-            with contextlib.suppress(OSError, ServerError, ProtocolError):
+            with contextlib.suppress(*CLIENT_ERRORS):
                 if text in str(member.call(*command)):
                     return
             time.sleep(POLL_SECONDS)

@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from shardctl.common.admin import call_admin
-from shardctl.common.client import Client, ServerError, Target
+from shardctl.common.client import Client, ServerError, Target, as_dict, config_of
 from shardctl.common.escaping import printable
 from shardctl.common.options import print_json, refuse, server_command
 
@@ -71,10 +71,10 @@ def _switch(target: Target, group: str) -> tuple[str, str, str]:
     sentinel, own_group = _connect_to_sentinel(target)
     with sentinel:
         group = group or own_group or _only_group(sentinel)
-        before = _pairs(sentinel.call("SENTINEL", "MASTER", group))
+        before = as_dict(sentinel.call("SENTINEL", "MASTER", group))
         sentinel.call("SENTINEL", "FAILOVER", group, "COORDINATED")
         # The sentinel limits each stage to failover-timeout.
-        while "failover-state" in (after := _pairs(sentinel.call("SENTINEL", "MASTER", group))):
+        while "failover-state" in (after := as_dict(sentinel.call("SENTINEL", "MASTER", group))):
             time.sleep(POLL_SECONDS)
     old, new = (f"{one['ip']}:{one['port']}" for one in (before, after))
     if old == new:
@@ -92,7 +92,7 @@ def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
     with Client(target, exact=True) as client:
         if "_mode:sentinel" in client.call("INFO", "server"):
             return Client(target), ""
-        settings = _pairs(client.call("CONFIG", "GET", "sentinel-*", "tls-replication"))
+        settings = config_of(client, "sentinel-*", "tls-replication")
     if not settings.get("sentinel-group"):
         refuse(f"{target} has no sentinel-group. Pass the address of a sentinel with -h and -p.")
     login = replace(
@@ -112,12 +112,8 @@ def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
 
 
 def _only_group(sentinel: Client) -> str:
-    names = [_pairs(one)["name"] for one in sentinel.call("SENTINEL", "MASTERS")]
+    names: list[str] = [as_dict(one)["name"] for one in sentinel.call("SENTINEL", "MASTERS")]
     if len(names) != 1:
         monitored = printable(", ".join(names)) or "none"
         raise click.UsageError(f"Name a group. The sentinel monitors: {monitored}")
     return names[0]
-
-
-def _pairs(flat: list[str]) -> dict[str, str]:
-    return dict(zip(flat[::2], flat[1::2], strict=True))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
@@ -201,13 +200,13 @@ class Migration:
     differences: migrate_settings.Differences = field(default_factory=dict)
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
-        with closing(Source(self.source)) as seed:
+        with Source(self.source) as seed:
             topology = discover(seed)
         self.report.fields["primaries"] = [str(one) for one in topology.primaries]
         with (
             connected(topology.primaries) as sources,
             connected(topology.standbys) as standbys,
-            closing(Server(self.target)) as target,
+            Server(self.target) as target,
             self.report.progress_bar() as progress,
         ):
             is_relay_chosen = bool(self.relay_host)
@@ -264,7 +263,7 @@ class Migration:
         wanted, self.differences = self.differences, {}
         if not wanted:
             return
-        with closing(Server(self.target)) as target:
+        with Server(self.target) as target:
             errors = migrate_settings.copy(wanted, target)
             copied = {name: one[0] for name, one in wanted.items() if name not in errors}
             advice = migrate_settings.how_to_keep(copied, target)

@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from shardctl.common.client import ProtocolError, ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.left_out import LeftOut
 from shardctl.migrate.servers import MigrationError, Server, Source
 from shardctl.migrate.sync import Link
@@ -71,7 +71,7 @@ def cut_over(
             raise
         try:
             target.call("REPLICAOF", "NO", "ONE")
-        except (OSError, ProtocolError, ServerError, KeyboardInterrupt) as error:
+        except (*CLIENT_ERRORS, KeyboardInterrupt) as error:
             raise FenceError(
                 f"The promotion was not confirmed ({str(error) or 'interrupted'}), so the source "
                 "still rejects writes. To finish, run REPLICAOF NO ONE on the target. To go back, "
@@ -80,7 +80,7 @@ def cut_over(
     paused_ms = round((time.monotonic() - started) * 1000)
     # Unlike after a failover, the source will not come back as a replica. Without this, the
     # target merely expects one for repl-backlog-ttl.
-    with suppress(OSError, ProtocolError, ServerError):
+    with suppress(*CLIENT_ERRORS):
         target.call("SHARDIS", "FORGET-REPLICAS")
     return Cutover(keys, offset, paused_ms, undo)
 
@@ -103,7 +103,7 @@ def _lift_fence(before: dict[Target, dict[str, str]], undo: str) -> None:
     errors = []
     for address, settings in before.items():
         try:
-            with closing(Source(address)) as source:
+            with Source(address) as source:
                 if source.settings(*settings) != settings:
                     source.configure(settings)
         except MigrationError as error:

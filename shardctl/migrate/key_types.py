@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
 from typing import Final
 
 from protocol.datatypes import BY_NAME
@@ -32,6 +31,6 @@ def may_have_other_types(source: Server) -> bool:
 
 def module_commands(address: Target) -> set[str]:
     """Return the lower-case names of a server's module commands, or none if it refuses COMMAND."""
-    with closing(Server(address)) as source:
+    with Server(address) as source:
         commands = source.optional("COMMAND") or ()
     return {name.lower() for name, _, flags, *_ in commands if "module" in flags}

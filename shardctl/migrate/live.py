@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from shardctl.common.client import ProtocolError, ServerError, Target
+from shardctl.common.client import CLIENT_ERRORS, Target
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
 from shardctl.migrate import group
@@ -58,7 +58,7 @@ class LiveMigration:
 
         A relayed source that fails over, reshards or drops its link is synced again.
         """
-        with closing(Server(self.target)) as target:
+        with Server(self.target) as target:
             self._own_settings = target.settings(*LINK_SETTINGS)
         if self._own_settings["masteruser"] == RELAY_USER:  # from an earlier run
             self._own_settings |= {"masteruser": "", "masterauth": ""}
@@ -74,7 +74,7 @@ class LiveMigration:
                 ) as relay:
                     with self.report.progress_bar() as progress:
                         relay.prepare(progress)
-                        with closing(Server(self.target)) as target:
+                        with Server(self.target) as target:
                             sync(relay, target, progress)
                     self._finish(relay)
                     return
@@ -119,7 +119,7 @@ class LiveMigration:
         return busy
 
     def _cut_over(self, link: Link, busy: list[BusyKeys]) -> None:
-        with closing(Server(self.target)) as target:
+        with Server(self.target) as target:
             if group.has_sentinels(target):  # since the check
                 raise MigrationError(
                     f"{group.CANNOT_FOLLOW} Nothing was cut over.\n{group.ALTERNATIVES}"
@@ -141,13 +141,7 @@ class LiveMigration:
             try:
                 change_settings(target, self._own_settings)
                 completion.finish(sources[0], self.search)
-            except (
-                MigrationError,
-                OSError,
-                ProtocolError,
-                ServerError,
-                KeyboardInterrupt,
-            ) as error:
+            except (MigrationError, *CLIENT_ERRORS, KeyboardInterrupt) as error:
                 raise FenceError(
                     f"{str(error) or 'Interrupted.'}\nThe target was promoted, but the migration "
                     f"is incomplete. {self.name} has all the data and rejects writes. Unless "
@@ -180,5 +174,5 @@ class LiveMigration:
 
     @contextmanager
     def _servers(self) -> Iterator[tuple[list[Server], Server]]:
-        with connected(self.topology.primaries) as sources, closing(Server(self.target)) as target:
+        with connected(self.topology.primaries) as sources, Server(self.target) as target:
             yield [*sources], target

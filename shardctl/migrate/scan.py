@@ -8,7 +8,7 @@ differences. That pass counts only if the source's write counters stood still th
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -214,7 +214,7 @@ class ScanMigration:
 
     @contextmanager
     def _servers(self) -> Iterator[tuple[Sequence[Server], Server]]:
-        with connected(self.topology.primaries) as sources, closing(Server(self.target)) as target:
+        with connected(self.topology.primaries) as sources, Server(self.target) as target:
             try:
                 yield sources, target
             except MigrationError as error:

@@ -11,7 +11,13 @@ from ipaddress import ip_address
 from itertools import count
 from typing import Any, Final
 
-from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.client import (
+    CLIENT_ERRORS,
+    Client,
+    ProtocolError,
+    Target,
+    checked,
+)
 from shardctl.common.node_address import require_identity
 from shardctl.common.replication import Replication, replication_from
 from shardctl.common.status import parse_fields, parse_info
@@ -70,16 +76,6 @@ class Server(Client):
         peer = self._socket.getpeername()[0]
         return peer == self.local_host or ip_address(peer).is_loopback
 
-    def refusal(self, *words: str) -> str:
-        """Run a command, and return its error message, or "" if it succeeds."""
-        (reply,) = self.call_all([words])
-        return str(reply) if isinstance(reply, ServerError) else ""
-
-    def optional(self, *words: str) -> Any:
-        """Run a command that may be disabled, and return its reply, or None for an error reply."""
-        (reply,) = self.call_all([words])
-        return None if isinstance(reply, ServerError) else reply
-
     def optional_info(self, section: str) -> dict[str, str]:
         return parse_info(self.optional("INFO", section) or "")
 
@@ -97,11 +93,7 @@ class Server(Client):
 
         Raise the first error, except WRONGTYPE from a key that has changed.
         """
-        replies = self.call_all(commands)
-        for reply in replies:
-            if isinstance(reply, ServerError) and not str(reply).startswith("WRONGTYPE"):
-                raise reply
-        return replies
+        return checked(self.call_all(commands), "WRONGTYPE")
 
     def info(self, *sections: str) -> dict[str, str]:
         return parse_info(str(self.call("INFO", *sections)))
@@ -198,7 +190,7 @@ class Source(Server):
 def blaming(source: Target, *, is_connecting: bool = False) -> Iterator[None]:
     try:
         yield
-    except (OSError, ProtocolError, ServerError) as error:
+    except CLIENT_ERRORS as error:
         hint = " Set SHARDCTL_FROM_PASSWORD." if str(error).startswith("NOAUTH") else ""
         if is_connecting and (advice := _tls_advice(source, error)):
             hint = f". {advice}"

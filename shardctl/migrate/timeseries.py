@@ -41,16 +41,6 @@ def summaries(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, object
         yield key, ([info[name] for name in COMPARED], sorted(info["rules"]))
 
 
-def _series_on(server: Server) -> Iterator[list[str]]:
-    cursor = "0"
-    while True:
-        cursor, keys = server.call("SCAN", cursor, "COUNT", SCAN_COUNT, "TYPE", TIME_SERIES)
-        if keys:
-            yield keys
-        if cursor == "0":
-            return
-
-
 def recreate_rules(sources: Sequence[Server], target: Server) -> None:
     """Give each time series on the target the compaction rules that it has on the source.
 
@@ -58,7 +48,9 @@ def recreate_rules(sources: Sequence[Server], target: Server) -> None:
     """
     for database in target.key_counts():
         target.select(database)
-        for keys in _series_on(target):
+        for _, keys in target.scan_pages("COUNT", SCAN_COUNT, "TYPE", TIME_SERIES):
+            if not keys:
+                continue
             copies = dict(_describe(target, keys))
             for source in sources:
                 source.select(database)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 
 from shardctl.common.client import Target
@@ -47,7 +47,7 @@ class Topology:
             except MigrationError as error:
                 errors.append(error)
                 continue
-            with closing(source):
+            with source:
                 return discover(source, self)
         raise errors[0]
 
@@ -59,7 +59,7 @@ class Topology:
 @contextmanager
 def connected(addresses: Iterable[Target]) -> Iterator[list[Source]]:
     with ExitStack() as stack:
-        yield [stack.enter_context(closing(Source(address))) for address in addresses]
+        yield [stack.enter_context(Source(address)) for address in addresses]
 
 
 def discover(seed: Source, previous: Topology | None = None) -> Topology:
@@ -80,7 +80,7 @@ def discover(seed: Source, previous: Topology | None = None) -> Topology:
     known = [*previous.primaries, *previous.standbys] if previous else []
     addresses = {address.node_id: address for address in known}
     for node in (*primaries, *standbys):
-        with closing(_connect(node, cluster, endpoint, addresses.get(node.id))) as source:
+        with _connect(node, cluster, endpoint, addresses.get(node.id)) as source:
             _require_agreement(source, node)
             addresses[node.id] = source.address
     return Topology(

@@ -11,7 +11,7 @@ import click
 
 from protocol.datatypes import DATA_TYPES
 from shardctl.common import render
-from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.client import Client, Target, checked
 from shardctl.common.options import print_json, server_command
 from shardctl.common.quantities import Duration
 from shardctl.common.status import parse_info
@@ -32,23 +32,14 @@ def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
     fields = parse_info(str(client.call("INFO", "keyspace")))
     for database in sorted(int(name[2:]) for name in fields if name[:2] == "db"):
         client.call("SELECT", str(database))
-        cursor = "0"
-        while True:
-            answer = client.call("SCAN", cursor, "MATCH", pattern, "COUNT", str(STEP))
-            if not isinstance(answer, list) or len(answer) != 2:
-                raise ProtocolError("unexpected reply to SCAN")
-            cursor, names = answer
-            kinds = client.call_all([("TYPE", key) for key in names])
-            sizes = client.call_all([("MEMORY", "USAGE", key) for key in names])
+        for cursor, names in client.scan_pages("MATCH", pattern, "COUNT", str(STEP)):
+            kinds = checked(client.call_all([("TYPE", key) for key in names]))
+            sizes = checked(client.call_all([("MEMORY", "USAGE", key) for key in names]))
             for key, kind, size in zip(names, kinds, sizes, strict=True):
-                for answer in (kind, size):
-                    if isinstance(answer, ServerError):
-                        raise answer
                 if size is not None:  # the key still exists
                     yield int(size), database, str(kind), key
-            if cursor == "0":
-                break
-            time.sleep(pause_seconds)
+            if cursor != "0":
+                time.sleep(pause_seconds)
 
 
 @click.command()
@@ -102,7 +93,6 @@ def _described(client: Client, key: Key) -> dict[str, Any]:
     length = None
     if kind in LENGTHS:
         client.call("SELECT", str(database))
-        (answer,) = client.call_all([(LENGTHS[kind], name)])
-        length = answer if isinstance(answer, int) else 0  # the key has changed type
+        length = client.optional(LENGTHS[kind], name) or 0  # 0 if the key has changed type
     shown = name.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
     return {"key": shown, "database": database, "type": kind, "bytes": size, "length": length}

@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from shardctl.common import render
-from shardctl.common.client import Client, ProtocolError, Target
+from shardctl.common.client import Client, Target, as_dict
 from shardctl.common.options import print_json, server_command
 from shardctl.common.quantities import Duration
 
@@ -30,13 +30,6 @@ WAIT = click.option(
     type=Duration(),
     help="Maximum seconds to wait for the shards to collect key statistics.",
 )
-
-
-def as_dict(answer: Any) -> dict[str, Any]:
-    """Convert a RESP2 flat map to a dict. Raises ProtocolError."""
-    if not isinstance(answer, list) or len(answer) % 2:
-        raise ProtocolError("unexpected reply: expected a map")
-    return dict(zip(answer[::2], answer[1::2], strict=True))
 
 
 def ask(client: Client, wait: float, progress: str, enough: float, *words: str) -> dict[str, Any]:

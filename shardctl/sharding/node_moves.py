@@ -9,7 +9,13 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from shardctl.common.client import Client, ProtocolError, ServerError, Target
+from shardctl.common.client import (
+    CLIENT_ERRORS,
+    Client,
+    ServerError,
+    Target,
+    checked,
+)
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.node_address import connect_to_node
 from shardctl.common.nodes import Node, is_node, take_cluster
@@ -49,7 +55,7 @@ class Primaries(contextlib.ExitStack):
         for node in self.nodes:
             try:
                 client = connect_to_node(node, cluster, self.seed)
-            except (OSError, ProtocolError, ServerError) as error:
+            except CLIENT_ERRORS as error:
                 refuse(f"Cannot connect to {node.address}: {error}")
             self.clients.append(self.enter_context(client))
         deadline = time.monotonic() + AGREEMENT_SECONDS
@@ -142,13 +148,8 @@ def count_keys(client: Client) -> list[float]:
 
 def _count_selected_keys(client: Client) -> list[int]:
     queries = [("CLUSTER", "COUNTKEYSINSLOT", str(slot)) for slot in range(SLOTS)]
-    counts = []
-    for at in range(0, SLOTS, COUNTS_PER_STEP):
-        for reply in client.call_all(queries[at : at + COUNTS_PER_STEP]):
-            if isinstance(reply, ServerError):
-                raise reply
-            counts.append(reply)
-    return counts
+    steps = (queries[at : at + COUNTS_PER_STEP] for at in range(0, SLOTS, COUNTS_PER_STEP))
+    return [count for step in steps for count in checked(client.call_all(step))]
 
 
 class Mover:
@@ -204,7 +205,7 @@ class Mover:
                             time.sleep(max(due - time.monotonic(), 0))
                         job["seconds"] = round(time.monotonic() - started, 3)
                         yield jobs
-                except (ServerError, ProtocolError, OSError) as error:
+                except CLIENT_ERRORS as error:
                     fix = f"redis-cli --cluster fix {nodes[source].address}"
                     job.update(state="failed", error=f"slot {slot}: {error}. To repair, run: {fix}")
                     self._stopping = True

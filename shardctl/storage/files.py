@@ -14,7 +14,7 @@ from typing import Final
 import click
 
 from shardctl.archive.stores import Store
-from shardctl.common.client import Client, Target
+from shardctl.common.client import Client, Target, config_of
 from shardctl.common.escaping import printable
 from shardctl.common.left_out import LeftOut
 from shardctl.common.local_path import LocalPath, Location
@@ -29,8 +29,7 @@ FILE: Final = "dump.rdb"
 
 def _saved_by(client: Client) -> tuple[Path, str]:
     """Make the server save a snapshot, and return its directory and dbfilename."""
-    words = client.call("CONFIG", "GET", "dir", "dbfilename")
-    settings = dict(zip(words[::2], words[1::2], strict=True))
+    settings = config_of(client, "dir", "dbfilename")
     data, dbfilename = Path(str(settings["dir"])), str(settings["dbfilename"])
     before = _snapshot_versions(data, dbfilename)
     save_snapshot(client)

@@ -336,6 +336,6 @@ def _definitions(
 
 def _is_defined(client: Client, command: list[str], error: ServerError) -> bool:
     if command[0].startswith("FT.ALIAS"):
-        (info,) = client.call_all([["FT.INFO", command[1]]])
+        info = client.optional("FT.INFO", command[1])
         return isinstance(info, list) and info[:2] == ["index_name", command[2]]
     return "already exists" in str(error)

@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from shardctl.common.client import Client, ProtocolError, ServerError
+from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human
 from shardctl.undo import staging
@@ -153,7 +153,7 @@ class Operation:
             try:
                 self._stage_and_commit(area, Writer(client), request, result)
             except BaseException:
-                with contextlib.suppress(OSError, ProtocolError, ServerError):
+                with contextlib.suppress(*CLIENT_ERRORS):
                     area.abandon()
                 raise
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from protocol.glob import match
-from shardctl.common.client import Client, ServerError
+from shardctl.common.client import Client, ServerError, checked
 from shardctl.undo.renumbering import COUNT, Renumbering, counter_value
 from shardctl.undo.values import SPLIT_BYTES, Command, Values
 
@@ -87,9 +87,7 @@ def batched(keys: Iterable[bytes], count: int = BATCH_KEYS_MAX) -> Iterator[list
 
 def scan(client: Client) -> Iterator[list[bytes]]:
     """Yield the keys of the selected database in batches, using SCAN."""
-    cursor = None
-    while cursor != "0":
-        cursor, names = client.call("SCAN", cursor or "0", "COUNT", str(BATCH_KEYS_MAX))
+    for _, names in client.scan_pages("COUNT", str(BATCH_KEYS_MAX)):
         yield list(map(as_bytes, names))
 
 
@@ -225,8 +223,5 @@ def _ask(client: Client, commands: list[list[bytes]]) -> list[Any]:
     A key that belongs to another node thus counts as missing. The redirection is reported later,
     when the key is written.
     """
-    replies = client.call_all(commands)
-    for reply in replies:
-        if isinstance(reply, ServerError) and not str(reply).startswith(("MOVED", "ASK")):
-            raise reply
+    replies = checked(client.call_all(commands), "MOVED", "ASK")
     return [None if isinstance(reply, ServerError) else reply for reply in replies]

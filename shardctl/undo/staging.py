@@ -77,8 +77,7 @@ def has_database(client: Client, database: int) -> bool:
 
     This uses SELECT, which needs no permission for CONFIG.
     """
-    (reply,) = client.call_all([["SELECT", str(database)]])
-    return not isinstance(reply, ServerError)
+    return not client.refusal("SELECT", str(database))
 
 
 def spare_databases(client: Client, reserved: Iterable[int]) -> list[int]:
