@@ -13,11 +13,12 @@ from typing import Final
 import xxhash
 
 from shardctl.archive.catalog import Catalog
-from shardctl.archive.link import REFUSALS, read_info
+from shardctl.archive.link import REFUSALS
 from shardctl.archive.objects import GROUP, Branch
 from shardctl.archive.reader import Archive
 from shardctl.archive.stores import ArchiveError, Store, StoreError
 from shardctl.common.client import Client, ServerError, Target, config_of
+from shardctl.common.status import parse_info
 
 WATCH_SECONDS: Final = 5.0
 """How long the backup must stand still before a promoted replica counts as its new primary."""
@@ -61,7 +62,7 @@ def _has_replicated(client: Client) -> bool:
 
     Replication IDs alone prove nothing: a server also inherits them from copied data files.
     """
-    return read_info(client, "stats").get("total_net_repl_input_bytes", "0") != "0"
+    return parse_info(client.call("INFO", "stats")).get("total_net_repl_input_bytes", "0") != "0"
 
 
 def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> bool:

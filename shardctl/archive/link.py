@@ -11,15 +11,12 @@ from shardctl.archive.objects import ID, Mark
 from shardctl.archive.stores import ArchiveError
 from shardctl.common.client import Client, ProtocolError, ServerError, request
 from shardctl.common.replication_client import ReplicationClient
+from shardctl.common.status import parse_info
 
 POLL_SECONDS: Final = 0.1
 SYNC_TIMEOUT_SECONDS: Final = 60.0
 REFUSALS: Final = ("NOAUTH", "WRONGPASS", "NOPERM", "DENIED", "ERR AUTH", "ERR unknown", "ERR Repl")
 UNREACHABLE_REPLICAS: Final = "1000000"
-
-
-def read_info(client: Client, section: str) -> dict[str, str]:
-    return dict(re.findall(r"^(\w+):(.*)\r$", client.call("INFO", section), re.MULTILINE))
 
 
 def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
@@ -40,7 +37,7 @@ def read_position(client: Client) -> tuple[Mark, dict[str, str]]:
 
     The time is read last, so a mark includes no write after its time.
     """
-    info = read_info(client, "replication")
+    info = parse_info(client.call("INFO", "replication"))
     if "master_replid" not in info:
         raise ArchiveError(f"{client.target} is not a data server")
     seconds, microseconds = map(int, client.call("TIME"))

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
-from shardctl.common.status import parse_fields, parse_info
+from shardctl.common.status import parse_commands, parse_info, parse_keyspace
 
 CAPTURE_BYTES_MAX: Final = 64 << 20
 RECEIVE_BYTES: Final = 1 << 20
@@ -54,13 +54,9 @@ class Monitor(Client):
             None if cpu is None else min(cpu / seconds, 1),
             commands / seconds,
             sent / max(commands, 1),
-            sum(parse_fields(after[name]).get("keys", 0) for name in after if name[:2] == "db"),
+            sum(one.get("keys", 0) for one in parse_keyspace(after).values()),
             int(after.get("used_memory", 0)),
-            {
-                name.removeprefix("cmdstat_").upper(): parse_fields(line).get("calls", 0)
-                for name, line in after.items()
-                if name.startswith("cmdstat_")
-            },
+            {name.upper(): one.get("calls", 0) for name, one in parse_commands(after).items()},
             after.get("cluster_enabled") == "1",
         )
 

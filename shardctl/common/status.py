@@ -78,22 +78,40 @@ def parse_fields(value: str) -> dict[str, Any]:
     }
 
 
+def with_prefix(info: Mapping[str, str], prefix: str) -> dict[str, str]:
+    """Return the INFO fields whose names start with `prefix`, by the rest of the name."""
+    return {name.removeprefix(prefix): info[name] for name in info if name.startswith(prefix)}
+
+
+def parse_commands(info: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+    """Return the fields of each command's line in INFO commandstats."""
+    return {name: parse_fields(line) for name, line in with_prefix(info, "cmdstat_").items()}
+
+
+def parse_keyspace(info: Mapping[str, str]) -> dict[int, dict[str, Any]]:
+    """Return the fields of each database's line in INFO keyspace."""
+    lines = with_prefix(info, "db").items()
+    return {int(number): parse_fields(line) for number, line in lines if number.isdecimal()}
+
+
+def take_keyspace(client: Client) -> dict[int, dict[str, Any]]:
+    return parse_keyspace(parse_info(str(client.call("INFO", "keyspace"))))
+
+
 def parse_indexes(info: dict[str, str]) -> list[dict[str, Any]]:
     """The search indexes in INFO, with printable names."""
     indexes = []
-    for key, line in info.items():
-        if key.startswith("search_index_"):
-            name, _, figures = line.removeprefix("name=").partition(",")
-            indexes.append({"name": printable(unquote(name)), **parse_fields(figures)})
+    for line in with_prefix(info, "search_index_").values():
+        name, _, figures = line.removeprefix("name=").partition(",")
+        indexes.append({"name": printable(unquote(name)), **parse_fields(figures)})
     return indexes
 
 
 def parse_skipped_indexes(info: dict[str, str]) -> Iterator[tuple[str, str]]:
     """Yield the printable name of each search index that could not be copied, with the reason."""
-    for key, line in info.items():
-        if key.startswith("search_skipped_index_"):
-            name, _, reason = line.removeprefix("name=").partition(",reason=")
-            yield printable(unquote(name)), printable(unquote(reason))
+    for line in with_prefix(info, "search_skipped_index_").values():
+        name, _, reason = line.removeprefix("name=").partition(",reason=")
+        yield printable(unquote(name)), printable(unquote(reason))
 
 
 def parse_clients(text: str) -> list[dict[str, str]]:
@@ -144,16 +162,8 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
             slots=_slots(info),
             replication=replication_from(info),
             replicator=_replicator(info),
-            shape={
-                name.removeprefix("shape_"): _number(value)
-                for name, value in info.items()
-                if name.startswith("shape_")
-            },
-            commands={
-                name.removeprefix("cmdstat_"): parse_fields(value)
-                for name, value in info.items()
-                if name.startswith("cmdstat_")
-            },
+            shape={name: _number(value) for name, value in with_prefix(info, "shape_").items()},
+            commands=parse_commands(info),
             taken=time.monotonic() if now is None else now,
         )
     except (KeyError, ValueError, TypeError) as error:
@@ -196,10 +206,9 @@ def process_name(process: Process, separator: str = " ") -> str:
 
 def _slots(info: dict[str, str]) -> list[dict[str, int]]:
     found = []
-    for name, value in info.items():
-        if name.startswith("slots_"):
-            first, _, last = name.removeprefix("slots_").partition("-")
-            found.append({"first": int(first), "last": int(last), **parse_fields(value)})
+    for span, value in with_prefix(info, "slots_").items():
+        first, _, last = span.partition("-")
+        found.append({"first": int(first), "last": int(last), **parse_fields(value)})
     return sorted(found, key=lambda one: one["first"])
 
 

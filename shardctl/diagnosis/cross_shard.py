@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from shardctl.common.escaping import printable
-from shardctl.common.status import parse_fields, parse_info
+from shardctl.common.status import parse_fields, parse_info, with_prefix
 
 SECTIONS: Final = ("stats", "batching", "crosskeys")
 KEYS_NAMED: Final = 3
@@ -38,10 +38,9 @@ class CrossShard:
             return int(info.get(name, 0))
 
         keys = []
-        for name, value in info.items():
-            if name.startswith("cross_key"):
-                fields, _, key = value.partition(",key=")
-                keys.append(FrequentKey(printable(key), parse_fields(fields)["requests"]))
+        for value in with_prefix(info, "cross_key").values():
+            fields, _, key = value.partition(",key=")
+            keys.append(FrequentKey(printable(key), parse_fields(fields)["requests"]))
         commands, batches = count("cross_shard_commands"), count("batches")
         return cls(
             commands,

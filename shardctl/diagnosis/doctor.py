@@ -26,6 +26,7 @@ from shardctl.common.status import (
     parse_skipped_indexes,
     process_name,
     status_from,
+    with_prefix,
 )
 from shardctl.diagnosis import worker_skew
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
@@ -276,19 +277,18 @@ def replicas(facts: Facts) -> Iterator[Finding]:
 
 
 def shared_config(facts: Facts) -> Iterator[Finding]:
-    for name, text in facts.info.items():
-        if name.startswith("shared_config_drift"):
-            if " differs in " in text:
-                remedy = (
-                    "A failover would change this. Set it once on any member, with CONFIG SET, ACL "
-                    "SETUSER or ACL DELUSER. Set a local directive on each member."
-                )
-            else:
-                remedy = (
-                    "Check that all members are up and newer than 0.3.0, that masteruser may run "
-                    "INFO and SHARDIS SHARE, and see their logs. They catch up by themselves."
-                )
-            yield risk(f"The group's configuration has drifted: {text}.", remedy)
+    for text in with_prefix(facts.info, "shared_config_drift").values():
+        if " differs in " in text:
+            remedy = (
+                "A failover would change this. Set it once on any member, with CONFIG SET, ACL "
+                "SETUSER or ACL DELUSER. Set a local directive on each member."
+            )
+        else:
+            remedy = (
+                "Check that all members are up and newer than 0.3.0, that masteruser may run "
+                "INFO and SHARDIS SHARE, and see their logs. They catch up by themselves."
+            )
+        yield risk(f"The group's configuration has drifted: {text}.", remedy)
     if users := facts.info.get("shared_config_stale_file"):
         yield risk(
             f"When this member last read its files, they had a revoked password for {users}.",

@@ -22,7 +22,7 @@ from shardctl.common.client import Client, ServerError, Target, checked
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.render import human, number
-from shardctl.common.status import parse_fields, parse_info
+from shardctl.common.status import parse_fields, parse_info, take_keyspace, with_prefix
 from shardctl.diagnosis.rules import recommend
 
 REQUESTS_MIN: Final = 50
@@ -84,7 +84,7 @@ def advise(target: Target, text: str) -> list[Advice]:
     requests = sampled_requests(info)
     if not requests:
         return []
-    frequent = {_last_field(info[name], "key") for name in info if name.startswith("cross_key")}
+    frequent = {_last_field(line, "key") for line in with_prefix(info, "cross_key").values()}
     advice = []
     for count, rule in candidates(requests, _random_keys(target)):
         group, prefix = KeyGroups.of([rule]), _shell_word(rule.prefix)
@@ -98,11 +98,10 @@ def advise(target: Target, text: str) -> list[Advice]:
 def sampled_requests(info: Mapping[str, str]) -> list[Request]:
     """Parse from INFO the cross-shard scripts and transactions that the workers have sampled."""
     requests = []
-    for name, value in info.items():
-        if name.startswith("cross_sample"):
-            fields, _, words = value.partition(",keys=")
-            keys = tuple(map(unquote_to_bytes, words.split(" ")))
-            requests.append(Request(Kind.DEPENDENT, keys, weight=parse_fields(fields)["requests"]))
+    for value in with_prefix(info, "cross_sample").values():
+        fields, _, words = value.partition(",keys=")
+        keys = tuple(map(unquote_to_bytes, words.split(" ")))
+        requests.append(Request(Kind.DEPENDENT, keys, weight=parse_fields(fields)["requests"]))
     return requests
 
 
@@ -126,9 +125,9 @@ def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tup
 def _random_keys(target: Target) -> list[bytes]:
     """Return random keys from the largest database, or [] if this user may not list keys."""
     with Client(target, exact=True) as client:
-        sizes = parse_info(str(client.call("INFO", "keyspace")))
-        name = max(sizes, key=lambda name: parse_fields(sizes[name])["keys"], default="db0")
-        _, *keys = client.call_all([("SELECT", name[2:]), *[("RANDOMKEY",)] * RANDOM_KEYS])
+        sizes = take_keyspace(client)
+        largest = max(sizes, key=lambda database: sizes[database]["keys"], default=0)
+        _, *keys = client.call_all([("SELECT", str(largest)), *[("RANDOMKEY",)] * RANDOM_KEYS])
     return [bytes_of(key) for key in keys if isinstance(key, str)]
 
 
@@ -155,9 +154,9 @@ def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
     total = 0
     try:
         with Client(target, exact=True) as client:
-            for name, value in parse_info(str(client.call("INFO", "keyspace"))).items():
-                total += parse_fields(value)["keys"]
-                client.call("SELECT", name.removeprefix("db"))
+            for database, counts in take_keyspace(client).items():
+                total += counts["keys"]
+                client.call("SELECT", str(database))
                 found, scale = _scan(client, prefix)
                 # Hot keys, such as a queue's list, are the likeliest to be large: measure them all.
                 cold = list(found - hot)

@@ -12,6 +12,7 @@ from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.quantities import Duration
+from shardctl.common.status import parse_info
 from shardctl.lifecycle.failover import move_primary_away
 
 LOOK_SECONDS: Final = 0.1
@@ -65,12 +66,9 @@ def restart(target: Target, as_json: bool, what: str, number: int | None, grace:
 
 def _all(client: Client, what: str) -> list[str]:
     """Return names such as "worker 0" for all processes of a kind: "workers" or "shards"."""
-    text = client.call("INFO", what)
-    for line in text.splitlines():
-        name, _, count = line.partition(":")
-        if name == what:
-            return [f"{what[:-1]} {index}" for index in range(int(count))]
-    raise ServerError(f"INFO does not report the number of {what}")
+    if (count := parse_info(client.call("INFO", what)).get(what)) is None:
+        raise ServerError(f"INFO does not report the number of {what}")
+    return [f"{what[:-1]} {index}" for index in range(int(count))]
 
 
 def _finished(target: Target, number: int) -> Job:

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Final
 
 from shardctl.common.render import human, number
-from shardctl.common.status import parse_fields
+from shardctl.common.status import parse_commands
 from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate import group, probes, surprises, timeseries
 from shardctl.migrate import search as migrate_search
@@ -305,10 +305,10 @@ def _types(plan: Plan, progress: Progress) -> Iterator[Finding]:
 
 def _clients(sources: Sequence[Server], target: Server) -> Iterator[Finding]:
     used = {
-        name.removeprefix("cmdstat_").partition("|")[0].lower()
+        name.partition("|")[0].lower()
         for source in sources
-        for name, line in source.optional_info("commandstats").items()
-        if parse_fields(line).get("calls")
+        for name, stats in parse_commands(source.optional_info("commandstats")).items()
+        if stats.get("calls")
     }
     if missing := sorted(used - target.command_names()):
         yield risk(

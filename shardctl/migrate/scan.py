@@ -16,7 +16,7 @@ from shardctl.common.client import ServerError, Target
 from shardctl.common.key_slots import key_slot
 from shardctl.common.left_out import LeftOut
 from shardctl.common.render import number
-from shardctl.common.status import parse_fields
+from shardctl.common.status import parse_fields, parse_keyspace
 from shardctl.migrate.budget import evictions
 from shardctl.migrate.checkpoint import KEY, Checkpoint
 from shardctl.migrate.completion import Completion
@@ -25,7 +25,7 @@ from shardctl.migrate.functions import libraries, replacing_libraries
 from shardctl.migrate.key_types import unsupported_keys
 from shardctl.migrate.report import Report
 from shardctl.migrate.search import SearchOptions
-from shardctl.migrate.servers import DATABASE, MigrationError, Pacer, Progress, Server
+from shardctl.migrate.servers import MigrationError, Pacer, Progress, Server
 from shardctl.migrate.timeseries import recreate_rules
 from shardctl.migrate.topology import Topology, connected
 
@@ -255,8 +255,7 @@ def _write_counters(source: Server) -> list[object]:
 
 def _permanent_keys(source: Server) -> int:
     """Return a lower bound for the number of the source's keys that have no TTL."""
-    lines = source.optional_info("keyspace").items()
-    databases = [parse_fields(line) for name, line in lines if DATABASE.fullmatch(name)]
+    databases = parse_keyspace(source.optional_info("keyspace")).values()
     volatile = ("expires", "subexpiry", "keys_with_volatile_items")
     total: int = sum(one["keys"] - sum(one.get(name, 0) for name in volatile) for one in databases)
     source.select(0)

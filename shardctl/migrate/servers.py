@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -20,10 +19,9 @@ from shardctl.common.client import (
 )
 from shardctl.common.node_address import require_identity
 from shardctl.common.replication import Replication, replication_from
-from shardctl.common.status import parse_fields, parse_info
+from shardctl.common.status import parse_info, parse_keyspace
 
 SCAN_COUNT: Final = 200
-DATABASE: Final = re.compile(r"db\d+")
 PROBED_DATABASES_MAX: Final = 1 << 14
 UNKNOWN_CA_CODES: Final = frozenset({2, 18, 19, 20, 21})
 """OpenSSL's X509_V_ERR values for a missing issuer or a self-signed certificate."""
@@ -115,10 +113,7 @@ class Server(Client):
     def key_counts(self) -> dict[int, int]:
         """The number of keys in each database that has any."""
         text = self.optional("INFO", "keyspace") or ""
-        lines = (
-            (name, line) for name, line in parse_info(text).items() if DATABASE.fullmatch(name)
-        )
-        counts = {int(name[2:]): parse_fields(line)["keys"] for name, line in lines}
+        counts = {number: one["keys"] for number, one in parse_keyspace(parse_info(text)).items()}
         return counts if counts or "# Keyspace" in text else self._count_each_database()
 
     def _count_each_database(self) -> dict[int, int]:

@@ -14,7 +14,7 @@ from shardctl.common import render
 from shardctl.common.client import Client, Target, checked
 from shardctl.common.options import print_json, server_command
 from shardctl.common.quantities import Duration
-from shardctl.common.status import parse_info
+from shardctl.common.status import take_keyspace
 
 STEP: Final = 500
 """Keys examined per request. Other clients are served between requests."""
@@ -29,8 +29,7 @@ def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
 
     Sleep for `pause_seconds` between SCAN calls. O(N)
     """
-    fields = parse_info(str(client.call("INFO", "keyspace")))
-    for database in sorted(int(name[2:]) for name in fields if name[:2] == "db"):
+    for database in sorted(take_keyspace(client)):
         client.call("SELECT", str(database))
         for cursor, names in client.scan_pages("MATCH", pattern, "COUNT", str(STEP)):
             kinds = checked(client.call_all([("TYPE", key) for key in names]))

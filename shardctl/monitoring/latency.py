@@ -10,7 +10,7 @@ import click
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
 from shardctl.common.options import print_json, server_command
-from shardctl.common.status import parse_fields, parse_info
+from shardctl.common.status import parse_fields, parse_info, with_prefix
 
 PERCENTILES: Final = "latency_percentiles_usec_"
 
@@ -34,12 +34,10 @@ def commands(client: Client) -> list[dict[str, Any]]:
         raise ProtocolError("unexpected reply to INFO")
     info = parse_info(text)
     found = []
-    for field, value in info.items():
-        name = field.removeprefix(PERCENTILES)
-        if name != field:
-            figures = parse_fields(info.get(f"cmdstat_{name}", ""))
-            calls, total = figures.get("calls", 0), figures.get("usec", 0)
-            found.append({"command": name, "calls": calls, "usec": total, **parse_fields(value)})
+    for name, value in with_prefix(info, PERCENTILES).items():
+        figures = parse_fields(info.get(f"cmdstat_{name}", ""))
+        calls, total = figures.get("calls", 0), figures.get("usec", 0)
+        found.append({"command": name, "calls": calls, "usec": total, **parse_fields(value)})
     return sorted(found, key=lambda one: -one["usec"])
 
 

@@ -20,7 +20,7 @@ from shardctl.common.key_slots import SLOTS
 from shardctl.common.node_address import connect_to_node
 from shardctl.common.nodes import Node, is_node, take_cluster
 from shardctl.common.options import refuse
-from shardctl.common.status import parse_info
+from shardctl.common.status import take_keyspace
 from shardctl.sharding.move import Job, show_progress
 
 KEYS_PER_STEP: Final = 100
@@ -121,8 +121,7 @@ def used_databases(client: Client) -> list[int]:
 
     A Valkey cluster node can have several, with `cluster-databases`.
     """
-    names = parse_info(client.call("INFO", "keyspace"))
-    return sorted({0, *(int(name.removeprefix("db")) for name in names)})
+    return sorted({0, *take_keyspace(client)})
 
 
 @contextlib.contextmanager

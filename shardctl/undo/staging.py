@@ -25,7 +25,7 @@ from importlib import resources
 from typing import Any, Final, NamedTuple, NoReturn
 
 from shardctl.common.client import Client, ServerError
-from shardctl.common.status import parse_clients, parse_info
+from shardctl.common.status import parse_clients, parse_info, take_keyspace
 from shardctl.undo.plan import Policy, Transfer, UndoError, as_bytes, batched, scan
 from shardctl.undo.values import Values
 
@@ -67,11 +67,6 @@ class Committed(NamedTuple):
     excerpts: list[str]  # those copies that have only the differing fields
 
 
-def used_databases(client: Client) -> set[int]:
-    names = parse_info(client.call("INFO", "keyspace"))
-    return {int(name[2:]) for name in names if name.startswith("db") and name[2:].isdecimal()}
-
-
 def has_database(client: Client, database: int) -> bool:
     """Return whether the server has this database. A cluster node has only database 0.
 
@@ -85,7 +80,7 @@ def spare_databases(client: Client, reserved: Iterable[int]) -> list[int]:
     count = bisect_left(range(DATABASES_MAX), True, key=lambda one: not has_database(client, one))
     client.call("SELECT", "0")
     selected = {int(one["db"]) for one in parse_clients(client.call("CLIENT", "LIST"))}
-    return sorted({*range(1, count)} - used_databases(client) - selected - {*reserved})[::-1]
+    return sorted({*range(1, count)} - {*take_keyspace(client), *selected, *reserved})[::-1]
 
 
 def _marker(client: Client, database: int) -> dict[str, str]:
@@ -137,7 +132,7 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
 
     Raises UndoError if another undo is still running.
     """
-    markers = {one: _marker(client, one) for one in used_databases(client) - {0}}
+    markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
     found = {one: marker for one, marker in markers.items() if "owner" in marker}
     owners = {marker["owner"] for marker in found.values()}
     for other in parse_clients(client.call("CLIENT", "LIST")) if found else ():
