@@ -96,10 +96,7 @@ def assess(
     try:
         found = asdict(assessment(Capture(file), statistics, cpus))
     except (NoCommands, OSError) as error:
-        if not as_json:
-            refuse(str(error))
-        print_json({"error": str(error), "exit_code": EXIT_NO})
-        sys.exit(EXIT_NO)
+        refuse(str(error), as_json)
     if as_json:
         print_json(found)
     else:

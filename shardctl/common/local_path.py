@@ -14,6 +14,8 @@ REMOTE: Final = re.compile(r"[A-Za-z][\w+.-]*:/|[\w.-]+@[\w.-]+:")
 
 
 class LocalPath(click.Path):
+    accepts_s3 = False
+
     def __init__(self, *, exists: bool = False, file_okay: bool = True) -> None:
         super().__init__(exists=exists, file_okay=file_okay, path_type=Path)
 
@@ -23,6 +25,10 @@ class LocalPath(click.Path):
         param: click.Parameter | None,
         ctx: click.Context | None,
     ) -> Any:
+        if self.accepts_s3 and isinstance(value, str) and value.startswith("s3://"):
+            if not re.match(r"s3://[\w.-]+(/|$)", value):
+                self.fail(f"{value!r} is not of the form s3://BUCKET/PATH.", param, ctx)
+            return value
         if isinstance(value, str) and REMOTE.match(value):
             self.fail(
                 f"{value!r} is not a local path. Use a path on this machine, and transfer the "
@@ -36,14 +42,4 @@ class LocalPath(click.Path):
 class Location(LocalPath):
     """A local path as a Path, or an s3:// URL as a string."""
 
-    def convert(
-        self,
-        value: str | os.PathLike[str],
-        param: click.Parameter | None,
-        ctx: click.Context | None,
-    ) -> Any:
-        if isinstance(value, str) and value.startswith("s3://"):
-            if not re.match(r"s3://[\w.-]+(/|$)", value):
-                self.fail(f"{value!r} is not of the form s3://BUCKET/PATH.", param, ctx)
-            return value
-        return super().convert(value, param, ctx)
+    accepts_s3 = True

@@ -35,12 +35,37 @@ TIMEOUT_SECONDS_MAX: Final = 2**32
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-def _url_fields(context: click.Context, option: click.Parameter, text: str) -> dict[str, Any]:
+def parsed_by(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Parameter, str], Any]:
+    """Return an option callback that reports the ValueError of `parse` as a usage error."""
+
+    def callback(context: click.Context, option: click.Parameter, text: str) -> Any:
+        try:
+            return parse(text)
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from None
+
+    return callback
+
+
+def count_option(default: int, allowed: click.IntRange, text: str) -> Callable[[Command], Command]:
+    """Return the -n option, with `text` as its help."""
+    shown = default != 0
+    return click.option(
+        "-n", "--count", default=default, show_default=shown, type=allowed, help=text
+    )
+
+
+def _url_fields(text: str) -> dict[str, Any]:
     """Parse a URL option into `Target` fields. Its database is ignored: commands cover all."""
-    try:
-        return parse_url(text)[0] if text else {}
-    except ValueError as error:
-        raise click.BadParameter(str(error)) from None
+    return parse_url(text)[0] if text else {}
+
+
+DBFILENAME: Final = click.option(
+    "--dbfilename",
+    default="dump.rdb",
+    show_default=True,
+    help="The server's dbfilename (with --data).",
+)
 
 
 CONNECTION: Final = (
@@ -69,7 +94,7 @@ CONNECTION: Final = (
         "--url",
         default="",
         metavar="URL",
-        callback=_url_fields,
+        callback=parsed_by(_url_fields),
         help=f"Server URL: {URL_SYNTAX}. Other options override its parts.",
     ),
     click.option("--user", default="", envvar="SHARDCTL_USER", help="ACL username."),
@@ -179,7 +204,14 @@ def print_json(value: Any) -> None:
     click.echo(json.dumps(value, indent=2))
 
 
-def refuse(reason: str) -> NoReturn:
-    """Print the reason to stderr, and exit with EXIT_NO."""
-    click.echo("\n".join(map(printable, reason.split("\n"))), err=True)
+def print_result(as_json: bool, value: Any, text: str) -> None:
+    click.echo(json.dumps(value, indent=2) if as_json else text)
+
+
+def refuse(reason: str, as_json: bool = False, **fields: Any) -> NoReturn:
+    """Print the reason to stderr, or as JSON after `fields`, and exit with EXIT_NO."""
+    if as_json:
+        print_json({**fields, "error": reason, "exit_code": EXIT_NO})
+    else:
+        click.echo("\n".join(map(printable, reason.split("\n"))), err=True)
     sys.exit(EXIT_NO)

@@ -16,7 +16,7 @@ from shardctl.common import render
 from shardctl.common.client import Client, ServerError, Target, config_of
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import ClusterStatus, visible_cluster
-from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.common.options import DBFILENAME, EXIT_NO, print_json, server_command
 from shardctl.common.render import human, number
 from shardctl.common.replication import LAG_BYTES_HIGH, LAG_SECONDS_HIGH, STUCK, address
 from shardctl.common.status import (
@@ -635,12 +635,7 @@ def show_findings(findings: list[Finding]) -> None:
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Instead, check that the files of this stopped server or backup belong together.",
 )
-@click.option(
-    "--dbfilename",
-    default="dump.rdb",
-    show_default=True,
-    help="The server's dbfilename (with --data).",
-)
+@DBFILENAME
 @server_command
 def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfilename: str) -> None:
     """Check a server for problems and risks, and suggest fixes.

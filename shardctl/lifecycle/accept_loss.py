@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from shardctl.common.client import Client, Target
-from shardctl.common.options import print_json, server_command
+from shardctl.common.options import print_result, server_command
 
 
 @click.command("accept-loss")
@@ -30,7 +30,4 @@ def accept_loss(target: Target, as_json: bool, yes: bool) -> None:
                 "Replicas will lose the missing keys too. Continue?", abort=True, err=True
             )
         client.call("SHARDIS", "ACCEPT-LOSS")
-    if as_json:
-        print_json({"damaged": False})
-    else:
-        click.echo("Data loss accepted. The server is serving again.")
+    print_result(as_json, {"damaged": False}, "Data loss accepted. The server is serving again.")

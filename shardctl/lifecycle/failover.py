@@ -12,7 +12,7 @@ import click
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target, as_dict, config_of
 from shardctl.common.escaping import printable
-from shardctl.common.options import print_json, refuse, server_command
+from shardctl.common.options import print_result, refuse, server_command
 
 POLL_SECONDS: Final = 0.1
 
@@ -27,10 +27,8 @@ def failover(target: Target, as_json: bool, group: str) -> None:
     the sentinel monitors several. Returns when the replicas follow the new primary.
     """
     group, old, new = _switch(target, group)
-    if as_json:
-        print_json({"group": group, "old_primary": old, "primary": new})
-    else:
-        click.echo(printable(f"The primary of {group} is now {new} (was {old})."))
+    text = printable(f"The primary of {group} is now {new} (was {old}).")
+    print_result(as_json, {"group": group, "old_primary": old, "primary": new}, text)
 
 
 def move_primary_away(target: Target) -> None:

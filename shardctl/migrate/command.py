@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from shardctl.common.client import Target
-from shardctl.common.options import EXIT_NO, print_json, refuse, server_command
+from shardctl.common.options import parsed_by, print_json, refuse, server_command
 from shardctl.diagnosis.doctor import show_findings
 from shardctl.migrate import settings as migrate_settings
 from shardctl.migrate.address import parse_source
@@ -22,20 +22,13 @@ from shardctl.migrate.servers import MigrationError, Pacer, Server, Source
 from shardctl.migrate.topology import Topology, connected, discover
 
 
-def _parse_address(context: click.Context, parameter: click.Parameter, text: str) -> Target:
-    try:
-        return parse_source(text)
-    except ValueError as error:
-        raise click.BadParameter(str(error)) from None
-
-
 @click.command()
 @click.option(
     "--from",
     "source",
     metavar="HOST:PORT|URL",
     required=True,
-    callback=_parse_address,
+    callback=parsed_by(parse_source),
     help="The source, or any node of a cluster. URLs start with redis:// or rediss://.",
 )
 @click.option("--from-user", default="", help="ACL username on the source.")
@@ -178,10 +171,7 @@ def migrate(
         else:
             migration.run(topology, verify_keys, copy_config)
     except MigrationError as error:
-        if not as_json:
-            refuse(str(error))
-        print_json({**report.fields, "error": str(error), "exit_code": EXIT_NO})
-        click.get_current_context().exit(EXIT_NO)
+        refuse(str(error), as_json, **report.fields)
     if as_json:
         print_json(report.fields)
 

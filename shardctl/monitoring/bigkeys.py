@@ -12,7 +12,7 @@ import click
 from protocol.datatypes import DATA_TYPES
 from shardctl.common import render
 from shardctl.common.client import Client, Target, checked
-from shardctl.common.options import print_json, server_command
+from shardctl.common.options import count_option, print_json, server_command
 from shardctl.common.quantities import Duration
 from shardctl.common.status import take_keyspace
 
@@ -42,9 +42,7 @@ def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
 
 
 @click.command()
-@click.option(
-    "-n", "--count", default=20, show_default=True, type=click.IntRange(1), help="Keys to show."
-)
+@count_option(20, click.IntRange(1), "Keys to show.")
 @click.option("--match", "pattern", default="*", show_default=True, help="Key glob pattern.")
 @click.option(
     "--pause",

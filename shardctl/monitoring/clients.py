@@ -9,7 +9,7 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
-from shardctl.common.options import EXIT_NO, print_json, server_command
+from shardctl.common.options import EXIT_NO, count_option, print_json, server_command
 from shardctl.common.quantities import Duration
 from shardctl.common.status import parse_clients
 
@@ -40,9 +40,7 @@ def connected(client: Client) -> list[dict[str, Any]]:
 @click.option("--command", default="*", metavar="PATTERN", help="Filter by last command.")
 @click.option("--idle", default=0, type=Duration(whole=True), help="Minimum idle time in seconds.")
 @click.option("--sort", type=click.Choice(list(ORDERS)), help="Sort by this field, highest first.")
-@click.option(
-    "-n", "--count", default=0, type=click.IntRange(0), help="Clients to show; 0 for all."
-)
+@count_option(0, click.IntRange(0), "Clients to show; 0 for all.")
 @click.option("--kill", is_flag=True, help="Kill the listed connections (asks for confirmation).")
 @click.option("--yes", is_flag=True, help="Skip the confirmation for --kill.")
 @server_command

@@ -9,7 +9,7 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
-from shardctl.common.options import print_json, server_command
+from shardctl.common.options import count_option, print_json, server_command
 from shardctl.common.status import parse_fields, parse_info, with_prefix
 
 PERCENTILES: Final = "latency_percentiles_usec_"
@@ -42,14 +42,7 @@ def commands(client: Client) -> list[dict[str, Any]]:
 
 
 @click.command()
-@click.option(
-    "-n",
-    "--count",
-    default=15,
-    show_default=True,
-    type=click.IntRange(0),
-    help="Commands to show.",
-)
+@count_option(15, click.IntRange(0), "Commands to show.")
 @click.option(
     "--pings",
     default=100,

@@ -10,7 +10,7 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
-from shardctl.common.options import print_json, server_command
+from shardctl.common.options import count_option, print_json, server_command
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,14 +36,7 @@ def entries(client: Client, count: int) -> list[Entry]:
 
 
 @click.command()
-@click.option(
-    "-n",
-    "--count",
-    default=20,
-    show_default=True,
-    type=click.IntRange(min=-1),
-    help="Entries to show; -1 for all.",
-)
+@count_option(20, click.IntRange(min=-1), "Entries to show; -1 for all.")
 @click.option("--slowest", is_flag=True, help="Sort by duration instead of newest first.")
 @click.option("--reset", is_flag=True, help="Clear the slow log after reading it.")
 @server_command

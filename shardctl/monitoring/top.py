@@ -12,7 +12,7 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, ProtocolError, Target
-from shardctl.common.options import EXIT_NO, EXIT_UNREACHABLE, server_command
+from shardctl.common.options import EXIT_NO, EXIT_UNREACHABLE, count_option, server_command
 from shardctl.common.quantities import Duration
 from shardctl.common.status import Status, add_rates, busiest_commands, take_status
 from shardctl.monitoring.status import as_json_object
@@ -69,13 +69,7 @@ def looks(target: Target, interval_seconds: float) -> Generator[Look, None, None
     type=Duration(0.1),
     help="Refresh interval in seconds.",
 )
-@click.option(
-    "-n",
-    "--count",
-    default=0,
-    type=click.IntRange(min=0),
-    help="Exit after this many refreshes; 0 runs until Ctrl-C.",
-)
+@count_option(0, click.IntRange(min=0), "Exit after this many refreshes; 0 runs until Ctrl-C.")
 @server_command
 def top(target: Target, as_json: bool, interval_seconds: float, count: int) -> None:
     """Show a live view of processes and the busiest commands.

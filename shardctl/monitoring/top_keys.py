@@ -9,20 +9,13 @@ import click
 
 from shardctl.common import render
 from shardctl.common.client import Client, Target, as_dict
-from shardctl.common.options import print_json, server_command
+from shardctl.common.options import count_option, print_json, server_command
 from shardctl.common.quantities import Duration
 
 SAMPLED_SECONDS: Final = 2
 """Rates from a shorter sampling period are unreliable."""
 POLL_SECONDS: Final = 0.25
-COUNT = click.option(
-    "-n",
-    "--count",
-    default=10,
-    show_default=True,
-    type=click.IntRange(1, 20),
-    help="Keys to show.",
-)
+COUNT = count_option(10, click.IntRange(1, 20), "Keys to show.")
 WAIT = click.option(
     "--wait",
     default=10.0,

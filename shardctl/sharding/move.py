@@ -17,7 +17,7 @@ from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS
-from shardctl.common.options import EXIT_NO, Command, print_json, server_command
+from shardctl.common.options import EXIT_NO, Command, print_json, print_result, server_command
 
 LOOK_SECONDS: Final = 0.1
 RANGE: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?", re.ASCII)
@@ -113,10 +113,8 @@ def moves(target: Target, as_json: bool, number: int | None) -> None:
     with Client(target) as client:
         if number is not None:
             cancelled = bool(call_admin(client, "CANCEL-MOVE", str(number)))
-            if as_json:
-                print_json({"id": number, "cancelled": cancelled})
-            else:
-                click.echo(f"move {number} " + ("cancelled" if cancelled else "is not in progress"))
+            text = f"move {number} " + ("cancelled" if cancelled else "is not in progress")
+            print_result(as_json, {"id": number, "cancelled": cancelled}, text)
             click.get_current_context().exit(0 if cancelled else EXIT_NO)
         found = jobs(client)
     if as_json:
@@ -202,11 +200,11 @@ def show_progress(updates: Iterator[list[Job]], *, quiet: bool) -> list[Job]:
         found: list[Job] = []
         for found in updates:
             for job in found:
-                name = _destination(job)
-                bar = bars.setdefault(job["id"], None)
-                if bar is None:
-                    bar = bars[job["id"]] = progress.add_task(name, total=job["slots"], figures="")
-                progress.update(bar, completed=job["slots_moved"], figures=_figures(job))
+                if (number := job["id"]) not in bars:
+                    bars[number] = progress.add_task(
+                        _destination(job), total=job["slots"], figures=""
+                    )
+                progress.update(bars[number], completed=job["slots_moved"], figures=_figures(job))
         return found
 
 

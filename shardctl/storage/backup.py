@@ -16,7 +16,7 @@ from shardctl.archive.stores import open_store
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.local_path import LocalPath, Location
-from shardctl.common.options import print_json, refuse, server_command
+from shardctl.common.options import print_result, refuse, server_command
 from shardctl.common.quantities import BYTES, SECONDS, TIME
 from shardctl.storage.remote import failing_as, local_backup, scratch_directory, upload_backup
 from shardctl.storage.running import require_stopped, warn_if_member
@@ -114,10 +114,8 @@ def backup(
             size = _back_up(destination, target)
         else:
             size = _back_up_to_s3(destination, target)
-        if as_json:
-            print_json({"directory": str(destination), "bytes": size})
-        else:
-            click.echo(f"{destination}: {size} bytes, verified")
+        text = f"{destination}: {size} bytes, verified"
+        print_result(as_json, {"directory": str(destination), "bytes": size}, text)
 
 
 def _back_up_to_s3(url: str, target: Target) -> int:
@@ -132,7 +130,6 @@ def _back_up_to_s3(url: str, target: Target) -> int:
 
 
 def _back_up(directory: Path, target: Target) -> int:
-    from persistence.aof.backup import BackupError
 
     if directory.exists() and any(directory.iterdir()):
         refuse(f"{directory} is not empty.")
@@ -145,12 +142,10 @@ def _back_up(directory: Path, target: Target) -> int:
                 raise
             raise ServerError(f"{error}. Without an AOF, use `shardctl export FILE`.") from None
     try:
-        size = _copy_out(made, directory, second)
-    except (BackupError, OSError) as error:
-        refuse(f"Backup failed: {error}")
+        with failing_as("Backup"):
+            return _copy_out(made, directory, second)
     finally:
         shutil.rmtree(made, ignore_errors=True)
-    return size
 
 
 def _copy_out(links: Path, directory: Path, second: int) -> int:

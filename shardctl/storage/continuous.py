@@ -30,7 +30,7 @@ from shardctl.archive.stores import (
     open_store,
 )
 from shardctl.common.client import Target
-from shardctl.common.options import print_json, refuse
+from shardctl.common.options import print_json, print_result, refuse
 from shardctl.storage.remote import local_backup, scratch_directory
 
 
@@ -59,10 +59,8 @@ def forget(destination: Path | str, second: int, as_json: bool) -> None:
         raise ArchiveError(f"{format_time(second)} is in the future")
     with scratch_directory() as scratch:
         put_text(store, f"{FORGET}{second * 1000}", "", scratch)
-    if as_json:
-        print_json({"forget_before": second})
-    else:
-        click.echo(f"Retention may now delete histories that ended before {format_time(second)}.")
+    text = f"Retention may now delete histories that ended before {format_time(second)}."
+    print_result(as_json, {"forget_before": second}, text)
 
 
 def list_times(source: Path | str, as_json: bool) -> None:
@@ -97,10 +95,7 @@ def verify_backup(source: Path | str, second: int | None, as_json: bool) -> None
     else:
         keys = _load_plain(source)
         summary = f"{keys:,} keys."
-    if as_json:
-        print_json({"verified": True, "keys": keys})
-    else:
-        click.echo(f"Verified: loaded {summary}")
+    print_result(as_json, {"verified": True, "keys": keys}, f"Verified: loaded {summary}")
 
 
 def _problems(archive: Archive) -> list[str]:

@@ -18,7 +18,13 @@ from shardctl.common.client import Client, Target, config_of
 from shardctl.common.escaping import printable
 from shardctl.common.left_out import LeftOut
 from shardctl.common.local_path import LocalPath, Location
-from shardctl.common.options import print_json, refuse, server_command
+from shardctl.common.options import (
+    DBFILENAME,
+    parsed_by,
+    print_result,
+    refuse,
+    server_command,
+)
 from shardctl.common.saving import save_snapshot
 from shardctl.storage.export_formats import MODULES, Format, parse_format
 from shardctl.storage.remote import download, failing_as, locate, scratch_directory
@@ -100,13 +106,6 @@ def _is_current(data: Path, dbfilename: str) -> bool:
     return manifest is None or standing(data, dbfilename, manifest) is Standing.CURRENT
 
 
-def _parse_format(context: click.Context, option: click.Parameter, text: str) -> Format | None:
-    try:
-        return parse_format(text) if text else None
-    except ValueError as error:
-        raise click.BadParameter(str(error)) from None
-
-
 @click.command("export")
 @click.argument("target_path", metavar="DIR|FILE", type=Location())
 @click.option(
@@ -114,16 +113,14 @@ def _parse_format(context: click.Context, option: click.Parameter, text: str) ->
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Export from this data directory of a stopped server.",
 )
-@click.option(
-    "--dbfilename", default=FILE, show_default=True, help="The server's dbfilename (with --data)."
-)
+@DBFILENAME
 @click.option("--force", is_flag=True, help="Overwrite FILE even if it is not an RDB file.")
 @click.option(
     "--for",
     "wanted",
     metavar="SERVER",
     default="",
-    callback=_parse_format,
+    callback=parsed_by(lambda text: parse_format(text) if text else None),
     help="Write the format of this server, such as redis-7.0, redis-7.2, valkey-8 or valkey-9.",
 )
 @click.option(
@@ -210,11 +207,9 @@ def export(
             store.put(name, path)
     if written.warning:
         click.echo(f"Warning: {written.warning}", err=True)
-    if as_json:
-        details = {"rdb_version": written.version, "dropped_field_ttls": written.dropped_ttls}
-        print_json({"file": shown, "bytes": written.size, **details})
-    else:
-        click.echo(f"{shown}: {written.size} bytes")
+    details = {"rdb_version": written.version, "dropped_field_ttls": written.dropped_ttls}
+    result = {"file": shown, "bytes": written.size, **details}
+    print_result(as_json, result, f"{shown}: {written.size} bytes")
 
 
 @click.command("import")

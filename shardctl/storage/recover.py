@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from shardctl.common.options import print_json, refuse
+from shardctl.common.options import print_result, refuse
 from shardctl.storage.running import stopped
 
 if TYPE_CHECKING:
@@ -69,10 +69,7 @@ def recover(directory: Path, rewind: bool, keep_all: bool, as_json: bool) -> Non
                 report["saved_in"] = str(chosen.apply(directory))
     except (BackupError, LayoutError, LogError, OSError) as error:
         refuse(f"Recovery failed: {error}")
-    if as_json:
-        print_json(report)
-    else:
-        click.echo("\n".join(_lines(directory, report)))
+    print_result(as_json, report, "\n".join(_lines(directory, report)))
 
 
 def _effects(choice: Choice) -> list[str]:
