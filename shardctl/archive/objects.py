@@ -6,7 +6,6 @@ server's clock, in Unix milliseconds.
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import re
@@ -20,7 +19,7 @@ from typing import IO, Final, NamedTuple
 import xxhash
 import zstandard
 
-from shardctl.archive.stores import CHUNK_BYTES, PARTIAL, CorruptError, Store
+from shardctl.archive.stores import CHUNK_BYTES, CorruptError, Store, scratch_file
 
 ID: Final = "([0-9a-f]{40})"
 ENDING: Final = r"-[0-9a-f]{16}\.zst"
@@ -199,26 +198,16 @@ def compress(stem: str, chunks: Iterable[bytes], write: Callable[[bytes], object
 
 def upload(store: Store, stem: str, chunks: Iterable[bytes], scratch: Path) -> str:
     """Compress and store an object, and return its name. Raises StoreError, OSError."""
-    with _scratch_file(scratch) as path:
+    with scratch_file(scratch) as path:
         store.put(name := pack(stem, chunks, path), path)
     return name
 
 
 def put_text(store: Store, name: str, text: str, scratch: Path) -> None:
     """Upload a text as an object. Raises StoreError, OSError."""
-    with _scratch_file(scratch) as path:
+    with scratch_file(scratch) as path:
         path.write_bytes(os.fsencode(text))
         store.put(name, path)
-
-
-@contextlib.contextmanager
-def _scratch_file(directory: Path) -> Iterator[Path]:
-    """Yield a temporary path. tempfile would pass its mode 0600 on to the stored object."""
-    path = directory / f"{PARTIAL}{os.urandom(8).hex()}"
-    try:
-        yield path
-    finally:
-        path.unlink(missing_ok=True)
 
 
 def verify(store: Store, name: str, copy: IO[bytes] | None = None) -> None:

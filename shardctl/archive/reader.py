@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import cached_property
 
 from shardctl.archive import index
 from shardctl.archive.catalog import Catalog
@@ -60,12 +59,6 @@ class Archive:
         if not self.outline or (latest := self.catalog.latest) is None:
             raise ArchiveError(f"{store} has no continuous backup, or it covers no time yet")
         self.latest = latest  # `outline` is in clock order, which may differ
-
-    @cached_property
-    def marks(self) -> list[Mark]:
-        """Return all recorded positions (marks) in clock order. Downloads every merged segment."""
-        found = in_parallel(self.marks_of, self.segments)
-        return sorted(mark for marks in found for mark in marks)
 
     def marks_of(self, segment: Segment) -> list[Mark]:
         marks = list(segment.marks)

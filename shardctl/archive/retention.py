@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from sortedcontainers import SortedList
@@ -90,7 +90,8 @@ class _Plan:
             return
         segments = [one for one in entries if isinstance(one, Segment)]
         recent = _window(catalog, segments, now, seconds)
-        first = _first_with_base(catalog, [tip, *(x for one in recent for x in one.marks)])
+        window = sorted([tip, *(x for one in recent for x in one.marks)], key=stream_order)
+        first = _first_of_each(window, lambda mark: catalog.bases(mark.replid, mark.offset))
         marks = [mark for one in segments for mark in one.marks]
         snapshots = [Mark(one.time_ms, one.replid, one.offset) for one in catalog.snapshots]
         restorable = _last_of_each(marks, catalog.covers)
@@ -159,22 +160,17 @@ def _window(catalog: Catalog, segments: list[Segment], now: Mark, seconds: float
     return recent
 
 
-def _first_with_base(catalog: Catalog, marks: list[Mark]) -> list[Mark]:
-    """Return, for each replication ID, the first of `marks` that has a snapshot before it."""
+def _first_of_each(marks: Iterable[Mark], is_wanted: Callable[[Mark], object]) -> list[Mark]:
+    """Return, for each replication ID, the first of `marks` that `is_wanted` accepts."""
     first: dict[str, Mark] = {}
-    for mark in sorted(marks, key=stream_order):
-        if mark.replid not in first and catalog.bases(mark.replid, mark.offset):
+    for mark in marks:
+        if mark.replid not in first and is_wanted(mark):
             first[mark.replid] = mark
     return list(first.values())
 
 
 def _last_of_each(marks: list[Mark], is_wanted: Callable[[Mark], bool]) -> list[Mark]:
-    """Return, for each replication ID, the last of `marks` that `is_wanted` accepts."""
-    last: dict[str, Mark] = {}
-    for mark in sorted(marks, key=stream_order, reverse=True):
-        if mark.replid not in last and is_wanted(mark):
-            last[mark.replid] = mark
-    return list(last.values())
+    return _first_of_each(sorted(marks, key=stream_order, reverse=True), is_wanted)
 
 
 def _continued(catalog: Catalog, marks: list[Mark]) -> dict[str, int]:

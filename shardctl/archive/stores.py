@@ -102,6 +102,16 @@ def _resuming(read_from: Callable[[int], Iterator[bytes]]) -> Generator[bytes, N
             failures += 1
 
 
+@contextlib.contextmanager
+def scratch_file(directory: Path) -> Iterator[Path]:
+    """Yield a temporary path. tempfile would pass its mode 0600 on to the stored object."""
+    path = directory / f"{PARTIAL}{os.urandom(8).hex()}"
+    try:
+        yield path
+    finally:
+        path.unlink(missing_ok=True)
+
+
 def _equals(chunks: Iterable[bytes], path: Path) -> bool:
     with path.open("rb") as file:
         return all(chunk == file.read(len(chunk)) for chunk in chunks) and not file.read(1)
@@ -149,16 +159,13 @@ class DirectoryStore:
             if "/" in name and not (folder := (self.path / name).parent).exists():
                 folder.mkdir(exist_ok=True)
                 sync_directory(self.path)
-            partial = self.path / f"{PARTIAL}{os.urandom(8).hex()}"
-            try:
+            with scratch_file(self.path) as partial:
                 partial.touch(file.stat().st_mode & 0o666)  # many network shares refuse chmod
                 shutil.copyfile(file, partial)
                 sync_file(partial)
                 if not _equals(self.read(partial.name), file):
                     raise StoreError(f"{self}/{name}: {ALTERED}")
                 put_in_place(partial, self.path / name)
-            finally:
-                partial.unlink(missing_ok=True)
             return self._stamp(name)
 
     def delete(self, name: str) -> None:

@@ -21,7 +21,6 @@ class Statistics:
     """The server's load according to INFO, without MONITOR. None or 0 means unknown."""
 
     cpu_share: float | None = None  # of the main thread's core
-    commands_per_second: float = 0.0
     reply_bytes: float = 0.0  # on average
     keys: int = 0
     data_bytes: int = 0
@@ -52,7 +51,6 @@ class Monitor(Client):
         sent = max((growth("total_net_output_bytes") or 0) - own_bytes - replicated, 0)
         return Statistics(
             None if cpu is None else min(cpu / seconds, 1),
-            commands / seconds,
             sent / max(commands, 1),
             sum(one.get("keys", 0) for one in parse_keyspace(after).values()),
             int(after.get("used_memory", 0)),

@@ -121,7 +121,7 @@ class Profile:
         self._clients: dict[str, Client] = {}
         self._last: Line | None = None
         self._script: Draft | None = None  # the request that "lua" lines belong to
-        self.commands = self.scripts = self.round_trips = self.publishes = self.large = 0
+        self.commands = self.round_trips = self.publishes = self.large = 0
         self.seconds = 0.0
         self.unsupported: Counter[str] = Counter()
 
@@ -145,7 +145,6 @@ class Profile:
         else:
             draft = self._request(line, command)
             is_script = command is not None and _is_script(command)
-            self.scripts += is_script
             self._script = draft if is_script else None
         if draft is not None and command is not None:
             draft.add(command, line)

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from crcmod.predefined import mkPredefinedCrcFun
-from sortedcontainers import SortedDict
 
 from protocol.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
 from shardctl.common.client import ProtocolError
@@ -33,18 +32,6 @@ def groups_in(info: Mapping[str, str]) -> KeyGroups:
         raise ProtocolError(f"INFO has invalid key groups: {error}") from None
 
 
-class Owners:
-    """Maps slots to shards, given non-overlapping ranges in any order."""
-
-    def __init__(self, ranges: Iterable[Mapping[str, int]]) -> None:
-        self._by_last: SortedDict = SortedDict(
-            {one["last"]: (one["first"], one["shard"]) for one in ranges}
-        )
-
-    def of(self, slot: int) -> int | None:
-        """The shard that owns a slot, or None. O(log ranges)."""
-        at = self._by_last.bisect_left(slot)
-        if at == len(self._by_last):
-            return None
-        first, shard = self._by_last.peekitem(at)[1]
-        return shard if first <= slot else None
+def slot_owners(ranges: Iterable[Mapping[str, int]]) -> dict[int, int]:
+    """Map each assigned slot to its shard, given non-overlapping ranges in any order."""
+    return {slot: one["shard"] for one in ranges for slot in range(one["first"], one["last"] + 1)}

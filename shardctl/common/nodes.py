@@ -149,6 +149,4 @@ def table(cluster: ClusterStatus) -> Any:
         for node in cluster.nodes
     ]
     made = render.table(("node", "id", "role", "health", "slots >", "notes"), rows)
-    for row, node in zip(made.rows, cluster.nodes, strict=True):
-        row.style = None if node.health == "online" else "red"
-    return made
+    return render.mark_unhealthy(made, [node.health == "online" for node in cluster.nodes])

@@ -23,9 +23,8 @@ PIPE_COLUMNS: Final = 160
 PAGE_COLUMNS: Final = 100
 COMMAND_CHARACTERS_MAX: Final = 200
 COLUMNS: Final = (
-    *(("process", "left"), ("state", "left"), ("pid", "right"), ("cpu %", "right")),
-    *(("ops/s", "right"), ("memory", "right"), ("rss", "right"), ("keys", "right")),
-    *(("slots", "right"), ("conns", "right"), ("restarts", "right")),
+    *("process", "state", "pid >", "cpu % >", "ops/s >", "memory >", "rss >", "keys >"),
+    *("slots >", "conns >", "restarts >"),
 )
 
 
@@ -98,17 +97,19 @@ def cells(process: Process) -> list[str]:
 
 
 def process_table(status: Status) -> Table:
-    from rich.table import Table
-
-    table = Table(box=None, pad_edge=False, header_style="bold", padding=(0, 1, 0, 0))
-    for name, justify in COLUMNS:
-        table.add_column(name, justify=justify, no_wrap=True)  # type: ignore[arg-type]
-    for process in status.processes:
-        table.add_row(*cells(process), style=None if process["state"] in FINE else "red")
-    return table
+    made = table(COLUMNS, map(cells, status.processes), wraps=False)
+    made.padding = (0, 1, 0, 0)
+    return mark_unhealthy(made, [process["state"] in FINE for process in status.processes])
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> Table:
+def mark_unhealthy(made: Table, is_healthy: Sequence[bool]) -> Table:
+    """Colour the table's unhealthy rows red, and return it."""
+    for row, is_fine in zip(made.rows, is_healthy, strict=True):
+        row.style = None if is_fine else "red"
+    return made
+
+
+def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, wraps: bool = True) -> Table:
     """Build a table. A heading that ends in " >" is right-aligned; only the last column wraps."""
     from rich.table import Table
     from rich.text import Text
@@ -116,7 +117,8 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> Table:
     made = Table(box=None, pad_edge=False, header_style="bold")
     for name in columns:
         justify: Any = "right" if name.endswith(" >") else "left"
-        made.add_column(name.removesuffix(" >"), justify=justify, no_wrap=name != columns[-1])
+        no_wrap = not wraps or name != columns[-1]
+        made.add_column(name.removesuffix(" >"), justify=justify, no_wrap=no_wrap)
     for row in rows:
         made.add_row(*(Text(printable(str(cell))) for cell in row))  # Text disables rich's markup
     return made
@@ -154,26 +156,13 @@ def command_table(commands: Sequence[dict[str, Any]]) -> Table:
 
 
 def slot_table(status: Status) -> Table:
-    from rich.table import Table
-
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    table.add_column("slots", no_wrap=True)
-    for name in ("count", "share", "shard", "pid"):
-        table.add_column(name, justify="right", no_wrap=True)
-    table.add_column("state", no_wrap=True)
+    rows = []
     for one in status.slots:
-        shard = status.shards[one["shard"]]
-        count = one["last"] - one["first"] + 1
-        table.add_row(
-            f"{one['first']}-{one['last']}",
-            number(count),
-            f"{count * 100 / SLOTS:.1f}%",
-            str(one["shard"]),
-            str(shard["pid"]),
-            shard["state"],
-            style=None if shard["state"] in FINE else "red",
-        )
-    return table
+        shard, count = status.shards[one["shard"]], one["last"] - one["first"] + 1
+        span, share = f"{one['first']}-{one['last']}", f"{count * 100 / SLOTS:.1f}%"
+        rows.append((span, number(count), share, one["shard"], shard["pid"], shard["state"]))
+    made = table(("slots", "count >", "share >", "shard >", "pid >", "state"), rows, wraps=False)
+    return mark_unhealthy(made, [state in FINE for *_, state in rows])
 
 
 def sync_progress(link: Link) -> str:

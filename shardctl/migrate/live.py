@@ -21,7 +21,6 @@ from shardctl.migrate.sync import (
     LINK_SETTINGS,
     POLL_SECONDS,
     RELAY_USER,
-    DirectLink,
     Link,
     change_settings,
     sync,
@@ -93,7 +92,7 @@ class LiveMigration:
     def _sync_directly(self) -> Link:
         with self._servers() as ((source,), target), self.report.progress_bar() as progress:
             sync(source, target, progress)
-        return DirectLink()
+        return Link()
 
     def _finish(self, link: Link) -> None:
         self.report.reached("synced", f"Synced. {self.target} is a replica of {self.name}.")

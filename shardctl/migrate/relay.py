@@ -35,7 +35,7 @@ from shardctl.migrate.feed import Feed
 from shardctl.migrate.functions import replacing_libraries
 from shardctl.migrate.key_types import module_commands
 from shardctl.migrate.servers import MigrationError, Progress, Server, SourceChanged
-from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, catch_up
+from shardctl.migrate.sync import CATCH_UP_POLL_SECONDS, POLL_SECONDS, RELAY_USER, Link, catch_up
 from shardctl.migrate.topology import Topology
 
 PING_SECONDS: Final = 1.0
@@ -76,7 +76,7 @@ def _spool_full() -> MigrationError:
     return MigrationError(f"The target did not catch up within {human(SPOOL_BYTES_MAX)} of writes.")
 
 
-class Relay:
+class Relay(Link):
     """Acts as the target's primary, and sends it the merged data of the source's primaries.
 
     It serves one full sync, and only to a client that knows its random password.
@@ -149,7 +149,7 @@ class Relay:
         self._topology.require_unchanged()
         for words in replacing_libraries(sources):
             self._stream.append(encode([word.encode(errors="surrogateescape") for word in words]))
-        return max(self.catch_up(source, target) for source in sources)
+        return super().finish(sources, target)
 
     def left_out(self, source: Server) -> list[str] | None:
         """Return the names of the keys of `source` that may have been skipped as unsupported.

@@ -30,20 +30,22 @@ class Primary(Protocol):
     def replication(self) -> Replication: ...
 
 
-class Link(Protocol):
-    """How the source's writes reach the target: by direct replication, or through a relay."""
+class Link:
+    """How the source's writes reach the target: by direct replication, unless it is a Relay."""
 
     def catch_up(self, source: Server, target: Server) -> int:
         """Wait until the target has applied all writes so far of the primary `source`.
 
         Return the replication offset that the target has reached.
         """
+        return catch_up(source, target)
 
     def finish(self, sources: Sequence[Server], target: Server) -> int:
         """Deliver the source's remaining writes, and return the target's replication offset.
 
         The source must already be rejecting writes.
         """
+        return max(self.catch_up(source, target) for source in sources)
 
     def left_out(self, source: Server) -> list[str] | None:
         """Return the names of the keys of `source` that may have been skipped as unsupported.
@@ -51,18 +53,7 @@ class Link(Protocol):
         Every skipped key is listed, but other keys may be too. Return None if this link skips no
         keys.
         """
-
-
-class DirectLink:
-    def left_out(self, source: Server) -> list[str] | None:
         return None
-
-    def catch_up(self, source: Server, target: Server) -> int:
-        return catch_up(source, target)
-
-    def finish(self, sources: Sequence[Server], target: Server) -> int:
-        (source,) = sources
-        return catch_up(source, target)
 
 
 def follows(target: Server, source: Server) -> bool:

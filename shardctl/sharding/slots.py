@@ -7,7 +7,7 @@ import click
 from shardctl.common import render
 from shardctl.common.client import Client, Target
 from shardctl.common.escaping import printable
-from shardctl.common.key_slots import SLOTS, Owners, groups_in, key_slot
+from shardctl.common.key_slots import SLOTS, groups_in, key_slot, slot_owners
 from shardctl.common.options import EXIT_NO, print_json, server_command
 from shardctl.common.status import SERVING, parse_info, status_from
 
@@ -26,13 +26,13 @@ def slots(target: Target, as_json: bool, keys: tuple[str, ...]) -> None:
     if keys:
         groups = groups_in(parse_info(text))
         found = [(key, key_slot(key.encode("utf-8", "surrogateescape"), groups)) for key in keys]
-        shards = Owners(status.slots)
-        owners = [{"key": key, "slot": slot, "shard": shards.of(slot)} for key, slot in found]
+        shards = slot_owners(status.slots)
+        owners = [{"key": key, "slot": slot, "shard": shards.get(slot)} for key, slot in found]
         if as_json:
             print_json(owners)
         else:
             for key, slot in found:
-                click.echo(f"{printable(key)}  slot {slot}  shard {shards.of(slot)}")
+                click.echo(f"{printable(key)}  slot {slot}  shard {shards.get(slot)}")
         concerned = {one["shard"] for one in owners}
     else:
         if as_json:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from protocol.words import text_of
 from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.escaping import printable
 from shardctl.common.local_path import Location
@@ -319,17 +320,16 @@ def _definitions(
     `indexes` and `functions` select which to restore. `overwrite` replaces existing libraries.
     """
     from persistence.rdb.definitions import libraries_in, search_commands
-    from shardctl.undo.plan import as_text
     from shards.modules.definitions import current_definitions
 
     definitions = current_definitions(dataset.context)
     if indexes and (commands := search_commands(definitions)):
         existing = client.call("FT._LIST")
-        for words in ([*map(as_text, command)] for command in commands):
+        for words in ([*map(text_of, command)] for command in commands):
             is_note = words[0] == "FT._RESTOREIFNX"
             if not is_note and (words[0] != "FT.CREATE" or words[1] not in existing):
                 yield " ".join(words[:2]), words
-    for code in map(as_text, libraries_in(definitions) if functions else ()):
+    for code in map(text_of, libraries_in(definitions) if functions else ()):
         words = ["FUNCTION", "LOAD", *(["REPLACE"] if overwrite else [])]
         yield " ".join([*words, code.splitlines()[0]]), [*words, code]
 

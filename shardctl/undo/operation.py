@@ -9,12 +9,13 @@ from typing import Final
 
 import click
 
+from protocol.words import text_of
 from shardctl.common.client import CLIENT_ERRORS, Client, ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.render import human
 from shardctl.undo import staging
 from shardctl.undo.memory import MARGIN, read_room
-from shardctl.undo.plan import Policy, Transfer, UndoError, as_text, compare, read_counters
+from shardctl.undo.plan import Policy, Transfer, UndoError, compare, read_counters
 from shardctl.undo.renumbering import Renumbering
 from shardctl.undo.values import Values
 from shardctl.undo.writer import Writer
@@ -62,7 +63,7 @@ class Operation:
 
     @property
     def conflicts(self) -> list[tuple[int, str]]:
-        return [(one.target, as_text(key)) for one in self.transfers for key in one.conflicts]
+        return [(one.target, text_of(key)) for one in self.transfers for key in one.conflicts]
 
     def plan(self, client: Client, *, advance_counters: bool = False) -> None:
         policy = self._policy
@@ -76,7 +77,7 @@ class Operation:
             compare(client, one, policy)
         known = {each.counter for one in self.transfers for each in one.renumberings}
         for counter in set(policy.counters) - known:
-            raise UndoError(f"the backup has no counter {as_text(counter)!r} such as 'jobs:id'")
+            raise UndoError(f"the backup has no counter {text_of(counter)!r} such as 'jobs:id'")
         wanted = [one for one in self.transfers if one.keys]
         spare = staging.spare_databases(client, self._reserved)
         self._pairs = list(zip(spare, wanted, strict=False))
@@ -110,14 +111,14 @@ class Operation:
             yield GRADUAL.format(self._why_unstaged or BUSY)
         for each in (each for one in self.transfers for each in one.renumberings if each.last):
             yield (
-                f"The backup's IDs 1 to {each.last} of {as_text(each.counter)!r} get new numbers, "
-                f"also in: {', '.join(sorted(map(as_text, each.collections))) or 'no collection'}"
+                f"The backup's IDs 1 to {each.last} of {text_of(each.counter)!r} get new numbers, "
+                f"also in: {', '.join(sorted(map(text_of, each.collections))) or 'no collection'}"
             )
         if conflicts:
             yield f"Keys that exist with another value: {len(conflicts):,}"
             yield from name_keys(conflicts)
         fate = {"keep": "kept", "overwrite": "REPLACED", "merge": "merged if possible"}[policy.mode]
-        aside = f", and the backup's values get the prefix {as_text(policy.prefix)!r}"
+        aside = f", and the backup's values get the prefix {text_of(policy.prefix)!r}"
         yield f"Keys that exist will be {fate}{aside if policy.prefix else ''}."
         if conflicts and policy.mode == "merge":
             yield "Of two integers the larger stays, even if it is the backup's."
@@ -125,7 +126,7 @@ class Operation:
             yield "To lose neither value, use --merge, --rename-conflicts or --into-db instead."
         for counter in self._restarted_counters() if after_flush else ():
             yield (
-                f"Warning: {as_text(counter)!r} looks like an ID counter that has started again, "
+                f"Warning: {text_of(counter)!r} looks like an ID counter that has started again, "
                 "so old and new keys may share IDs. Use --merge with --renumber, or --into-db."
             )
 
@@ -145,7 +146,7 @@ class Operation:
             result.kept += one.equal + len(one.kept)
             result.expired += one.expired
             result.renamed += len(one.renamed)
-            result.conflicts += ((one.target, as_text(key)) for key in one.kept)
+            result.conflicts += ((one.target, text_of(key)) for key in one.kept)
         if self._why_unstaged:
             self._write_in_place(Writer(client), result)
         elif self._pairs:
@@ -204,11 +205,11 @@ class Operation:
             for name, error in writer.write(one.target, keys).items():
                 if str(error).startswith("BUSYKEY"):
                     result.restored, result.kept = result.restored - 1, result.kept + 1
-                    result.conflicts.append((one.target, as_text(name)))
+                    result.conflicts.append((one.target, text_of(name)))
                 else:
                     _reject(result, one, name, error)
 
 
 def _reject(result: Result, transfer: Transfer, name: bytes, error: ServerError) -> None:
     result.restored -= 1
-    result.reject(f"key {as_text(name)!r} in database {transfer.target}", error)
+    result.reject(f"key {text_of(name)!r} in database {transfer.target}", error)

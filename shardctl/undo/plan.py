@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from protocol.glob import match
+from protocol.words import bytes_of, text_of
 from shardctl.common.client import Client, ServerError, checked
 from shardctl.undo.renumbering import COUNT, Renumbering, counter_value
 from shardctl.undo.values import SPLIT_BYTES, Command, Values
@@ -71,14 +72,6 @@ class Transfer:
         return self.values.size(key) + KEY_OVERHEAD_BYTES
 
 
-def as_bytes(text: str) -> bytes:
-    return text.encode(errors="surrogateescape")
-
-
-def as_text(data: bytes) -> str:
-    return data.decode(errors="surrogateescape")
-
-
 def batched(keys: Iterable[bytes], count: int = BATCH_KEYS_MAX) -> Iterator[list[bytes]]:
     rest = iter(keys)
     while batch := list(itertools.islice(rest, count)):
@@ -88,7 +81,7 @@ def batched(keys: Iterable[bytes], count: int = BATCH_KEYS_MAX) -> Iterator[list
 def scan(client: Client) -> Iterator[list[bytes]]:
     """Yield the keys of the selected database in batches, using SCAN."""
     for _, names in client.scan_pages("COUNT", str(BATCH_KEYS_MAX)):
-        yield list(map(as_bytes, names))
+        yield list(map(bytes_of, names))
 
 
 def read_counters(
@@ -105,8 +98,8 @@ def read_counters(
         if (count := counter_value(values, counter)) is None:
             continue
         issued = client.call("GET", counter) or "0"
-        if not COUNT.fullmatch(as_bytes(issued)):
-            raise UndoError(f"{as_text(counter)!r} is not a counter on the server")
+        if not COUNT.fullmatch(bytes_of(issued)):
+            raise UndoError(f"{text_of(counter)!r} is not a counter on the server")
         if advance:
             issued = client.call("INCRBY", counter, str(count)) - count
         found.append(Renumbering(values, counter, int(issued)))
@@ -170,12 +163,12 @@ def _counters(client: Client, transfer: Transfer) -> list[bytes]:
     return [
         key
         for key, reply in zip(keys, replies, strict=True)
-        if isinstance(reply, str) and COUNT.fullmatch(as_bytes(reply))
+        if isinstance(reply, str) and COUNT.fullmatch(bytes_of(reply))
     ]
 
 
 def _taken(name: bytes) -> UndoError:
-    return UndoError(f"the name {as_text(name)!r} is taken. Choose another prefix")
+    return UndoError(f"the name {text_of(name)!r} is taken. Choose another prefix")
 
 
 def _existing(
@@ -212,7 +205,7 @@ def _existing(
                             policy.mode != "overwrite"
                             or max(deadline, 0) == values.deadline_ms(key)
                         )
-                        and values.equals(key, as_bytes(payload))
+                        and values.equals(key, bytes_of(payload))
                     )
                     yield key, size, is_equal
 

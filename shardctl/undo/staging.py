@@ -24,9 +24,10 @@ from collections.abc import Iterable, Iterator
 from importlib import resources
 from typing import Any, Final, NamedTuple, NoReturn
 
+from protocol.words import bytes_of
 from shardctl.common.client import Client, ServerError
 from shardctl.common.status import parse_clients, parse_info, take_keyspace
-from shardctl.undo.plan import Policy, Transfer, UndoError, as_bytes, batched, scan
+from shardctl.undo.plan import Policy, Transfer, UndoError, batched, scan
 from shardctl.undo.values import Values
 
 MARKER: Final = "shardctl:undo:staging"
@@ -101,7 +102,7 @@ def read_fingerprints(client: Client, database: int) -> set[bytes]:
     """Return the fingerprints of the key names that an interrupted undo was staging."""
     client.call("SELECT", str(database))
     chunks = (client.call("HGET", MARKER, f"keys:{at}") for at in itertools.count())
-    found = map(as_bytes, itertools.takewhile(bool, chunks))
+    found = map(bytes_of, itertools.takewhile(bool, chunks))
     return {one for chunk in found for one in _split_fingerprints(chunk)}
 
 
@@ -298,5 +299,5 @@ class Staging:
             "bytes": MERGED_BYTES_MAX,
             **extra,
         }
-        words = as_bytes(json.dumps(job)), self._policy.prefix, *names
+        words = bytes_of(json.dumps(job)), self._policy.prefix, *names
         return self._client.call_patiently("EVAL", SCRIPT, "0", *words)

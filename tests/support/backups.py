@@ -68,10 +68,15 @@ def covered_second(destination):
         with contextlib.suppress(ArchiveError):
             archive = Archive(store)
             # Skip the first new time mark: its replication offset may predate this call.
-            marks = [mark for mark in archive.marks if mark.time_ms > since_ms][1:]
+            marks = [mark for mark in all_marks(archive) if mark.time_ms > since_ms][1:]
             if marks and not archive.problem(marks[-1]):
                 return marks[-1].second
 
     found = until(second)
     until(lambda: time.time() > found + 0.002)
     return found
+
+
+def all_marks(archive):
+    """All recorded positions in clock order. Downloads every merged segment."""
+    return sorted(mark for segment in archive.segments for mark in archive.marks_of(segment))

@@ -31,7 +31,7 @@ from shardctl.archive.segmenter import Segmenter
 from shardctl.archive.stores import ArchiveError, DirectoryStore
 from shardctl.archive.upload_queue import SpoolFull, UploadQueue
 from shardctl.storage.undo import _catch_up
-from tests.support.backups import following, run
+from tests.support.backups import all_marks, following, run
 from tests.support.patience import until
 from tests.support.servers import free_port
 from tests.support.soak import scaled
@@ -73,21 +73,23 @@ def test_every_mark_restores_its_history_through_failovers_kills_and_retention(t
             pending.append(Mark(now, replid, len(history)))
             segmenter.feed(history[segmenter.offset :][: rng.randrange(30)])
             segmenter.take_marks(pending, {replid: len(history)})
-    marks, count = Archive(store).marks, len(list(tmp_path.rglob("*.zst")))
+    marks, count = all_marks(Archive(store)), len(list(tmp_path.rglob("*.zst")))
     for cutoff in (0, 30_000, 50_000, 99_000):
         if cutoff == 50_000 and seed % 2:
             Compactor(store, tmp_path, 10).run()
         prune(store, Mark(60_000, replid, 0), max(60 - cutoff / 1000, 0), tmp_path)
         archive = Archive(store)
-        assert {marks[-1], *(one for one in marks if one.time_ms >= cutoff)} <= {*archive.marks}
-        for mark in set(archive.marks):
+        assert {marks[-1], *(one for one in marks if one.time_ms >= cutoff)} <= {
+            *all_marks(archive)
+        }
+        for mark in set(all_marks(archive)):
             base = archive.base_of(mark)
             restored = b"".join([*unpack(store, base.name), *archive.stream(base, mark)])
             assert restored == truth[mark.time_ms]
         assert not list(archive.lost_segments(0, 99_000))
     for ended in {one.replid for one in marks}:  # the last state of each history, or a later one
         last = max(one for one in marks if one.replid == ended)
-        assert any(archive.catalog.includes(one, last) for one in archive.marks)
+        assert any(archive.catalog.includes(one, last) for one in all_marks(archive))
     (tmp_path / "forget-99000").touch()
     prune(store, Mark(60_000, archive.latest.replid, 0), 0, tmp_path)
     assert len(list(tmp_path.rglob("*.zst"))) < count

@@ -19,6 +19,7 @@ from shardctl.archive.retention_setting import RetentionSetting
 from shardctl.archive.segmenter import IDLE_SECONDS_MAX, Segmenter
 from shardctl.archive.stores import ArchiveError, StoreError
 from shardctl.storage.continuous import _problems
+from tests.support.backups import all_marks
 from tests.support.soak import scaled
 
 A, B, C = "a" * 40, "b" * 40, "c" * 40
@@ -154,7 +155,7 @@ def test_a_clock_step_neither_expires_anything_nor_ends_retention(store, tmp_pat
     server.second += step
     server.run(30)
     archive = Archive(store)
-    assert offsets <= {one.offset for one in archive.marks if not archive.problem(one)}
+    assert offsets <= {one.offset for one in all_marks(archive) if not archive.problem(one)}
     server.second = before + 30
     server.run(500)
     assert_restores(store, server, range(server.second - 100, server.second + 1))
@@ -196,7 +197,7 @@ def test_a_gap_stays_a_gap_in_a_pack(store, tmp_path, idle_seconds, step):
     before = Archive(store).periods()
     server.compactor.run()
     archive = Archive(store)
-    assert {mark.second for mark in archive.marks} == seconds
+    assert {mark.second for mark in all_marks(archive)} == seconds
     assert archive.periods() == before
     assert not count(store, "stream-")
     if step > 0:

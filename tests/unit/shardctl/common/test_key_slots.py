@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from protocol import slots
-from shardctl.common.key_slots import SLOTS, Owners, key_slot
+from shardctl.common.key_slots import SLOTS, key_slot, slot_owners
 from tests.meta.sources import PACKAGES, ROOT
 
 KEYS = st.lists(st.one_of(st.sampled_from([b"{", b"}"]), st.binary(max_size=4))).map(b"".join)
@@ -33,10 +33,10 @@ def test_the_owner_of_a_slot_is_whose_range_has_it(bounds: set[int], data: st.Da
         for number, (first, following) in enumerate(itertools.pairwise(edges))
         if data.draw(st.booleans())
     ]
-    owners = Owners(data.draw(st.permutations(ranges)))
+    owners = slot_owners(data.draw(st.permutations(ranges)))
     for slot in {*edges, *(edge - 1 for edge in edges), 0, SLOTS - 1}:
         owned = [one["shard"] for one in ranges if one["first"] <= slot <= one["last"]]
-        assert owners.of(slot) == (owned[0] if owned else None)
+        assert owners.get(slot) == (owned[0] if owned else None)
 
 
 def test_shardctl_loads_none_of_the_server_s_kernels() -> None:

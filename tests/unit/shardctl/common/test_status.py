@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from shardctl.common.client import ProtocolError
-from shardctl.common.key_slots import Owners
+from shardctl.common.key_slots import slot_owners
 from shardctl.common.status import (
     add_rates,
     busiest_commands,
@@ -68,9 +68,9 @@ def test_a_status_has_all_processes_and_slots() -> None:
     ]
     assert (status.keys, status.clients, status.owned) == (7, 5, 16384)
     assert [one["shard"] for one in status.slots] == [0, 1]
-    owners = Owners(status.slots)
-    assert [owners.of(slot) for slot in (0, 8191, 8192, 16383)] == [0, 0, 1, 1]
-    assert Owners(status.slots[:1]).of(9000) is None
+    owners = slot_owners(status.slots)
+    assert [owners.get(slot) for slot in (0, 8191, 8192, 16383)] == [0, 0, 1, 1]
+    assert slot_owners(status.slots[:1]).get(9000) is None
     assert status.healthy
     assert not status_from(info(state="down")).healthy
 
