@@ -74,7 +74,7 @@ def assess(
     Prints no values, and of key names only the prefixes in key groups. Exits with 1 if clients
     use unsupported commands.
     """
-    # These load the server's command table, which other subcommands must not wait for.
+    # Imported lazily: these load the server's command table, which would slow other subcommands.
     from shardctl.assess.live import Statistics, sample_server
     from shardctl.assess.monitor import Capture
     from shardctl.assess.report import NoCommands, assessment
@@ -114,7 +114,10 @@ def _has_address() -> bool:
 
 
 def _named(source: str, options: Target) -> Target:
-    """Return `options` with the address, and any credentials or TLS, from the --from value."""
+    """Return the connection `options` with their address replaced by `source`, the --from value.
+
+    Credentials and TLS from `source` also take precedence, if it has any.
+    """
     try:
         named = parse_source(source)
     except ValueError as error:

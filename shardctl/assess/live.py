@@ -20,8 +20,8 @@ STATISTICS_SECONDS: Final = 1.0
 class Statistics:
     """The server's load according to INFO, without MONITOR. None or 0 means unknown."""
 
-    cpu_share: float | None = None  # of the main thread's core
-    reply_bytes: float = 0.0  # on average
+    cpu_share: float | None = None  # the main thread's CPU usage, from 0 to 1
+    reply_bytes: float = 0.0  # the average size of a reply
     keys: int = 0
     data_bytes: int = 0
     calls: Mapping[str, int] = field(default_factory=dict)  # since startup, by command name
@@ -30,7 +30,7 @@ class Statistics:
 
 class Monitor(Client):
     def statistics(self) -> Statistics:
-        """Measure the server's load from INFO over STATISTICS_SECONDS.
+        """Measure the server's load from two INFO replies, taken STATISTICS_SECONDS apart.
 
         Managed services may withhold any part of INFO.
         """
@@ -63,9 +63,10 @@ class Monitor(Client):
         return parse_info(reply) if isinstance(reply, str) else {}
 
     def capture(self, seconds: float) -> bytes:
-        """Run MONITOR, and return its whole lines. Raises ServerError, ProtocolError, OSError.
+        """Run MONITOR for up to `seconds`, close the connection, and return the complete lines.
 
-        They are parsed later, because the server would buffer what a slow reader leaves.
+        The lines are not parsed here, because reading slowly would grow the server's output buffer.
+        Raises ServerError, ProtocolError, OSError.
         """
         self._socket.sendall(b"*1\r\n$7\r\nMONITOR\r\n")
         data = bytearray(self._socket.recv(RECEIVE_BYTES))
@@ -74,7 +75,8 @@ class Monitor(Client):
         if not data.startswith(b"+"):
             raise ProtocolError("unexpected reply to MONITOR")
         deadline = time.monotonic() + seconds
-        with contextlib.suppress(TimeoutError, ConnectionError):  # its buffer limit may end it
+        # The server disconnects us if our output buffer exceeds its limit.
+        with contextlib.suppress(TimeoutError, ConnectionError):
             while len(data) < CAPTURE_BYTES_MAX and (left := deadline - time.monotonic()) > 0:
                 self._socket.settimeout(left)
                 if not (part := self._socket.recv(RECEIVE_BYTES)):

@@ -19,18 +19,18 @@ LINE: Final = re.compile(
     rf'(?P<arguments>"(?P<name>[!#-\[\]-~]{{1,128}})"(?:\s++"{TEXT}")*+)\s*+',
     re.ASCII,
 )
-"""The client may be "lua", a Unix socket's path, or an IPv6 address in brackets."""
+"""Matches a MONITOR line. The client may be "lua", a socket path, or a bracketed IPv6 address."""
 FILLER: Final = re.compile(r"[\s\ufeff]*+(\+?OK\s*+)?")
 GZIP: Final = b"\x1f\x8b"
 
 
 class Line(NamedTuple):
-    """One command that the server ran."""
+    """One parsed line of MONITOR output: a command that the server ran."""
 
     time: float
     client: str
     name: str  # upper case
-    escaped: str  # all arguments, with the name
+    escaped: str  # the command name and arguments, as MONITOR quotes them
     size: int  # roughly the bytes of the request
 
     def arguments(self) -> list[bytes]:
@@ -38,7 +38,7 @@ class Line(NamedTuple):
 
 
 class Capture:
-    """Iterates over the commands of a stream, and counts the lines that it has to skip.
+    """Iterates over the commands in a stream of MONITOR output, and counts the malformed lines.
 
     Accepts gzip, UTF-16 as PowerShell writes it, and RESP's leading "+". Raises OSError.
     """
@@ -76,7 +76,7 @@ def _is_cut(part: str) -> bool:
 
 
 def _skip_rest(text: io.TextIOWrapper) -> int:
-    """Read to the end of the line, and return the number of characters."""
+    """Discard the rest of the current line, and return the number of characters discarded."""
     total = 0
     while True:
         part = text.readline(LINE_CHARACTERS_MAX)

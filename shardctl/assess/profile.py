@@ -22,7 +22,7 @@ from protocol.key_specs import key_positions
 from shardctl.assess.monitor import Line
 
 SAMPLED_MAX: Final = 4096
-"""For simple requests, and again for those that can have several keys."""
+"""The size of each of two samples: single-key requests, and those that can have several keys."""
 KEYS_MAX: Final = 32
 KEY_BYTES_MAX: Final = 256
 CLIENTS_MAX: Final = 10_000
@@ -30,11 +30,11 @@ UNSUPPORTED_MAX: Final = 100
 STORED_KEYS: Final = 512
 LARGE_BYTES: Final = 32 << 10
 PIPELINED_SECONDS: Final = 15e-6
-"""A client's next command follows this soon only in a pipeline."""
+"""Commands from one client that are at most this far apart count as pipelined."""
 PAUSE_SECONDS: Final = 60.0
-"""A longer gap, or a step back, separates two captures in one file."""
+"""A longer gap between timestamps, or a backward jump, marks the start of another capture."""
 
-# A shard's time in microseconds.
+# Estimated execution times on a shard, in microseconds.
 REQUEST_US: Final = 1.3
 COMMAND_US: Final = 0.5
 KEY_US: Final = 0.15
@@ -46,7 +46,7 @@ SUBCOMMAND: Final = re.compile(r'"[^"]*"\s+"([A-Za-z_-]{1,32})"')
 
 @dataclass(slots=True)
 class Draft:
-    """A sampled request, which grows while its lines arrive."""
+    """A sampled request that is being assembled from its MONITOR lines."""
 
     is_exec: bool = False
     commands: dict[str, Command] = field(default_factory=dict)
@@ -78,7 +78,7 @@ class Draft:
 
 
 class Reservoir:
-    """A uniform sample of the requests of one class."""
+    """A uniform random sample of up to SAMPLED_MAX requests (reservoir sampling)."""
 
     def __init__(self) -> None:
         self._rng = random.Random(0)  # the same file gives the same report
@@ -86,7 +86,7 @@ class Reservoir:
         self.seen = 0
 
     def admit(self) -> Draft | None:
-        """Count a request. Return an empty draft to fill in if it is sampled, otherwise None."""
+        """Count a request. If it is sampled, return an empty Draft to fill in, otherwise None."""
         self.seen += 1
         if self.seen <= SAMPLED_MAX:
             self._drafts.append(Draft())
@@ -104,7 +104,8 @@ class Reservoir:
 
 @dataclass(slots=True)
 class Client:
-    open_blocks: int = 0  # several only for a Unix socket, whose clients all have one name
+    # MULTIs without an EXEC yet. Above 1 only for a Unix socket, whose clients share one name.
+    open_blocks: int = 0
     block: Draft | None = None
     watched: list[bytes] = field(default_factory=list)
 
@@ -194,7 +195,7 @@ class Profile:
         """
         client = self._client(line.client)
         if line.name == "MULTI":
-            # An EXEC can be missing: its line was malformed, or the port has a new client.
+            # An earlier EXEC can be missing: its line was malformed, or the client port was reused.
             client.open_blocks = client.open_blocks + 1 if _is_shared(line.client) else 1
             if client.open_blocks == 1:
                 self._open_block(client)
@@ -209,7 +210,7 @@ class Profile:
         elif client.open_blocks:
             return client.block
         elif line.name in ("WATCH", "UNWATCH") and command is not None:
-            self._simple.admit()  # its keys count for the EXEC
+            self._simple.admit()  # count the request; watched keys are added to the next MULTI
             keys = _keys(command, line.arguments())
             client.watched = [*client.watched, *keys][:KEYS_MAX] if keys else []
         else:
@@ -242,7 +243,7 @@ def _is_script(command: Command) -> bool:
 
 
 def _keys(command: Command, arguments: list[bytes]) -> list[bytes]:
-    if len(arguments) < abs(command.arity):  # the line was cut, or Redis refused it
+    if len(arguments) < abs(command.arity):  # a truncated line, or a command that Redis refused
         arguments = arguments + [b""] * (abs(command.arity) - len(arguments))
     positions = key_positions(command, arguments) or ()
     return [arguments[at][:KEY_BYTES_MAX] for at, _ in positions if arguments[at]]

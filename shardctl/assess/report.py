@@ -19,7 +19,7 @@ from shardctl.diagnosis.rules import recommend
 
 
 class NoCommands(Exception):
-    """There is nothing to assess. The text is for the operator."""
+    """The MONITOR capture has no commands to assess. The message is shown to the operator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
         )
     sample = profile.sample()
     groups, withheld = recommend(sample, BUILT_IN)
-    # A key-group line replaces the built-in rule, so the lines repeat it if the traffic needs it.
+    # Any key-group directive replaces the built-in rule, so list that too if the traffic uses it.
     keys = {key for request in sample.requests for key in request.keys}
     used = {groups.rule_for(key) for key in keys}
     lines = zip(groups.rules, groups.arguments(), strict=True)

@@ -20,19 +20,22 @@ from shardctl.assess.profile import LARGE_BYTES, Profile
 from shardctl.common.render import human
 
 ROUND_TRIP_US: Final = 10.0
-"""The system calls for a request and its reply, in Redis or in a worker."""
+"""The time that Redis or a worker spends in system calls for one request and its reply."""
 SATURATED: Final = 0.7
 SATURATED_UNDER_MONITOR: Final = 0.35
-"""The bound for an estimate from a capture, since MONITOR can halve the throughput."""
+"""Replaces SATURATED if CPU usage is estimated from a capture: MONITOR can halve the throughput."""
 CPUS_MIN: Final = 4
 CLIENTS_MIN: Final = 16
 PIPELINE_DEPTH_MIN: Final = 8
 GAIN_MIN: Final = 1.5
 NOTABLE_SHARE: Final = 0.02
 DOMINANT_SHARE: Final = 0.3
-"""Shares of the commands. Large values and broadcasts cost many times the average."""
+"""If this share of the commands have large values, or publish messages, the verdict is SLOWER.
+
+Such commands cost many times the average. From NOTABLE_SHARE on, the report mentions them.
+"""
 LARGE_REPLY_BYTES: Final = 4 << 10
-"""An average reply of this size is notable."""
+"""The report mentions large replies if their average size is at least this."""
 REQUESTS_MIN: Final = 1000
 
 
@@ -63,7 +66,7 @@ class Verdict:
     cpus: int
     workers: int
     shards: int
-    """What `shards auto` would choose at full load."""
+    """The shard count that `shards auto` would choose at full load."""
     now: Speed
     at_saturation: Speed
     reasons: list[str]
@@ -83,7 +86,7 @@ def judge(profile: Profile, sample: Sample, statistics: Statistics, cpus: int) -
     work_us = Forecast(sample, BUILT_IN).work_us
     socket_us = profile.round_trips * ROUND_TRIP_US
     redis_us = work_us + socket_us
-    # At full load, the capture takes as long as its shard or its workers need.
+    # The time to run the captured commands at full load, limited by one shard or by the workers.
     full_us = max(work_us, socket_us / machine.workers)
     load = policy.Load(
         commands=profile.commands * 1e6 / full_us,
@@ -106,7 +109,11 @@ def judge(profile: Profile, sample: Sample, statistics: Statistics, cpus: int) -
 
 
 def _saturation(profile: Profile, statistics: Statistics, redis_us: float) -> tuple[bool, str]:
-    """Return whether Redis is limited by its single core, and the evidence as report text."""
+    """Return whether Redis is limited by its single core, and the evidence as report text.
+
+    `redis_us` is the estimated CPU time that Redis spent on the captured commands. It is used only
+    if `statistics` has no CPU usage.
+    """
     if statistics.cpu_share is not None:
         is_saturated = statistics.cpu_share >= SATURATED
         text = f"Redis uses {statistics.cpu_share:.0%} of its one core"
@@ -131,7 +138,10 @@ def _shape(machine: policy.Machine, advice: policy.Advice) -> str:
 
 
 def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, str]]:
-    """Yield a verdict and an explanation for each factor that keeps more cores from helping."""
+    """Yield a verdict and an explanation for each factor that keeps more cores from helping.
+
+    `gain` is the estimated ratio of shardis's throughput to Redis's at full load.
+    """
     is_pipelined = profile.requests >= PIPELINE_DEPTH_MIN * profile.round_trips
     if cpus == 1:
         yield Speed.SLOWER, "On one CPU, the messages between processes are pure overhead."
@@ -145,9 +155,10 @@ def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, s
 
 
 def _losses(profile: Profile, statistics: Statistics) -> Iterator[tuple[Speed, str]]:
-    """Yield a verdict and an explanation for traffic that can cost more than in Redis.
+    """Yield a verdict and an explanation for each kind of traffic that Redis may serve faster.
 
-    Traffic with a small share does not change the overall verdict.
+    If such traffic does not dominate, its verdict is FASTER, which leaves the overall verdict
+    unchanged.
     """
 
     def speed(share: float) -> Speed:
