@@ -1,1 +1,1 @@
-"""shardctl doctor, and the advice that it shares with the dashboard."""
+"""shardctl doctor, and the checks and advice that it shares with the dashboard."""

@@ -14,13 +14,16 @@ KEYS_NAMED: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class FrequentKey:
-    key: str  # escaped
-    requests: int  # estimated
+    key: str  # escaped for printing
+    requests: int  # the estimated number of cross-shard requests that used the key
 
 
 @dataclass(frozen=True, slots=True)
 class CrossShard:
-    """Totals and averages since startup or CONFIG RESETSTAT."""
+    """Stats on commands that used several shards, since startup or CONFIG RESETSTAT.
+
+    A batch is a set of cross-shard requests that ran as one transaction.
+    """
 
     commands: int
     percent: float
@@ -31,7 +34,7 @@ class CrossShard:
 
     @classmethod
     def from_info(cls, text: str) -> CrossShard:
-        """Read the INFO sections named in SECTIONS; missing fields count as 0."""
+        """Parse the reply to INFO for the sections in SECTIONS. Missing fields count as 0."""
         info = parse_info(text)
 
         def count(name: str) -> int:

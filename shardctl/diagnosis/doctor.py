@@ -36,7 +36,7 @@ from shardctl.monitoring.slowlog import Entry, entries
 NEARLY_FULL: Final = 0.9
 MEMORY_SHARE_MAX: Final = 0.8
 SLOW_SECONDS: Final = 86400
-"""Older slow log entries are ignored."""
+"""Slow log entries older than this are ignored."""
 OUTSIDE_SHARDS: Final = frozenset(
     {"acl", "client", "command", "config", "info", "latency", "slowlog"}
     | {"psync", "replicaof", "slaveof", "sync"}
@@ -61,7 +61,7 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """The data collected from the server for the checks."""
+    """The data that `doctor` collects from a server, as input for all of its checks."""
 
     status: Status
     info: dict[str, str]
@@ -149,7 +149,7 @@ def disk(facts: Facts) -> Iterator[Finding]:
         and not is_cache
         and not facts.settings.get("save")
         and facts.settings.get("appendonly") == "no"
-        and "shardis_unloaded_data" not in facts.info  # this remedy would overwrite that data
+        and "shardis_unloaded_data" not in facts.info  # the remedy would overwrite unloaded files
     ):
         yield risk(
             "Persistence is disabled: all data will be lost when the server stops.",
@@ -313,7 +313,8 @@ def continuous_backup(facts: Facts) -> Iterator[Finding]:
 def _uses_field_ttls(facts: Facts) -> bool:
     """Return whether the server seems to use hash field TTLs.
 
-    This relies on the statistics, because INFO does not count the fields that have a TTL.
+    This relies on command stats and `expired_subkeys`, because INFO does not count the fields that
+    have a TTL.
     """
     used = (facts.status.commands.get(name, {}) for name in FIELD_TTL_COMMANDS)
     return bool(facts.count("expired_subkeys")) or any(
@@ -322,7 +323,7 @@ def _uses_field_ttls(facts: Facts) -> bool:
 
 
 def field_ttls(facts: Facts) -> Iterator[Finding]:
-    # A replica that rejects the RDB is disconnected between its attempts.
+    # Count past full syncs too: a replica that rejects the RDB is not listed between attempts.
     is_replicated = facts.status.replication.replicas or facts.count("sync_full")
     if is_replicated and _uses_field_ttls(facts):
         yield risk(
@@ -488,7 +489,7 @@ def _is_public(user: Any) -> bool:
 
 
 def _is_open(settings: dict[str, str]) -> bool:
-    """Return whether remote clients can connect without a certificate."""
+    """Return whether the server's non-TLS port accepts clients from other machines."""
     if settings.get("protected-mode") != "no" or settings.get("port") == "0":
         return False
     return not all(map(_is_loopback, settings.get("bind", "").split() or ["*"]))
@@ -530,13 +531,13 @@ def data_files(facts: Facts) -> Iterator[Finding]:
     directory, aof = Path(facts.settings.get("dir", "")), facts.settings.get("appendonly") == "yes"
     busy = ("loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled")
     working = Path("/proc", str(facts.status.process_id), "cwd")
-    with contextlib.suppress(OSError):  # it is elsewhere, or belongs to another user
+    with contextlib.suppress(OSError):  # the server is remote, or runs as another user
         if any(map(facts.count, busy)) or working.readlink() != directory:
             return
         from persistence.directory import Names
         from shardctl.storage.data_check import problems
 
-        # A save may be replacing the files, so only what is seen twice counts.
+        # A save may be replacing the files, so report problems only if two checks agree.
         first, second = (problems(directory, Names.of(facts.settings), aof=aof) for _ in range(2))
         remedy = f"Run {'BGREWRITEAOF' if aof else 'BGSAVE'} to write new files before a restart."
         for is_fatal, text in first if first == second else ():
@@ -589,7 +590,10 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
 
 
 def examine(client: Client) -> tuple[Facts, list[Finding]]:
-    """Run all checks, and return the findings, worst first. Raises ServerError, OSError."""
+    """Run all checks, and return the collected facts and the findings, errors first.
+
+    Raises ServerError, OSError.
+    """
     text = str(client.call("INFO", "everything"))
     facts = Facts(
         status_from(text),

@@ -32,13 +32,13 @@ SCAN_SECONDS_MAX: Final = 2.0
 SCAN_COUNT: Final = 1000
 SCANNED_KEYS_MAX: Final = 200_000
 MEASURED_KEYS_MAX: Final = 2000
-"""Limits for one prefix and database. Beyond them, sizes are extrapolated."""
+"""This and the SCAN limits apply per prefix and database. Beyond them, sizes are extrapolated."""
 DOMINANT_SHARE: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """The estimated number, memory and grouping of the keys that a key group rule would match."""
+    """Estimates for the keys that a rule would match: count, memory and number of hash tags."""
 
     keys: int
     bytes: int
@@ -48,9 +48,9 @@ class Size:
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    prefix: str  # escaped
-    requests: int  # estimated
-    size: Size | None  # None: this user may not scan
+    prefix: str  # escaped for printing
+    requests: int  # the estimated number of cross-shard requests that the rule would help
+    size: Size | None  # None if the server refused a command that measures it
     rule: str
     command: str
 
@@ -74,9 +74,9 @@ class Advice:
 
 
 def advise(target: Target, text: str) -> list[Advice]:
-    """Return the key groups to suggest, given the reply to INFO cluster crosskeys as `text`.
+    """Return the key group rules to suggest for the server at `target`.
 
-    Raises ProtocolError, OSError.
+    `text` is the server's reply to INFO cluster crosskeys. Raises ProtocolError, OSError.
     """
     info = parse_info(text)
     if info.get("cluster_enabled") == "1":
@@ -118,7 +118,7 @@ def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tup
             rules = filter(None, map(groups.rule_for, request.keys))
             covered.update(dict.fromkeys(rules, request.weight))
     best = [rule for rule, count in covered.most_common(ADVICE_MAX) if count >= REQUESTS_MIN]
-    tags = {rule.tag for rule in best if rule.tag}  # the rules of one tag only work together
+    tags = {rule.tag for rule in best if rule.tag}  # rules that share a tag only work together
     return [(n, rule) for rule, n in covered.most_common() if rule in best or rule.tag in tags]
 
 
@@ -145,8 +145,8 @@ def _shell_word(word: bytes) -> str:
 def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
     """Estimate the number and size of the keys that `rule` matches, by scanning all databases.
 
-    Keys in `frequent` are always measured, and the others sampled. Return None if the server
-    refuses a command.
+    `frequent` holds the keys that cross-shard requests use most. They are always measured, while
+    the other keys are sampled. Return None if the server refuses a command.
     """
     prefix = rule.rules[0].prefix
     hot = {key for key in frequent if key.startswith(prefix)}
@@ -166,7 +166,8 @@ def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
                 keys += len(found) * scale
                 keys_by_group = Counter(map(rule.hashed_part, found))
                 largest = max(largest, max(keys_by_group.values(), default=0) * scale)
-                # In a partial scan, a group that was seen repeatedly is probably not one of many.
+                # Scale up only the groups that a partial scan saw once. Seeing a group repeatedly
+                # suggests that there are few groups, and that the scan has found them.
                 groups += sum(scale if count == 1 else 1 for count in keys_by_group.values())
     except ServerError:
         return None

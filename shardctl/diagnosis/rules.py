@@ -15,7 +15,7 @@ from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import KeyGroups, Rule
 
 HOT_SHARE: Final = 0.1
-"""A key in this share of the scripts and transactions is a queue's, or a shared counter."""
+"""A key used by this share of the scripts and transactions is hot, like a queue or a counter."""
 IDENTIFIER: Final = re.compile(
     rb"""[^:/|\#]*@                                 # an email address
        | (?<![A-Za-z0-9]) (?: [0-9]                 # a word that is a number,
@@ -32,14 +32,15 @@ def recommend(sample: Sample, groups: KeyGroups) -> tuple[KeyGroups, int]:
     A rule is left out if it cannot be written without an ID from a key name.
     """
     learned = learn_groups(sample, groups)
-    # The policy refuses to group a queue that has most of the keys. Its work is serial anyway.
+    # `shards auto` rejects a rule that puts most keys in one slot. For a queue we suggest it
+    # anyway, because requests that share a hot key cannot run in parallel.
     queues = learn_groups(Sample(_with_hot_keys(sample)), learned).learned - learned.learned
     rules = learned.learned | {rule for rule in queues if not rule.tag}
     keys = {key for request in sample.requests for key in request.keys}
     keys.update(key for key, _ in sample.stored)
     prefixes = tuple(rule.prefix for rule in rules)
     others = [key for key in keys if not key.startswith(prefixes)]
-    # A tag that is also a rule's prefix is only a label, so it can be cut in the same way.
+    # A tag that equals its rule's prefix is only a label, so an ID can be cut from it too.
     labels = {rule.tag: _before_id(rule.tag) for rule in rules if rule.prefix == rule.tag}
     stated = [
         _anonymous(rule._replace(tag=labels.get(rule.tag) or rule.tag), others)
@@ -56,10 +57,11 @@ def _with_hot_keys(sample: Sample) -> list[Request]:
 
 
 def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
-    """Return `rule` with its prefix cut before any ID, or None if the rule cannot do without one.
+    """Return `rule` with its prefix cut before any ID, or None if the rule needs the ID.
 
-    A prefix that names a single group loses its last component, unless it would then match any key
-    in `others`.
+    A prefix that yields only one hash tag, such as `bull:mail:` at depth 2, is widened to `bull:`.
+    That is skipped if the wider prefix would match any of `others`, the sampled keys that no rule
+    covers.
     """
     prefix = _before_id(rule.prefix)
     names_one_group = rule.depth > 1 and prefix.count(rule.separator) == rule.depth

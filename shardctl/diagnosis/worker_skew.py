@@ -9,7 +9,7 @@ from shardctl.common.status import Process, Status, process_name
 
 RATIO_MIN: Final = 2
 DIFFERENCE_MIN: Final = 10
-"""A few connections are always uneven."""
+"""A smaller difference in connections is normal, whatever the ratio."""
 ADVICE: Final = (
     "Connections stay with their worker, and new ones go to the worker with the fewest. If one "
     "worker is short of CPU time, make clients reconnect, for example with "
