@@ -1,4 +1,4 @@
-"""shardctl accept-loss: puts a damaged server back in service without the data it has lost."""
+"""shardctl accept-loss: makes a server that stopped serving after a data loss serve again."""
 
 from __future__ import annotations
 

@@ -101,13 +101,13 @@ DERIVED: Final = {
     "sched-batch": ("auto",),
     "key-group": ("",),
 }
-"""Automatic values, for which the server reports what it resolved them to."""
+"""Values that mean "automatic". `diff` skips them, as CONFIG GET may show the resolved value."""
 LOCAL: Final = re.compile(r"^\s*dir\s.*$", re.IGNORECASE | re.MULTILINE)
 """Matches `dir` lines, which would change our own working directory if loaded."""
 
 
 def _redacted(name: str, value: str) -> str:
-    """Hide a secret, but show whether it is set."""
+    """Return a directive's value for display, or "(redacted)" if it is a non-empty secret."""
     from router.config import is_sensitive
 
     return "(redacted)" if value and is_sensitive(name.encode()) else value

@@ -34,7 +34,7 @@ RESTART_SECONDS: Final = 1.0
 CONFIG: Final = "demo.conf"
 PID_FILE: Final = "pid"
 LOG_LINES: Final = 10
-PORT_MAX: Final = 55_000  # leaves room for the bus ports
+PORT_MAX: Final = 55_000  # leaves room for the cluster bus ports, which are 10000 higher
 SERVER: Final = ("shards 2", "io-workers 1", "repl-diskless-sync-delay 0", "shutdown-timeout 1")
 
 
@@ -51,9 +51,10 @@ class Member:
 
     @property
     def pid(self) -> int | None:
-        """The PID of the member's running server, or None if it has exited.
+        """The PID of this server or sentinel, or None if it has exited.
 
-        After a live upgrade, this is the PID of the new process, which has the same session ID.
+        After a live upgrade, the new PID comes from the PID file. It is trusted only if that
+        process is in the session of the one that the demo started.
         """
         if self.process.poll() is None:
             return self.process.pid
@@ -70,7 +71,7 @@ class Member:
                 os.kill(pid, number)
 
     def wait(self, seconds: float) -> None:
-        """Wait for the process to exit, and kill it after `seconds`."""
+        """Wait for the process to exit. Send SIGKILL if it still runs after `seconds`."""
         deadline = time.monotonic() + seconds
         while self.pid:
             if time.monotonic() > deadline:
@@ -94,7 +95,10 @@ def _launch(role: str, log: Path) -> subprocess.Popen[bytes]:
 
 
 class Demo:
-    """The demo's processes, on consecutive ports. They exit when shardctl does, even on kill -9."""
+    """Starts and stops the demo's servers and sentinels, which listen on consecutive ports.
+
+    They exit when shardctl does, even after kill -9.
+    """
 
     def __init__(self, directory: Path, first_port: int, min_sync_replicas: int = 0) -> None:
         self.directory = directory
@@ -103,10 +107,10 @@ class Demo:
         self.members: list[Member] = []
         self.supervised: list[Member] = []
         self.balancer: Balancer | None = None
-        self.script: Iterator[None] = iter(())  # takes one step at each check of the processes
+        self.script: Iterator[None] = iter(())  # the main loop advances it on every iteration
 
     def start(self, roles: Iterable[str], *lines: str) -> list[Member]:
-        """Start a process for each role, with these config lines, and wait until all are ready."""
+        """Start a process for each role, with `lines` in its config, and wait for its PONG."""
         started = [self.spawn(role, lines) for role in roles]
         for member in started:
             self.wait_for_port(member)
@@ -138,14 +142,17 @@ class Demo:
                 click.echo(f"Restarted the server on port {member.port}: pid {member.process.pid}")
 
     def wait_for_port(self, member: Member) -> None:
-        """Wait until the member's own process answers on its port.
+        """Wait until the process that answers on the member's port is the member itself.
 
-        Something else may be listening there, and must not be reconfigured.
+        Another server may be listening there, and the demo must not reconfigure it.
         """
         self.wait_for(member, ("INFO", "server"), f"process_id:{member.pid}\r")
 
     def wait_for(self, member: Member, command: Iterable[object], text: str) -> None:
-        """Return once the reply to a command contains the text. Exits if it never does."""
+        """Send `command` to `member` repeatedly, until the reply contains `text`.
+
+        If the member dies or START_SECONDS pass, print the end of its log and exit.
+        """
         deadline = time.monotonic() + START_SECONDS
         while member.pid and time.monotonic() < deadline:
             with contextlib.suppress(*CLIENT_ERRORS):
@@ -227,7 +234,7 @@ def start_ha(demo: Demo) -> list[str]:
         refuse(f"Ports {first} to {address} must be free: {error.strerror}")
     lines = (
         *SERVER,
-        "protected-mode no",  # relayed clients are not local
+        "protected-mode no",  # clients relayed from primary-port do not count as local
         "appendonly yes",
         "min-replicas-to-write 1",
         "min-replicas-max-lag 3",
@@ -295,7 +302,7 @@ TOPOLOGIES: Final[dict[str, Callable[[Demo], list[str]]]] = {
     "ha": start_ha,
     "cluster": start_cluster,
 }
-"""Each starts its processes and returns commands to try."""
+"""Each function starts a topology's processes, and returns shell commands for the user to try."""
 
 
 @click.command()

@@ -18,7 +18,7 @@ class Balancer:
     """A round-robin TCP proxy that runs in a thread until it is closed. Raises OSError."""
 
     def __init__(self, host: str, port: int, backends: Iterable[int]) -> None:
-        from router.worker.primary_port.pump import Pump  # shardctl starts without extensions
+        from router.worker.primary_port.pump import Pump  # lazy: it is a compiled extension
 
         self._listener = socket.create_server((host, port))
         self._listener.setblocking(False)

@@ -52,7 +52,7 @@ class Visitor(threading.Thread):
 def show_splits(target: Target) -> Iterator[None]:
     """Split and merge the server's shards endlessly, while a client keeps writing.
 
-    Between changes, yield repeatedly, so that the caller can sleep or stop.
+    The generator yields repeatedly between these changes, so that the caller can sleep or stop.
     """
     visitor = Visitor(target)
     with Client(target) as client:
@@ -63,7 +63,7 @@ def show_splits(target: Target) -> Iterator[None]:
             _report(client, visitor)
             while time.monotonic() < until:
                 yield
-            # One client is not the load at which the policy would split.
+            # Force the change, as one client is too little load for `shards auto` to add shards.
             click.echo(f"\nDEBUG RESHAPE {count}")
             try:
                 client.call_patiently("DEBUG", "RESHAPE", str(count))

@@ -1,4 +1,4 @@
-"""shardctl failover: a planned switch of the primary, through Sentinel."""
+"""shardctl failover: switches to another primary in a planned failover, through Sentinel."""
 
 from __future__ import annotations
 
@@ -32,9 +32,10 @@ def failover(target: Target, as_json: bool, group: str) -> None:
 
 
 def move_primary_away(target: Target) -> None:
-    """If `target` is its group's primary, fail over to a replica before a restart or upgrade.
+    """Before a restart or upgrade, fail over to a replica if `target` is a primary with sentinels.
 
-    For servers newer than 0.3.0 this only prints a notice, as they fail over by themselves.
+    This applies only to servers with `sentinel-group`. For versions after 0.3.0 it only prints a
+    notice, as they fail over by themselves.
     """
     with Client(target) as client:
         if not _leads_group(client):
@@ -47,7 +48,7 @@ def move_primary_away(target: Target) -> None:
         try:
             if json.loads(call_admin(client, "UPGRADE-STATUS")).get("hands_over"):
                 return
-        except ServerError:  # the user may have permission for restarts only
+        except ServerError:  # the ACL user may be allowed to restart, but not to upgrade
             return
     _switch(target, "")
     with Client(target) as client:
@@ -65,13 +66,17 @@ def _leads_group(client: Client) -> bool:
 
 
 def _switch(target: Target, group: str) -> tuple[str, str, str]:
-    """Fail over, and return the group, old primary and new primary. Exit if nothing changed."""
+    """Run a coordinated failover, and return (group name, old primary, new primary).
+
+    `group` is the name under which Sentinel monitors the primary, or "" to detect it. Exit if the
+    primary did not change.
+    """
     sentinel, own_group = _connect_to_sentinel(target)
     with sentinel:
         group = group or own_group or _only_group(sentinel)
         before = as_dict(sentinel.call("SENTINEL", "MASTER", group))
         sentinel.call("SENTINEL", "FAILOVER", group, "COORDINATED")
-        # The sentinel limits each stage to failover-timeout.
+        # This loop ends, because the sentinel limits each stage to failover-timeout.
         while "failover-state" in (after := as_dict(sentinel.call("SENTINEL", "MASTER", group))):
             time.sleep(POLL_SECONDS)
     old, new = (f"{one['ip']}:{one['port']}" for one in (before, after))
@@ -81,11 +86,11 @@ def _switch(target: Target, group: str) -> tuple[str, str, str]:
 
 
 def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
-    """Return a connection to a sentinel, and the name of the group that `target` belongs to.
+    """Return a connection to a sentinel that monitors `target`, and `target`'s sentinel-group.
 
     If `target` is itself a sentinel, connect to it and return "" as the group.
     """
-    from router.config.endpoints import endpoints_of  # shardctl starts without the server's code
+    from router.config.endpoints import endpoints_of  # lazy, to keep shardctl's startup fast
 
     with Client(target, exact=True) as client:
         if "_mode:sentinel" in client.call("INFO", "server"):

@@ -17,7 +17,7 @@ from shardctl.lifecycle.failover import move_primary_away
 
 LOOK_SECONDS: Final = 0.1
 RECONNECTS_MAX: Final = 3
-"""The limit on consecutive reconnects. Our own worker may be the process that restarts."""
+"""The limit on consecutive reconnects. The worker that serves our connection may restart too."""
 GRACE: Final = click.option(
     "--grace",
     default=10,
@@ -72,9 +72,9 @@ def _all(client: Client, what: str) -> list[str]:
 
 
 def _finished(target: Target, number: int) -> Job:
-    """Wait for a job to finish and return it, reconnecting as needed.
+    """Wait for the restart job with the ID `number` to finish, and return the job.
 
-    Raises ServerError, OSError.
+    Reconnects as needed. Raises ServerError, OSError.
     """
     failures = 0
     while True:

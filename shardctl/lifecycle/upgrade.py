@@ -52,7 +52,11 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
 
 
 def wait_for_upgrade(target: Target) -> dict[str, Any]:
-    """Wait for the upgrade's result from whichever server survives. Raises OSError if none does."""
+    """Poll SHARDIS UPGRADE-STATUS until the upgrade has ended, and return the final status.
+
+    Either the old or the new server may answer. The status's "state" is "done", "failed", or
+    "interrupted" if the server exited and was restarted. Raises OSError if no server survives.
+    """
     seen = time.monotonic()
     while True:
         try:
@@ -62,7 +66,7 @@ def wait_for_upgrade(target: Target) -> dict[str, Any]:
                     seen = time.monotonic()
                     if found["state"] in ("done", "failed"):
                         return dict(found)
-                    # The new process reports "none" too, until it has taken over.
+                    # "none" means a fresh start, unless the new process is still taking over.
                     if found["state"] == "none" and found.get("is_taking_over") is False:
                         return {**found, "state": "interrupted", "error": INTERRUPTED}
                     time.sleep(LOOK_SECONDS)
