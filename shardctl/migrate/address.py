@@ -11,7 +11,10 @@ SYNTAX: Final = f"HOST:PORT or {URL_SYNTAX}"
 
 
 def parse_source(text: str) -> Target:
-    """Parse a source address. The ValueError never quotes the input, which may hold a password."""
+    """Parse the HOST:PORT or URL of a migration's source. Raises ValueError.
+
+    The error never quotes `text`, which may hold a password.
+    """
     if "://" not in text:
         host, _, digits = text.rpartition(":")
         if not host or {*host} & {*"/@"} or not digits.isdecimal() or not 0 < int(digits) < 65536:

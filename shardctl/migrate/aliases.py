@@ -1,6 +1,6 @@
-"""Copies the aliases of search indexes.
+"""Copies the aliases of search indexes from a migration's source to its target.
 
-Redis lists them from 8.10 on. An older source only resolves the names that it is asked about.
+Redis can list aliases from 8.10 on. For an older source, the operator names them with --alias.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ UNLISTED: Final = "The source cannot list its search aliases, so some may be mis
 
 @dataclass(slots=True)
 class Aliases:
-    indexes: dict[str, str] = field(default_factory=dict)  # by alias
+    indexes: dict[str, str] = field(default_factory=dict)  # alias -> index name
     unknown: list[str] = field(default_factory=list)  # named by the operator, but not found
     is_complete: bool = True
 

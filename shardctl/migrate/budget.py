@@ -14,9 +14,9 @@ BATCH_BYTES_MAX: Final = 1 << 20
 BATCH_BYTES_MIN: Final = 16 << 10
 """About one connection's static reply buffer. Smaller batches would save no memory."""
 HEADROOM_DIVISOR: Final = 4
-"""A batch may take this fraction of the free memory: sizes are estimates, and others need some."""
+"""Free memory divided by this caps a batch: sizes are estimates, and other clients need memory."""
 REPLY_OVERHEAD: Final = 1.25
-"""Allocators round a large buffer up by as much as this."""
+"""Allocators round the size of a large buffer up by as much as this factor."""
 
 Sizes = Mapping[str, int | None]
 """The estimated reply size for each key; None if it is unknown."""
@@ -53,7 +53,7 @@ class Budget:
             self._batch_bytes = min(max(share, BATCH_BYTES_MIN), BATCH_BYTES_MAX)
 
     def fits(self, size: int | None) -> bool:
-        """Return False if a reply of this size would cause eviction even on its own."""
+        """Return False if a single reply of `size` bytes would make the server evict keys."""
         if size is None or self.free_bytes is None or not self._evicts:
             return True
         return size <= max(self.free_bytes / REPLY_OVERHEAD, BATCH_BYTES_MIN)
@@ -78,14 +78,20 @@ class Budget:
     def read(
         self, commands: Mapping[str, Sequence[str]], sizes: Sizes
     ) -> Iterator[tuple[str, Any]]:
-        """Yield each key with its command's reply, skipping keys that exceed the budget."""
+        """Run each key's command from `commands` in batches, and yield (key, reply).
+
+        A key is skipped if its reply alone would make the server evict keys.
+        """
         for batch in self.batches({key: sizes[key] for key in commands if self.fits(sizes[key])}):
             replies = self._server.pipeline([commands[key] for key in batch])
             yield from zip(batch, replies, strict=True)
 
 
 def free_bytes(memory: Mapping[str, str]) -> int | None:
-    """Return the bytes left under maxmemory, possibly negative, or None if there is no limit."""
+    """Return the bytes left under maxmemory, given the fields of INFO memory.
+
+    The result may be negative. It is None if there is no limit.
+    """
     limit = int(memory.get("maxmemory", 0))
     used = int(memory.get("used_memory", 0)) - int(memory.get("mem_not_counted_for_evict", 0))
     return limit - used if limit else None

@@ -12,14 +12,14 @@ from typing import Final
 from shardctl.migrate.servers import Server
 
 KEY: Final = "shardctl:migrate:checkpoint"
-"""In database 0, until the migration succeeds."""
+"""The key in the target's database 0 that holds the checkpoint until the migration succeeds."""
 
 
 @dataclass(slots=True)
 class Checkpoint:
     """The SCAN cursors from which an interrupted migration resumes.
 
-    A cursor that a failover has invalidated is harmless: the final comparison rescans.
+    If a failover invalidates a cursor, no harm is done: the final comparison scans all keys again.
     """
 
     source: str
@@ -28,7 +28,7 @@ class Checkpoint:
 
     @classmethod
     def load(cls, target: Server, source: str) -> Checkpoint | None:
-        """Read from the target the checkpoint of an unfinished migration from `source`, or None."""
+        """Read the checkpoint from the target. Return None unless it has one for this `source`."""
         target.select(0)
         try:
             found = cls(**json.loads(target.optional("GET", KEY)))

@@ -25,7 +25,7 @@ FENCES_SCRIPTS: Final = (6, 2, 7)
 NEWEST: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
 KEYS_SHOWN_MAX: Final = 5
 IMPLIED_RULES: Final = frozenset({"alldbs", "resetchannels", "sanitize-payload"})
-"""Defaults that only some versions list."""
+"""Default ACL rules that only some versions show in ACL LIST. Comparisons ignore them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Plan:
     target: Server
     is_scan: bool
     relay_host: str
-    is_relay_chosen: bool  # by the operator
+    is_relay_chosen: bool  # the operator passed --relay-host
     replace: bool
     resumes_scan: bool
     pacer: Pacer
@@ -178,7 +178,7 @@ def _target_functions(plan: Plan) -> Iterator[Finding]:
         theirs = libraries(plan.sources)
     except MigrationError:  # _functions reports it
         return
-    if theirs is None and plan.is_scan:  # the target keeps its own
+    if theirs is None and plan.is_scan:  # the target keeps its own libraries
         return
     if lost := sorted(name for name, code in ours.items() if (theirs or {}).get(name) != code):
         yield wrong(
@@ -199,9 +199,9 @@ def _target_indexes(plan: Plan) -> Iterator[Finding]:
 
 
 def _json_dialect(plan: Plan) -> Iterator[Finding]:
-    """Warn if a source to be replicated uses valkey-json.
+    """Warn if the migration replicates a source that uses valkey-json.
 
-    A replica repeats valkey-json's commands, but with the semantics of Redis 8.
+    The target would replay the source's JSON commands with the semantics of Redis 8, which differ.
     """
     if plan.is_scan:
         return

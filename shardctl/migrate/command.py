@@ -248,7 +248,8 @@ class Migration:
     def _copy_settings(self) -> None:
         """Copy the source's differing settings to the target, and report the result.
 
-        This runs after the sync, so that a failed sync leaves the target's old data alone.
+        This runs after the sync, so that the new settings cannot affect the target's old data if
+        the sync fails.
         """
         wanted, self.differences = self.differences, {}
         if not wanted:

@@ -25,7 +25,7 @@ SHARD: Final = re.compile(r"shard\d+")
 class Completion:
     """Checks that the target is complete and persisted at the end of a migration.
 
-    Create it before the final verification, so that it notices any loss from then on.
+    Create it before the final verification: it detects evictions and shard restarts from then on.
     """
 
     def __init__(self, target: Server, report: Report) -> None:
@@ -59,7 +59,7 @@ class Completion:
         The target must already be a primary. Raises MigrationError.
         """
         try:
-            if not self._has_sentinels:  # it would promote a target that they have demoted
+            if not self._has_sentinels:  # stay_primary would undo a demotion by Sentinel
                 stay_primary(self._target)
             recreate_indexes(source, self._target, self._report, search.skipped_indexes)
             copy_aliases(source, self._target, self._report, search)
@@ -88,9 +88,10 @@ class Completion:
             self._report.say("Persistence is disabled on the target: a restart will lose the data.")
 
     def _needs_snapshot(self) -> bool:
-        """Return whether the target must save a snapshot.
+        """Return whether the target must save an RDB snapshot for the data to survive a restart.
 
-        Until a copied `appendonly yes` is in the config file, a restart loads the snapshot.
+        It must if it has save points. It also must if the migration has turned on `appendonly`,
+        because a restart loads the snapshot until that setting is in the config file.
         """
         is_aof_new = "appendonly" in self._report.fields.get("copied_settings", ())
         return is_aof_new or bool(self._target.settings("save")["save"])
@@ -124,7 +125,8 @@ class Completion:
     def _has_restarted(self) -> bool:
         """Return whether a shard of the target has restarted since this object was created.
 
-        Added and removed shards do not count, since a large target splits once it is a primary.
+        Adding or removing a shard does not count, since a target with much data adds shards by
+        itself once it is a primary.
         """
         return any(
             shard["pid"] != self._pids[name] if name in self._pids else shard["restarts"] > 0

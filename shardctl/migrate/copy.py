@@ -15,7 +15,7 @@ from shardctl.migrate.verify import CLOCK_SKEW_MS_MAX
 
 class Dump(NamedTuple):
     payload: str | None  # None: there is no such key
-    expiry_ms: int  # Unix time; 0: none
+    expiry_ms: int  # Unix time, or 0 if the key has no TTL
 
 
 class Copier:
@@ -35,7 +35,10 @@ class Copier:
             self._write(self._read(self._source, batch))
 
     def repair(self, keys: Sequence[str]) -> tuple[int, list[str]]:
-        """Copy the keys that differ. Return their number, and the keys that still differ."""
+        """Compare `keys` on both servers, and copy those that differ to the target.
+
+        Return how many differed, and the keys that still differ after being copied.
+        """
         results = [self._repair(batch) for batch in self._batches(keys)]
         return sum(count for count, _ in results), [key for _, left in results for key in left]
 
@@ -56,7 +59,7 @@ class Copier:
         stale = {key: one for key, one in theirs.items() if not self._match(one, ours[key], 0)}
         self._write(stale)
         ours = self._read(self._target, list(stale))
-        soon = _now_ms() + CLOCK_SKEW_MS_MAX  # the target may rightly have expired these
+        soon = _now_ms() + CLOCK_SKEW_MS_MAX  # earlier expiries may have passed on the target
         return len(stale), [key for key in stale if not self._match(stale[key], ours[key], soon)]
 
     def _read(self, server: Server, keys: Sequence[str]) -> dict[str, Dump]:

@@ -1,11 +1,11 @@
-"""Moves writes from the source to the target without losing one that was acknowledged.
+"""Switches writes from a migration's source to its target, losing no acknowledged write.
 
     pause writes -> finish verifying -> fence the source -> catch up -> promote -> unpause
 
 The pause only keeps the data still for the comparison, and may time out. Safety comes from the
-fence, which makes the source reject every write. The offset that the target must reach is read only
-after that. In a cluster the replicas are fenced too, so that a failover does not make the source
-writable again.
+fence: a very high min-replicas-to-write, which makes the source reject every write. The offset
+that the target must reach is read only after that. In a cluster the replicas are fenced too, so
+that a failover does not make the source writable again.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from shardctl.migrate.verify import BusyKeys, Verifier
 
 MIN_REPLICAS: Final = "min-replicas-to-write"
 FENCE: Final = {"min-replicas-max-lag": "10", MIN_REPLICAS: "1000000"}
-"""Writes fail with NOREPLICAS. Unlike REPLICAOF, this leaves the source's data alone."""
+"""Settings that make writes fail with NOREPLICAS. Unlike REPLICAOF, they leave the data alone."""
 
 
 class FenceError(MigrationError):
-    """The source may still reject writes, and the operator has to decide how to proceed."""
+    """The migration failed, and the source may still reject writes. The operator must step in."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +49,9 @@ def cut_over(
 ) -> Cutover:
     """Make the source reject writes, wait for the target to catch up, and promote the target.
 
-    If a step before the promotion fails, the source accepts writes again. `standbys` are the
-    source's replicas, and `busy` the keys that must still be compared.
+    If a step before the promotion fails, the source accepts writes again. `sources` are the
+    source's primaries, and `standbys` its other cluster nodes. `busy` has each primary's keys that
+    must still be compared. Keys that were skipped as unsupported are added to `left_out`.
     """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     before = {node.address: node.settings(*FENCE) for node in nodes}
@@ -78,8 +79,8 @@ def cut_over(
                 f"run {undo} on {'each node of ' * (len(nodes) > 1)}the source."
             ) from None
     paused_ms = round((time.monotonic() - started) * 1000)
-    # Unlike after a failover, the source will not come back as a replica. Without this, the
-    # target merely expects one for repl-backlog-ttl.
+    # The target expects its old primary to return as a replica, but the source never will.
+    # An error is harmless: the target stops expecting it after repl-backlog-ttl anyway.
     with suppress(*CLIENT_ERRORS):
         target.call("SHARDIS", "FORGET-REPLICAS")
     return Cutover(keys, offset, paused_ms, undo)
@@ -96,9 +97,10 @@ def _writes_paused(source: Server) -> Iterator[None]:
 
 
 def _lift_fence(before: dict[Target, dict[str, str]], undo: str) -> None:
-    """Restore the sources' settings, so that they accept writes again. Raises FenceError.
+    """Make the source's nodes accept writes again, by restoring their settings from `before`.
 
-    This uses new connections, because the old ones may be in the middle of a reply.
+    This uses new connections, because the old ones may be in the middle of a reply. If it fails, it
+    raises FenceError, which tells the operator to run the command `undo`.
     """
     errors = []
     for address, settings in before.items():

@@ -1,4 +1,4 @@
-"""Replicates one primary of a migration's source: the snapshot to a file, the stream to a spool.
+"""Replicates one primary of a migration's source, and buffers its snapshot and stream on disk.
 
 This module needs the compiled extensions.
 """
@@ -35,17 +35,23 @@ ACK: Final = encode([b"REPLCONF", b"ACK", b"0"])
 """Keeps the link alive. The offset stays 0, so that WAIT never counts the relay as a replica."""
 
 DROPPED: Final = frozenset({b"PING", b"REPLCONF", b"FUNCTION"})
-"""Every node repeats FUNCTION commands, so the libraries are copied at the cutover instead."""
+"""Commands that are not relayed.
+
+Every node would send the same FUNCTION commands, so the libraries are copied at the cutover.
+"""
 RESHARDING: Final = frozenset({b"RESTORE-ASKING", b"CLUSTER", b"TRIMSLOTS"})
-"""A moved key is created in one stream and deleted in another, in no defined order."""
+"""Commands that force a new sync of a cluster.
+
+A moved key is created in one primary's stream and deleted in another's, in no defined order.
+"""
 FLUSHES: Final = frozenset({b"FLUSHALL", b"FLUSHDB", b"SFLUSH", b"SWAPDB"})
-"""On the target, these would also affect the keys of the other primaries."""
+"""Commands that force a new sync of a cluster, as they would affect other primaries' keys too."""
 
 
 class Stream:
-    """Turns a primary's stream into batches that can be interleaved with other primaries'.
+    """Splits a primary's replication stream into batches that can be mixed with other primaries'.
 
-    A batch selects its database and holds only whole transactions.
+    Each batch starts with a SELECT and holds only whole transactions.
     """
 
     def __init__(
@@ -94,9 +100,13 @@ class Stream:
 
 
 class Feed(threading.Thread):
-    """Replicates one primary of the source.
+    """A thread that acts as a replica of one primary of the source.
 
-    Runs until it is closed or sets `error`. Other threads only read its attributes.
+    It writes the RDB to the file `snapshot`, and appends later commands to `stream`, which all
+    primaries share. `types`, if given, filters out unsupported types.
+
+    The thread runs until it is closed, or fails and sets `error`. Other threads only read its
+    attributes.
     """
 
     def __init__(
@@ -116,7 +126,7 @@ class Feed(threading.Thread):
         self.replid = ""
         self.json_rules = 0
         self.types = types
-        self.offset = 0  # the spool has the primary's stream up to here
+        self.offset = 0  # the primary's replication offset up to which `stream` has its writes
         self.error: MigrationError | None = None
         self._stream = stream
         self._is_cluster = is_cluster
@@ -173,9 +183,10 @@ class Feed(threading.Thread):
         raise TimeoutError("timed out")
 
     def _filter_snapshot(self, types: TypeFilter) -> None:
-        """Remove the unsupported types from the received snapshot.
+        """Remove the keys of unsupported types from the received snapshot.
 
-        The work runs in another thread, so that this one can keep the source from timing out.
+        The work runs in another thread, while this one sends newlines to keep the replication link
+        alive.
         """
         whole = self.snapshot.rename(self.snapshot.with_suffix(".whole"))
         with mapped(whole) as data, self.snapshot.open("wb") as file, ThreadPoolExecutor() as pool:

@@ -44,8 +44,9 @@ def findings(target: Server, *, is_scan: bool) -> Iterator[Finding]:
 def await_replicas(target: Server, history: str) -> None:
     """Wait until all of the target's replicas have caught up, so that a failover loses no keys.
 
-    Raises MigrationError on timeout, or if the target's replication ID is no longer `history`. A
-    missing replica prevents success, since it may have been promoted in the target's place.
+    `history` is the target's earlier replication ID. Raises MigrationError if that ID has changed,
+    or on timeout. It waits for missing replicas too, since one may have been promoted in the
+    target's place.
     """
     goal = target.replication()
     deadline = time.monotonic() + target.address.timeout_seconds

@@ -13,7 +13,7 @@ TYPES: Final = frozenset({"none", *BY_NAME})
 
 
 def unsupported_keys(source: Server, keys: Sequence[str]) -> dict[str, str]:
-    """Map each of `keys` that has an unsupported type in the selected database to that type."""
+    """Return {key: type} for those `keys` in the selected database whose type shardis lacks."""
     found: dict[str, str] = {}
     for at in range(0, len(keys), SCAN_COUNT):
         batch = keys[at : at + SCAN_COUNT]
@@ -30,7 +30,7 @@ def may_have_other_types(source: Server) -> bool:
 
 
 def module_commands(address: Target) -> set[str]:
-    """Return the lower-case names of a server's module commands, or none if it refuses COMMAND."""
+    """Return the lower-case names of a server's module commands; empty if it refuses COMMAND."""
     with Server(address) as source:
         commands = source.optional("COMMAND") or ()
     return {name.lower() for name, _, flags, *_ in commands if "module" in flags}

@@ -36,9 +36,9 @@ STOPPED: Final = "Nothing was cut over, and the source still takes writes. Run t
 
 @dataclass(slots=True)
 class LiveMigration:
-    """A migration by replication.
+    """Migrates by making the target a replica of the source, and then promoting it.
 
-    Each step reconnects, as the prompt may outlast an idle timeout.
+    Each step opens new connections, because idle ones may time out while the operator is prompted.
     """
 
     name: str  # the source's name
@@ -50,16 +50,18 @@ class LiveMigration:
     relay_host: str  # empty: the target replicates the source itself
     verify_keys: int
     skips_types: bool = False
-    _own_settings: dict[str, str] = field(default_factory=dict)  # the target's, for afterwards
+    # The target's original LINK_SETTINGS, which are restored after the cutover.
+    _own_settings: dict[str, str] = field(default_factory=dict)
 
     def run(self) -> None:
-        """Sync, verify and cut over.
+        """Sync the target, verify its data, and cut over to it.
 
-        A relayed source that fails over, reshards or drops its link is synced again.
+        If shardctl relays the replication stream, it syncs again when the source fails over,
+        reshards or drops the link, for up to SYNCS_MAX syncs.
         """
         with Server(self.target) as target:
             self._own_settings = target.settings(*LINK_SETTINGS)
-        if self._own_settings["masteruser"] == RELAY_USER:  # from an earlier run
+        if self._own_settings["masteruser"] == RELAY_USER:  # left over from an earlier run
             self._own_settings |= {"masteruser": "", "masterauth": ""}
         if not self.relay_host:
             self._finish(self._sync_directly())
@@ -119,7 +121,7 @@ class LiveMigration:
 
     def _cut_over(self, link: Link, busy: list[BusyKeys]) -> None:
         with Server(self.target) as target:
-            if group.has_sentinels(target):  # since the check
+            if group.has_sentinels(target):  # they may have started after the initial checks
                 raise MigrationError(
                     f"{group.CANNOT_FOLLOW} Nothing was cut over.\n{group.ALTERNATIVES}"
                 )
@@ -127,7 +129,7 @@ class LiveMigration:
                 Completion(target, self.report).require_ready()
             except MigrationError as error:
                 raise MigrationError(f"{error}\n{STOPPED}") from None
-        topology = self.topology.current()  # replicas may have joined, and need the fence too
+        topology = self.topology.current()  # new replicas must be made to reject writes too
         if topology != self.topology:
             raise SourceChanged("The source cluster failed over or was resharded.")
         where = " on each node" if topology.is_cluster else ""

@@ -1,7 +1,7 @@
-"""Finds out whether a server allows the commands that a migration needs, without running them.
+"""Finds out whether a server allows the commands that a migration needs, without side effects.
 
-Commands with side effects get an invalid number. A server that then complains about the number
-has found the command and let this user call it.
+Read-only commands are simply run. The others are sent with an invalid number as an argument. If
+the server complains about the number, it knows the command and lets this user call it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ INVALID_NUMBER: Final = "x"
 
 
 def missing_for_replication(source: Server) -> list[str]:
-    # Redis 6 starts a full sync after an invalid offset, but a primary always refuses FAILOVER.
+    # Redis 6 starts a full sync despite an invalid offset, so add FAILOVER: primaries refuse it.
     psync = "PSYNC ? x" if source.version() >= (7, 0) else "PSYNC ? x FAILOVER"
     probes = {
         "PSYNC": psync,

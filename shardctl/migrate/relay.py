@@ -1,9 +1,10 @@
 """Merges the data of a migration's source primaries into one replication stream for the target.
 
-    primaries --PSYNC--> feed.py --> merged snapshot, spooled stream <--PSYNC-- target
+    primaries --PSYNC--> feed.py --> merged snapshot, stream buffered on disk <--PSYNC-- target
 
-The target is a real replica, not a server that is sent commands. It therefore never expires a key
-whose TTL is extended by a write still in flight, and rejects other writers.
+The target is a real replica, rather than a primary that receives commands from a client. It
+therefore rejects other writers, and never expires a key while a write that extends the key's TTL
+is still in flight.
 
 This module needs the compiled extensions.
 """
@@ -46,7 +47,10 @@ SPOOL_BYTES_MAX: Final = 64 << 30
 
 @contextmanager
 def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> Iterator[Relay]:
-    """Start replicating every primary, and listen for the target on a free port of `host`."""
+    """Start replicating every primary, and yield a Relay that listens on a free port of `host`.
+
+    With `skips_types`, keys of unsupported types are filtered out.
+    """
     with ExitStack() as stack:
         try:
             family, *_, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
@@ -102,7 +106,7 @@ class Relay(Link):
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
     def prepare(self, progress: Progress) -> None:
-        """Wait for all snapshots, merge them, and accept the target."""
+        """Wait for every primary's snapshot, merge them, and start serving the target."""
         while (done := sum(feed.has_snapshot for feed in self._feeds)) < len(self._feeds):
             self._require_feeds()
             size = human(sum(feed.snapshot_bytes for feed in self._feeds))
@@ -125,7 +129,7 @@ class Relay(Link):
         return Replication(id=self._replid, offset=self._stream.offset)
 
     def catch_up(self, source: Server, target: Server) -> int:
-        """Wait until the target has applied all writes so far of the primary `source`.
+        """Wait until the target has applied every write that `source` has made so far.
 
         Return the replication offset that the target has reached.
         """
@@ -181,7 +185,7 @@ class Relay(Link):
     def _serve(self) -> None:
         """Accept the target's connection, and send it the snapshot and the stream.
 
-        Errors only end the link: the target reports them, with its own reason.
+        An error here only closes the connection. It is reported through the target's link status.
         """
         with suppress(OSError, MigrationError):
             while True:

@@ -43,9 +43,10 @@ class Report:
             self.say(line)
 
     def confirm(self, question: str, declined: str) -> bool:
-        """Ask the operator to confirm the cutover, and return whether to go ahead.
+        """Ask the operator `question`, and return whether to go ahead. Print `declined` on a no.
 
-        Print `declined` on a no. After a yes, or with --yes, return True without asking.
+        After an earlier yes, or with --yes, return True without asking. With --json but no --yes,
+        return False without asking.
         """
         if self.yes or self.quiet:
             return self.yes

@@ -9,11 +9,14 @@ from shardctl.migrate.servers import MigrationError, Server
 
 COMMAND: Final = ("SHARDIS", "MIGRATE-FROM")
 UNAVAILABLE: Final = ("ERR unknown", "NOPERM")
-"""An earlier release, a renamed command or a restricted user."""
+"""Errors for MIGRATE-FROM from an older server, or if it is renamed or denied by an ACL."""
 
 
 def obstacle(target: Server) -> str:
-    """Return why `replicaof` cannot be removed from the target's config file, or else ""."""
+    """Return why `replicaof` cannot be removed from the target's config file.
+
+    Return "" if it can, or if the target cannot be asked.
+    """
     error = target.refusal(*COMMAND, "CHECK")
     return "" if error.startswith(UNAVAILABLE) else error.removeprefix("ERR ")
 

@@ -2,7 +2,7 @@
 
 The first pass copies while the source takes writes, so it misses some of those writes. Once the
 operator has stopped the writers, a second pass compares every key in both directions and repairs
-differences. That pass counts only if the source's write counters stood still throughout.
+differences. That pass is repeated if the source's write counters changed while it ran.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ScanMigration:
     pacer: Pacer
     may_evict: bool
     skips_types: bool = False
-    _left_out: LeftOut = field(default_factory=LeftOut)  # by the last comparison
+    _left_out: LeftOut = field(default_factory=LeftOut)  # keys that the latest comparison skipped
 
     def run(self) -> None:
         with (
@@ -97,10 +97,10 @@ class ScanMigration:
 
     @contextmanager
     def _watching_evictions(self, sources: Sequence[Server]) -> Iterator[None]:
-        """Report the keys that the source evicts during the block.
+        """Report how many keys the source evicts during the `with` block.
 
-        Without --allow-eviction, raise MigrationError if there were no writes, because our reads
-        then caused the evictions.
+        If the source got no writes in that time, our reads caused the evictions. In that case,
+        raise MigrationError unless --allow-eviction was given.
         """
         counters, before = [_write_counters(source) for source in sources], evictions(sources)
         yield
@@ -152,7 +152,7 @@ class ScanMigration:
             if evictions([target]) != evicted:
                 raise MigrationError(f"The target evicts keys. Raise its maxmemory. {RESUME}")
             clean_passes = 0 if repaired else clean_passes + 1
-            # A source without counters must look the same in two whole passes.
+            # Without write counters, require two passes in a row that repair nothing.
             if before == [_write_counters(one) for one in sources] and (
                 all(before) or clean_passes == 2
             ):
@@ -235,9 +235,9 @@ def _absent(source: Server, database: int, keys: list[str]) -> list[str]:
 
 
 def _write_counters(source: Server) -> list[object]:
-    """Return statistics that change with every write, to detect writes between two calls.
+    """Return stats of the source that change with every write, to detect writes between two calls.
 
-    Return [] if the counters are all missing or 0, as they may be behind a proxy.
+    Return [] if the counters are all missing or 0, which can happen behind a proxy.
     """
     commands = source.optional("COMMAND") or []
     commands += [child for entry in commands for children in entry[9:10] for child in children]
@@ -249,7 +249,8 @@ def _write_counters(source: Server) -> list[object]:
         return [info.get("run_id"), *counters]
     if info.get("rdb_changes_since_last_save", "0") == "0":
         return []
-    names = ("run_id", "rdb_changes_since_last_save", "rdb_last_save_time")  # a save resets it
+    # A save resets the change count, so the time of the last save is compared too.
+    names = ("run_id", "rdb_changes_since_last_save", "rdb_last_save_time")
     return [info.get(name) for name in names]
 
 

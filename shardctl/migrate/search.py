@@ -26,11 +26,11 @@ DEFAULTS: Final = {
     "score_field": "__score",
     "payload_field": "__payload",
 }
-"""Some versions report these for an index that did not ask for them."""
+"""Default values that some versions show in FT.INFO even if FT.CREATE did not set them."""
 VECTOR_ATTRIBUTES: Final = {
     "data_type": "TYPE",
     "reduced_dim": "REDUCE",
-}  # the others only differ in case
+}  # FT.INFO name -> FT.CREATE name; the other attributes differ only in case
 READABLE_VERSION_MIN: Final = 20200  # of RediSearch. valkey-search has lower numbers.
 VECTOR_FLAGS: Final = ("INDEXMISSING",)
 
@@ -38,8 +38,8 @@ VECTOR_FLAGS: Final = ("INDEXMISSING",)
 @dataclass(frozen=True, slots=True)
 class SearchOptions:
     skipped_indexes: frozenset[str]
-    aliases: frozenset[str]  # for a source that cannot list them
-    is_replicated: bool = False  # the sync brings the definitions and aliases
+    aliases: frozenset[str]  # from --alias, for a source that cannot list its aliases
+    is_replicated: bool = False  # replication copies the index definitions and aliases
 
 
 def pairs(words: list[Any]) -> dict[str, Any]:
@@ -92,9 +92,10 @@ def field_arguments(attribute: list[Any]) -> list[Any]:
 
 
 def definitions(source: Server) -> Iterator[tuple[str, list[str] | None]]:
-    """Yield each search index's name with its FT.CREATE command, or with None if that is unknown.
+    """Yield (name, FT.CREATE command) for each search index of the source.
 
-    One node is enough for a cluster, because every node has all indexes.
+    The command is None if FT.INFO is refused or has an unknown layout. One node is enough for a
+    cluster, because every node has all indexes.
     """
     for name in sorted(source.optional("FT._LIST") or ()):
         try:
@@ -147,7 +148,11 @@ def findings(source: Server, options: SearchOptions) -> Iterator[Finding]:
 def recreate_indexes(
     source: Server, target: Server, report: Report, skipped: frozenset[str]
 ) -> None:
-    """Give the target the source's indexes, and wait until they are built."""
+    """Create the source's search indexes that the target lacks, and wait until all are built.
+
+    Synonyms are copied too. The indexes named in `skipped` are dropped from the target instead.
+    Raises MigrationError if an index cannot be built.
+    """
     wanted = {name: command for name, command in definitions(source) if name not in skipped}
     target.select(0)
     target.pipeline([("FT._DROPINDEXIFX", name) for name in skipped])
@@ -180,7 +185,7 @@ def recreate_indexes(
 
 
 def _copy_synonyms(name: str, source: Server, target: Server, report: Report) -> str:
-    """Copy an index's synonyms. Return the target's error, if it refuses them."""
+    """Copy the synonyms of the search index `name`. Return the target's error, or "" on success."""
     groups: dict[str, list[str]] = {}
     for term, its_groups in pairs(source.optional("FT.SYNDUMP", name) or []).items():
         for group in its_groups:
@@ -196,7 +201,7 @@ def _copy_synonyms(name: str, source: Server, target: Server, report: Report) ->
 def _await_build(name: str, source: Server, target: Server, report: Report) -> str:
     """Wait until the target has built the search index `name`, then compare it with the source's.
 
-    Return a message if it lacks fields or documents, otherwise "".
+    Return an error message if the target's index lacks fields or documents, otherwise "".
     """
     with report.progress_bar() as progress:
         while int((ours := pairs(target.call("FT.INFO", name)))["indexing"]):

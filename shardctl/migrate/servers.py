@@ -27,15 +27,15 @@ UNKNOWN_CA_CODES: Final = frozenset({2, 18, 19, 20, 21})
 """OpenSSL's X509_V_ERR values for a missing issuer or a self-signed certificate."""
 
 Progress = Callable[[str, int, int | None], None]
-"""Receives a description, the work done, and the total if it is known."""
+"""A progress callback. It takes a description, the amount done, and the total (None if unknown)."""
 
 
 class MigrationError(Exception):
-    """The migration cannot continue. The text is for the operator."""
+    """The migration cannot continue. The message is shown to the operator."""
 
 
 class SourceChanged(MigrationError):
-    """The source's stream cannot be followed any further, but a new sync may succeed."""
+    """The source failed over, resharded, flushed or dropped the link. A new sync may succeed."""
 
 
 class Pacer:
@@ -47,7 +47,7 @@ class Pacer:
         self.batch = min(keys_per_second // 10 + 1, SCAN_COUNT) if keys_per_second else SCAN_COUNT
 
     def wait(self, keys: int) -> None:
-        """Sleep as long as the previous batch requires, then count these keys against the rate."""
+        """Sleep until the rate limit allows another batch, then record a batch of `keys` keys."""
         if self._keys_per_second:
             time.sleep(max(self._next_at - time.monotonic(), 0))
             self._next_at = time.monotonic() + keys / self._keys_per_second
@@ -87,9 +87,10 @@ class Server(Client):
             self._database = database
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Any]:
-        """Pipeline commands.
+        """Send the commands in one pipeline, and return their replies.
 
-        Raise the first error, except WRONGTYPE from a key that has changed.
+        Raise the first error reply. WRONGTYPE is returned instead, since a client may have changed
+        a key's type.
         """
         return checked(self.call_all(commands), "WRONGTYPE")
 
@@ -104,14 +105,17 @@ class Server(Client):
         return replication_from(self.info("replication"))
 
     def settings(self, *names: str) -> dict[str, str]:
-        """Return the values of these directives, with one CONFIG GET each, as Redis 6 needs."""
+        """Return the values of the directives `names`.
+
+        Each gets its own CONFIG GET, because Redis 6 accepts only one name.
+        """
         return {name: self.call("CONFIG", "GET", name)[1] for name in names}
 
     def configure(self, settings: Mapping[str, str]) -> None:
         self.pipeline([("CONFIG", "SET", name, value) for name, value in settings.items()])
 
     def key_counts(self) -> dict[int, int]:
-        """The number of keys in each database that has any."""
+        """Return {database: number of keys} for the databases that are not empty."""
         text = self.optional("INFO", "keyspace") or ""
         counts = {number: one["keys"] for number, one in parse_keyspace(parse_info(text)).items()}
         return counts if counts or "# Keyspace" in text else self._count_each_database()
@@ -157,7 +161,7 @@ class Source(Server):
     """
 
     def __init__(self, target: Target) -> None:
-        self._is_connecting = True  # AUTH goes through `call`
+        self._is_connecting = True  # set first: the base class sends AUTH through `call`
         with blaming(target, is_connecting=True):
             super().__init__(target)
             try:

@@ -1,4 +1,7 @@
-"""Compares and copies the settings that affect how data behaves, as they are not replicated."""
+"""Compares and copies the persistence, eviction and notification settings of a migration's source.
+
+Replication does not carry settings over to the target.
+"""
 
 from __future__ import annotations
 
@@ -18,16 +21,17 @@ Differences = dict[str, tuple[str, str]]
 
 
 def differences(sources: Sequence[Server], target: Server) -> Differences:
-    """Compare the sources' settings with the target's.
+    """Return the settings in NAMES that differ between the source and the target.
 
-    A cluster's memory limit is the sum over its primaries. Other settings come from the first.
+    For a cluster, maxmemory is the sum over the primaries in `sources`. The other settings come
+    from the first primary.
     """
     nodes = [_visible(source) for source in sources]
     theirs, ours = nodes[0], target.settings(*NAMES)
     if "maxmemory" in theirs:
         limits = [int(node.get("maxmemory", 0)) for node in nodes]
         theirs["maxmemory"] = str(sum(limits) if all(limits) else 0)
-    if ours["appendonly"] == "yes":  # were it disabled, a restart would load the stale AOF
+    if ours["appendonly"] == "yes":  # never turn it off: a restart would load a stale AOF
         theirs.pop("appendonly", None)
     if sorted(theirs.get(EVENTS, "")) == sorted(ours[EVENTS]):
         theirs.pop(EVENTS, None)
@@ -62,9 +66,9 @@ def how_to_keep(copied: Mapping[str, str], target: Server) -> str:
 
 
 def _visible(source: Server) -> dict[str, str]:
-    """Return the source's settings, as far as they can be read.
+    """Return those of the source's settings in NAMES that can be read.
 
-    Managed services disable CONFIG, but INFO shows each of them except notify-keyspace-events.
+    Managed services disable CONFIG, so all but notify-keyspace-events are read from INFO.
     """
     info: Mapping[str, str] = source.info()
     values = {

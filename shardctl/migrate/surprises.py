@@ -1,6 +1,6 @@
 """Warns of differences between a migration's source and target that clients would notice.
 
-Examples are lower limits, commands that are no longer disabled, and an empty script cache.
+Examples are lower limits, commands that only the source has disabled, and an empty script cache.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ LIMITS: Final = (
     *("databases", "maxclients", "timeout", "lua-time-limit", "tracking-table-max-keys"),
     *("proto-max-bulk-len", "client-query-buffer-limit", "maxmemory-clients", BUFFERS),
 )
-"""In all of these, 0 means no limit."""
+"""Directives that should not be lower on the target than on the source. 0 means no limit."""
 COMMON_VERSION: Final = (7, 2, 0)
 """Redis and Valkey have the same commands up to this version."""
 CORE_GROUPS: Final = frozenset(
@@ -42,7 +42,7 @@ def findings(sources: Sequence[Server], target: Server) -> Iterator[Finding]:
 def _hidden_commands(source: Server, target: Server) -> Iterator[Finding]:
     """Warn of commands that the source has disabled or renamed, but the target offers.
 
-    COMMAND INFO finds a command only under the name that clients must use.
+    COMMAND INFO reveals them, because it does not find a renamed command under its original name.
     """
     version = min(source.version(), COMMON_VERSION)
     names = [
@@ -83,7 +83,7 @@ def _limits(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def is_higher(theirs: str, ours: str) -> bool:
-    """Return whether any limit in the setting `theirs` exceeds the matching limit in `ours`.
+    """Return whether any limit in the source's value `theirs` exceeds that in the target's `ours`.
 
     0 means unlimited. A percentage is not compared with a byte count.
     """
@@ -92,7 +92,8 @@ def is_higher(theirs: str, ours: str) -> bool:
         return int(word.removesuffix("%")) or math.inf
 
     words, others = theirs.split(), ours.split()
-    if len(words) > 1:  # a class, two sizes, and seconds, for which 0 is not unlimited
+    # BUFFERS lists "class hard soft seconds". Drop the seconds, for which 0 is not unlimited.
+    if len(words) > 1:
         del words[3::4], others[3::4]
     return any(
         allowed(one) > allowed(other)

@@ -16,14 +16,14 @@ POLL_SECONDS: Final = 0.1
 CATCH_UP_POLL_SECONDS: Final = 0.002
 TRANSFERS_MAX: Final = 3
 LAG_BYTES_MAX: Final = 1 << 20
-"""A target that is this close to a busy source counts as synced."""
+"""The target counts as synced once its lag is this small, as a busy source may always be ahead."""
 LINK_SETTINGS: Final = ("masteruser", "masterauth", "tls-replication")
 RELAY_USER: Final = "shardctl-migrate"
-"""The masteruser of a target that replicates a relay, by which a later run recognizes it."""
+"""The target's masteruser while it replicates a relay. A later run recognizes the target by it."""
 
 
 class Primary(Protocol):
-    """The target's primary: the source, or a relay."""
+    """The server that the target replicates: the source itself, or shardctl's Relay."""
 
     address: Target
 
@@ -31,10 +31,14 @@ class Primary(Protocol):
 
 
 class Link:
-    """How the source's writes reach the target: by direct replication, unless it is a Relay."""
+    """The path by which the source's writes reach the target.
+
+    This base class stands for direct replication. Its subclass Relay passes the writes through
+    shardctl.
+    """
 
     def catch_up(self, source: Server, target: Server) -> int:
-        """Wait until the target has applied all writes so far of the primary `source`.
+        """Wait until the target has applied every write that `source` has made so far.
 
         Return the replication offset that the target has reached.
         """
@@ -57,7 +61,7 @@ class Link:
 
 
 def follows(target: Server, source: Server) -> bool:
-    """Whether the target replicates this source, or the relay of an earlier run."""
+    """Return whether the target is a replica of `source`, or of an earlier run's relay."""
     link = target.replication().link
     return link is not None and (
         (link.host, link.port) == (source.address.host, source.address.port)
@@ -89,13 +93,16 @@ def sync(source: Primary, target: Server, progress: Progress) -> None:
 
 
 def change_settings(target: Server, wanted: dict[str, str]) -> None:
-    """Set only the directives that differ, so that CONFIG REWRITE does not store the others."""
+    """Apply the `wanted` settings to the target.
+
+    Those that already match are not set again, so that CONFIG REWRITE does not store them.
+    """
     present = target.settings(*wanted)
     target.configure({name: value for name, value in wanted.items() if value != present[name]})
 
 
 def catch_up(source: Primary, target: Server) -> int:
-    """Wait until the target has applied all of the source's writes so far. Return that offset."""
+    """Wait until the target has reached the source's current replication offset, and return it."""
     goal = source.replication()
     offset = goal.offset
     deadline = time.monotonic() + target.address.timeout_seconds
@@ -103,7 +110,7 @@ def catch_up(source: Primary, target: Server) -> int:
         if time.monotonic() > deadline:
             raise MigrationError(f"The target is still {human(lag)} behind. Raise --timeout.")
         time.sleep(CATCH_UP_POLL_SECONDS)
-    if target.replication().id != goal.id:  # a restart also lifts the source's fence
+    if target.replication().id != goal.id:  # a restarted source accepts writes again
         raise MigrationError("The source began a new replication history during the cutover.")
     return offset
 
@@ -111,7 +118,7 @@ def catch_up(source: Primary, target: Server) -> int:
 def _applied(source: Primary, target: Server) -> int:
     """Return the replication offset that the target has applied.
 
-    Raises MigrationError unless the target is connected to `source`, and that is still a primary.
+    Raises MigrationError if the target is not connected to `source`, or `source` is not a primary.
     """
     ours, theirs = target.replication(), source.replication()
     if ours.link is None or ours.link.state != "up":

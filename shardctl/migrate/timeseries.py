@@ -36,7 +36,11 @@ def _describe(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, dict[s
 
 
 def summaries(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, object]]:
-    """Yield each series' metadata and rules, which are cheap to compare at any size."""
+    """Yield (key, summary) for each of `keys` that is a time series.
+
+    The summary holds metadata and compaction rules, so it is cheap to compare for a series of any
+    size.
+    """
     for key, info in _describe(server, keys):
         yield key, ([info[name] for name in COMPARED], sorted(info["rules"]))
 
@@ -64,6 +68,6 @@ def _replace_rules(target: Server, key: str, stale: list[Any], info: dict[str, A
     for destination, duration, aggregator, *alignment in info["rules"]:
         bucket = map(str, (duration, *alignment))
         commands.append(["TS.CREATERULE", key, destination, "AGGREGATION", aggregator, *bucket])
-    if info["totalSamples"]:  # it changes no sample, but has the open buckets computed
+    if info["totalSamples"]:  # a no-op TS.ADD, which makes the rules compute their open buckets
         commands.append(["TS.ADD", key, str(info["lastTimestamp"]), "nan", "ON_DUPLICATE", "FIRST"])
     target.pipeline(commands)

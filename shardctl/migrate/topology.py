@@ -15,20 +15,21 @@ from shardctl.migrate.servers import MigrationError, Source, blaming
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """The source's nodes and slots. Two are equal if the same nodes own the same slots."""
+    """The source's nodes and slots. Topologies are equal if the same nodes own the same slots."""
 
     endpoint: Target = field(compare=False)  # as the operator gave it
     primaries: list[Target] = field(compare=False)  # in a cluster, the nodes that own slots
     standbys: list[Target] = field(compare=False, default_factory=list)  # all other live nodes
     offline: list[str] = field(compare=False, default_factory=list)
-    slots: dict[str, list[tuple[int, int]]] = field(default_factory=dict)  # ordered as `primaries`
+    # Slot ranges by node ID, in the same order as `primaries`. Empty unless it is a cluster.
+    slots: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
 
     @property
     def is_cluster(self) -> bool:
         return bool(self.slots)
 
     def owners(self) -> list[int]:
-        """For each slot, the index of its primary."""
+        """Return, for each slot, the index of its owner in `primaries`."""
         owners = [0] * SLOTS
         for index, ranges in enumerate(self.slots.values()):
             for first, last in ranges:
@@ -63,7 +64,11 @@ def connected(addresses: Iterable[Target]) -> Iterator[list[Source]]:
 
 
 def discover(seed: Source, previous: Topology | None = None) -> Topology:
-    """Discover the source's nodes. Raises MigrationError if down, failing over or resharding."""
+    """Return the topology of the source that `seed` is connected to.
+
+    Node addresses from the `previous` topology are tried first. Raises MigrationError if the source
+    is down, failing over or resharding.
+    """
     info = seed.info("server")
     mode = info.get("redis_mode", info.get("server_mode"))
     if mode != "cluster":
@@ -93,9 +98,10 @@ def discover(seed: Source, previous: Topology | None = None) -> Topology:
 
 
 def _require_agreement(source: Source, expected: Node) -> None:
-    """Check the topology against a node's own view.
+    """Raise MigrationError unless the node `source` reports the ID and slots in `expected`.
 
-    Only a node itself lists its open slots, and it is the first to know of its promotion.
+    Also raise if it is migrating or importing a slot. Each node must be asked, because only the
+    node itself lists such slots, and it is the first to know of its promotion.
     """
     node = next(one for one in take_cluster(source).nodes if one.myself)
     if node.open_slots:
@@ -112,7 +118,7 @@ def _require_agreement(source: Source, expected: Node) -> None:
 
 def _connect(node: Node, cluster: ClusterStatus, endpoint: Target, known: Target | None) -> Source:
     if known is not None:
-        with suppress(MigrationError):  # the node may have moved
+        with suppress(MigrationError):  # the node's address may have changed
             return Source(known)
     with (
         blaming(replace(endpoint, host=node.host, port=node.port), is_connecting=True),

@@ -1,4 +1,7 @@
-"""Compares vector sets of any size element by element, as Redis 8.8 does not replicate updates."""
+"""Compares vector sets of any size element by element, for the verification of a migration.
+
+Comparing lengths is not enough, because Redis 8.8 does not replicate updates of existing elements.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,14 @@ from shardctl.migrate.servers import Server
 VECTOR_SET: Final = "vectorset"
 PAGE_ELEMENTS: Final = 1000
 SAMPLED_ELEMENTS: Final = 10_000
-"""Redis 8.0 and 8.2 have no VRANGE."""
+"""How many random elements to compare if the server has no VRANGE, as in Redis 8.0 and 8.2."""
 
 
 def element_batches(server: Server, key: str, names: Sequence[str] | None) -> Iterator[list[str]]:
     """Yield a vector set's element names in batches small enough for the server's free memory.
 
-    The batches cover `names`, or all elements if that is None.
+    The batches cover `names`. If that is None, they cover all elements, or a random sample if the
+    server has no VRANGE.
     """
     count = server.optional("VCARD", key)
     if not count:
@@ -45,7 +49,7 @@ def _names(server: Server, *command: str) -> list[str]:
 
 
 def read_elements(server: Server, key: str, names: Sequence[str]) -> dict[str, object]:
-    """Each element's stored vector and attribute, in a form that can be compared."""
+    """Return the vector and attribute of each element in `names`, in a comparable form."""
     replies = server.pipeline(
         [one for name in names for one in (("VEMB", key, name, "RAW"), ("VGETATTR", key, name))]
     )
@@ -55,5 +59,5 @@ def read_elements(server: Server, key: str, names: Sequence[str]) -> dict[str, o
 def _element(vector: Any, attribute: Any) -> object:
     if not isinstance(vector, list):
         return None
-    # As text, because NaN does not equal itself. Redis may keep an empty attribute.
+    # Floats are compared as text, because NaN != NaN. An empty attribute counts as no attribute.
     return vector[:2], [repr(float(scale)) for scale in vector[2:]], attribute or None

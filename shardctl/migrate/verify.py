@@ -1,6 +1,7 @@
 """Compares keys on a migration's source and target while the source takes writes.
 
-Each command does a bounded amount of work.
+To keep each command short, a large value is compared only by its length and, where its elements
+are ordered, its first elements.
 
 A key that differs may simply have been written between the two reads. It is compared again after
 the target has caught up. The few that keep changing are compared at the cutover, while writes are
@@ -37,7 +38,10 @@ HYPERLOGLOG: Final = "HYLL"
 TOP_K: Final = "TopK-TYPE"
 JSON: Final = "ReJSON-RL"
 JSON_TOLERANCE: Final = 1e-12
-"""RedisJSON may round the last digit of a number differently, and increments carry that on."""
+"""The relative tolerance for JSON floats.
+
+RedisJSON may round the last digit differently, and later increments keep the difference.
+"""
 START_OVER: Final = "run REPLICAOF NO ONE and FLUSHALL on the target, and migrate again."
 FIELD_TTLS: Final = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO keyspace
 
@@ -52,17 +56,20 @@ READS: Final = {  # the command for a value's length, and the one for its first 
 UNORDERED: Final = ("set", "hash")
 
 BusyKeys = dict[int, dict[str, list[str]]]
-"""The keys of one primary that kept changing, by database, with such elements of a vector set."""
+"""One primary's keys that still differed when sampled, as {database: {key: elements}}.
+
+`elements` lists the differing elements of a large vector set, and is otherwise empty.
+"""
 
 
 @dataclass(slots=True)
 class Value:
     type: str
     ttl_ms: int = field(compare=False)
-    expiry: int  # Unix ms; with a Redis 6 source, True or -2 for whether there is one
+    expiry: int  # PEXPIRETIME; with a Redis 6 source, True if the key has a TTL and otherwise -2
     length: Any = None
     digest: int | None = field(default=None, compare=False)  # None: too large to read
-    numbers: Sequence[float] = field(default=(), compare=False)  # of a document; not in its digest
+    numbers: Sequence[float] = field(default=(), compare=False)  # JSON floats; not in the digest
 
 
 ABSENT: Final = Value("none", -2, -2)
@@ -155,7 +162,7 @@ class Verifier:
     ) -> list[str]:
         """Return the keys that still differ between the servers after several attempts.
 
-        `unread` gets the vector sets that are too large to be compared whole.
+        The names of vector sets that are too large to compare in one read are added to `unread`.
         """
         for _ in range(ATTEMPTS):
             if not keys:
@@ -163,7 +170,8 @@ class Verifier:
             theirs = self._read(source, database, keys)
             self._link.catch_up(source, self._target)
             ours = self._read(self._target, database, keys)
-            # An unsupported key must be absent. Unless it was left out, the link has broken.
+            # A key of an unsupported type must be absent on the target: either it was skipped, or
+            # it has broken the replication link.
             theirs |= {key: ABSENT for key, one in theirs.items() if one.type not in TYPES}
             unread.update(
                 key
@@ -224,7 +232,7 @@ class Verifier:
             sketches = [key for key, value in values.items() if value.type == TOP_K]
             shapes = server.pipeline([("TOPK.INFO", key) for key in sketches])
             for key, shape in zip(sketches, shapes, strict=True):
-                values[key].length = shape[:6] if isinstance(shape, list) else None  # the sizes
+                values[key].length = shape[:6] if isinstance(shape, list) else None  # dimensions
         series = [key for key, value in values.items() if value.type == TIME_SERIES]
         for key, summary in summaries(server, series) if series else ():
             values[key].length = summary
@@ -233,7 +241,7 @@ class Verifier:
 
 
 def _reply_sizes(server: Server, values: dict[str, Value]) -> dict[str, int | None]:
-    """Estimate each key's reply size for READS, which return only the start of a long value."""
+    """Estimate each key's reply size for its command in READS, which may read only a part."""
     collections = [key for key, value in values.items() if value.type != "string"]
     sizes = measure(server, collections, ELEMENTS_MAX)
     for key, value in values.items():
@@ -273,7 +281,11 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
 
 
 def _set_digest(value: Value, reply: Any) -> None:
-    """Set `value.digest` to a hash of the reply that ignores order, float format and encoding."""
+    """Set `value.digest` to a hash of `reply`, the result of the key's command in READS.
+
+    The hash ignores the order of sets and hashes, the format of scores, and the contents of a
+    HyperLogLog, whose encoding may differ between servers.
+    """
     match value.type, reply:
         case "set", list():
             reply = sorted(reply)
@@ -290,7 +302,8 @@ def _set_digest(value: Value, reply: Any) -> None:
 def _match(one: Value, other: Value) -> bool:
     """Return whether a key has the same value on both servers.
 
-    A key that is about to expire may already be hidden on the server whose clock is ahead.
+    A key that is about to expire also matches a missing key, because it may already have expired on
+    the server whose clock is ahead.
     """
     is_expiring = 0 <= max(one.ttl_ms, other.ttl_ms) <= CLOCK_SKEW_MS_MAX
     is_same = None in (one.digest, other.digest) or (
