@@ -21,7 +21,7 @@ STEP: Final = 500
 LENGTHS: Final = {info.name: info.length_command for info in DATA_TYPES if info.length_command}
 
 Key = tuple[int, int, str, str]
-"""Bytes, database, type, name."""
+"""A key's (memory in bytes, database, type, name)."""
 
 
 def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:

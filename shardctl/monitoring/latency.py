@@ -1,4 +1,4 @@
-"""shardctl latency: command execution times and the round-trip time."""
+"""shardctl latency: shows command execution times, the round-trip time and latency spikes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PERCENTILES: Final = "latency_percentiles_usec_"
 
 
 def round_trips(client: Client, count: int) -> dict[str, float]:
-    """Measure PING round-trip times, in milliseconds."""
+    """Send `count` PINGs, and return the min, median, p99 and max round-trip time in ms."""
     taken = []
     for _ in range(count):
         begun = time.perf_counter()

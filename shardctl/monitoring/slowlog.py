@@ -25,7 +25,10 @@ class Entry:
 
 
 def entries(client: Client, count: int) -> list[Entry]:
-    """Fetch the newest entries, or all for -1. Raises ServerError, ProtocolError, OSError."""
+    """Fetch the newest `count` slow log entries, or all of them if `count` is -1.
+
+    Raises ServerError, ProtocolError, OSError.
+    """
     try:
         return [
             Entry(int(when), int(us), [str(word) for word in words], str(address), str(name))

@@ -18,7 +18,7 @@ SAMPLE_SECONDS = 0.5
 
 
 def as_json_object(status: Status) -> dict[str, Any]:
-    """Convert a status for --json. `top` adds its commands to this."""
+    """Return a status as a dict for the --json output of `status` and `top`."""
     found = asdict(status)
     del found["taken"], found["commands"]
     return {**found, "healthy": status.healthy}

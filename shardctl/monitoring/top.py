@@ -25,10 +25,11 @@ Look = tuple[Status | None, list[dict[str, Any]], str]
 
 
 def looks(target: Target, interval_seconds: float) -> Generator[Look, None, None]:
-    """Yield a sample at each interval, reconnecting if the server goes away.
+    """Yield a sample of the server's status at each interval, reconnecting if necessary.
 
-    A connection failure raises only for the first sample, where it means a wrong address. Error
-    replies always raise, because retrying cannot fix a wrong password.
+    A connection failure raises only at the start, where it suggests a wrong address. Later ones are
+    yielded as samples with an error message. Error replies always raise, because retrying cannot
+    fix a wrong password.
     """
     first = Client(target)
     client: Client | None = first

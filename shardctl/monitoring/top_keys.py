@@ -1,4 +1,4 @@
-"""shardctl hot and big: the busiest and largest keys as tracked by the shards, without a SCAN."""
+"""shardctl hot and big: show the busiest and largest keys that the shards track, without a SCAN."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ WAIT = click.option(
 
 
 def ask(client: Client, wait: float, progress: str, enough: float, *words: str) -> dict[str, Any]:
-    """Repeat a command until its `progress` field reaches `enough`, or `wait` seconds pass."""
+    """Poll the command `words` until the shards have collected enough data, and return its reply.
+
+    Polling stops when the reply's field named `progress` reaches `enough`, or after `wait` seconds.
+    """
     deadline = time.monotonic() + wait
     while True:
         found = as_dict(client.call(*words))
