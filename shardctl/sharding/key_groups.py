@@ -93,7 +93,11 @@ def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
 
 
 def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | None) -> KeyGroups:
-    """Return the stored rules with a rule for `prefix` added, or removed if `form` is None."""
+    """Return `stored`, the rules for the next start, with the rule for `prefix` added or removed.
+
+    `form` is the rule to add, such as `2` or `{jobs}`, or None to remove it. Removal exits with an
+    error if neither `stored` nor the `active` rules have the prefix.
+    """
     if form is None:
         if all(rule.prefix != prefix for rule in active.rules + stored.rules):
             refuse(f"There is no key group with the prefix '{text_of(prefix)}'.")
@@ -105,9 +109,9 @@ def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | No
 
 
 def _regroup(client: Client, prefix: str, form: str | None) -> dict[str, Any]:
-    """Add a key group rule on the running server, or remove it if `form` is None.
+    """Add the rule `form` for `prefix` on the running server, or remove it if `form` is None.
 
-    Wait for any earlier change and then for this one, and return the new regrouping status.
+    Wait for any earlier change and then for this one. Return the new SHARDIS KEY-GROUPS status.
     """
     _await_regrouping(client)
     client.call("SHARDIS", "REGROUP", prefix, *([] if form is None else [form]))

@@ -56,7 +56,7 @@ def read_rate(context: click.Context, parameter: click.Parameter, text: str | No
 
 
 def pace_options(function: Command) -> Command:
-    """Add the options that throttle a slot migration to a subcommand; see `pace`."""
+    """Add --max-rate and --pipeline, which throttle a slot migration, to a subcommand."""
     slowly = click.option(
         "--max-rate",
         metavar="BYTES",
@@ -131,7 +131,7 @@ def jobs(client: Client) -> list[Job]:
 
 def is_auto(client: Client) -> bool:
     """Return whether the server chooses its shard count itself (`shards auto`)."""
-    with contextlib.suppress(ServerError):  # an ACL may allow only the moves
+    with contextlib.suppress(ServerError):  # an ACL may allow SHARDIS MOVE but not SHARDS
         return bool(json.loads(call_admin(client, "SHARDS")).get("shape", {}).get("mode") == "auto")
     return False
 
@@ -139,9 +139,12 @@ def is_auto(client: Client) -> bool:
 def run(
     client: Client, wanted: Sequence[tuple[str, int]], options: Sequence[str], *, quiet: bool
 ) -> list[Job]:
-    """Start a migration for each (slots, shard) pair, and return the jobs once they finish."""
+    """Start a migration for each (slots, shard) in `wanted`, and return the finished jobs.
+
+    `options` are extra arguments for SHARDIS MOVE. `quiet` hides the progress bars.
+    """
     was_auto = is_auto(client)
-    numbers = [  # a move that starts a shard waits for a save
+    numbers = [  # no timeout with `shards auto`: a move to a new shard may wait for a save
         call_admin(client, "MOVE", str(shard), slots, *options, patiently=was_auto)
         for slots, shard in wanted
     ]
@@ -153,9 +156,10 @@ def run(
 def watch(
     client: Client, numbers: Callable[[], tuple[Sequence[int], bool]], *, quiet: bool
 ) -> list[Job]:
-    """Show progress until the migrations finish. Ctrl-C cancels them.
+    """Show the progress of slot migrations, and return the finished jobs. Ctrl-C cancels them.
 
-    `numbers` returns the job IDs so far, and whether that list is complete.
+    `numbers` returns the job IDs so far, and whether that list is complete. `quiet` hides the
+    progress bars.
     """
     try:
         return _watch(client, numbers, quiet)
@@ -184,7 +188,7 @@ def _watch(
 
 
 def show_progress(updates: Iterator[list[Job]], *, quiet: bool) -> list[Job]:
-    """Draw a progress bar for each job, and return the last update."""
+    """Draw a progress bar for each job, unless `quiet`, and return the last list in `updates`."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
     columns = ("{task.description}", "{task.fields[figures]}")
@@ -223,7 +227,7 @@ def _figures(job: Job) -> str:
 
 
 def report(found: Sequence[Job], as_json: bool) -> None:
-    """Print a one-line summary, and exit with 1 if any slots did not move."""
+    """Print a summary of finished slot migrations and exit, with 1 if any did not complete."""
     if as_json:
         print_json(found)
     else:

@@ -93,7 +93,10 @@ class Primaries(contextlib.ExitStack):
                 refuse(f"Cannot rebalance: {error}")
 
     def require_database(self, source: int, target: int, database: int) -> None:
-        """Raise ServerError if the target lacks the database, as MIGRATE would use another one."""
+        """Raise ServerError if the target node lacks `database`, as MIGRATE would use another one.
+
+        `source` and `target` are indexes into `nodes`.
+        """
         try:
             with selected(self.clients[target], database):
                 pass
@@ -135,7 +138,7 @@ def selected(client: Client, database: int) -> Iterator[None]:
 
 
 def count_keys(client: Client) -> list[float]:
-    """The number of keys in each slot of one node, in all databases."""
+    """Return the number of keys in each slot on one node, summed over its databases."""
     with contextlib.suppress(ServerError):
         return list(json.loads(client.call("SHARDIS", "SLOT-KEYS")))
     by_database = []
@@ -152,7 +155,10 @@ def _count_selected_keys(client: Client) -> list[int]:
 
 
 class Mover:
-    """Moves one slot at a time. The first Ctrl-C stops it after the current slot."""
+    """Migrates slots between cluster primaries, one slot at a time.
+
+    The first Ctrl-C stops the migration after the current slot, and a second one interrupts it.
+    """
 
     def __init__(self, primaries: Primaries, max_rate: int | None, pipeline: int | None) -> None:
         self._primaries = primaries
@@ -219,15 +225,15 @@ class Mover:
         setslot = "CLUSTER", "SETSLOT", str(slot)
         clients[target].call(*setslot, "IMPORTING", nodes[source].id)
         giver.call(*setslot, "MIGRATING", to.id)
-        for database in used_databases(giver):  # from now on the slot gets no new keys here
+        for database in used_databases(giver):  # a migrating slot gets no new keys
             with selected(giver, database):
                 yield from self._move_keys(job, slot, source, target, database)
-        # The target goes first: if we stop here, its claim still spreads by gossip.
+        # Tell the target first: if we stop after that, gossip still spreads its ownership.
         clients[target].call(*setslot, "NODE", to.id)
         try:
             giver.call(*setslot, "NODE", to.id)
         except ServerError as error:
-            if "only with masters" not in str(error):  # it lost its last slot and is a replica now
+            if "only with masters" not in str(error):  # a node without slots became a replica
                 raise
         job["slots_moved"] += 1
         yield

@@ -1,4 +1,4 @@
-"""shardctl rebalance: give each shard its share of the keys, or of the slots."""
+"""shardctl rebalance: moves slots to even out the load on shards or on cluster nodes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from shardctl.sharding.node_moves import Mover, Primaries, count_keys
 THRESHOLD_PERCENT: Final = 5.0
 NODES_AT_ONCE: Final = 32
 EMPTY_SLOT_LOAD: Final = 2.0**-20
-"""Makes a cluster without data balance its slots."""
+"""The load assumed for every slot of an empty cluster, so that its slot counts get balanced."""
 SAMPLED_SECONDS: Final = 3.0
 """How long the shards sample before their per-slot estimates are usable."""
 ESTIMATES: Final = {"memory": "memory", "operations": "ops_per_sec"}  # fields of INFO slotstats
@@ -81,7 +81,11 @@ def take_loads(client: Client, by: str) -> list[float]:
 def take_plan(
     client: Client, by: str, weights: Sequence[str] = (), threshold: float = THRESHOLD_PERCENT
 ) -> Plan:
-    """Plan moves that balance the shards; none if no shard exceeds its share by `threshold` %."""
+    """Measure each slot's load by the metric `by`, and plan slot moves that balance the shards.
+
+    `weights` are the SHARD=WEIGHT options. The plan has no moves if no shard exceeds its share by
+    more than `threshold` percent, unless a shard with weight 0 has to be emptied.
+    """
     from cluster.slot_map import owners_of  # deferred: it imports file I/O code
 
     status = take_status(client)
@@ -120,7 +124,10 @@ def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> N
 def take_cluster_plan(
     primaries: Primaries, by: str, weights: Sequence[str], threshold: float
 ) -> Plan:
-    """Like `take_plan`, but across a cluster's primaries. Weight 0 empties a node."""
+    """Plan slot moves that balance a cluster's primaries, as `take_plan` does for shards.
+
+    `weights` are the NODE=WEIGHT options. Weight 0 empties a node.
+    """
     numbered = []
     for text in weights:
         name, _, weight = text.partition("=")
@@ -139,7 +146,7 @@ def take_cluster_plan(
         by_node = list(pool.map(measure, primaries.clients))
     owners = primaries.owners
     loads = [by_node[owner][slot] for slot, owner in enumerate(owners)]
-    # An idle cluster may well hold data, so it is not treated as an empty one.
+    # An idle cluster may still hold data, so it counts as empty only if a node must be drained.
     if not any(loads) and (by != "operations" or 0 in shares):
         loads = [EMPTY_SLOT_LOAD] * SLOTS
     plan = make_plan(owners, loads, shares)
