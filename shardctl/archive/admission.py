@@ -21,7 +21,7 @@ from shardctl.common.client import Client, ServerError, Target, config_of
 from shardctl.common.status import parse_info
 
 WATCH_SECONDS: Final = 5.0
-"""How long the backup must stand still before a promoted replica counts as its new primary."""
+"""How long the old primary's backup must stop growing before a promoted replica may take over."""
 OVERLAP_SECONDS_MAX: Final = 60
 """How long a deposed primary may keep running after the promotion."""
 
@@ -33,7 +33,8 @@ def group_object(group: str) -> str:
 def default_group(client: Client, target: Target) -> str:
     """Return the default name that identifies the backed-up server in a destination.
 
-    This is its Sentinel group with the sentinels' addresses or, without a group, its own address.
+    For a member of a Sentinel group, this is the group's name and the sentinels' addresses. For any
+    other server, it is the server's address.
     """
     try:
         settings = config_of(client, "sentinel-group", "sentinel-addresses")
@@ -48,7 +49,10 @@ def default_group(client: Client, target: Target) -> str:
 
 
 def shares_history(client: Client, info: dict[str, str], catalog: Catalog) -> bool:
-    """Whether a server is the backup's primary, or one of its replicas."""
+    """Return whether the server is the primary that `catalog` backs up, or one of its replicas.
+
+    `info` is the server's INFO replication.
+    """
     is_live = info["role"] == "master" or _has_replicated(client)
     return is_live and catalog.knows(info["master_replid"])
 
@@ -68,8 +72,9 @@ def _has_replicated(client: Client) -> bool:
 def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> bool:
     """Return whether the old primary kept running after the promotion recorded in `branch`.
 
-    If so, the promoted server is a separate copy of the data, not a successor. This watches the
-    store for WATCH_SECONDS.
+    If so, the promoted server is a separate copy of the data, not a successor. To find out, this
+    waits WATCH_SECONDS to see whether the old primary's backup in `store` is still growing. It also
+    checks whether that backup extends more than OVERLAP_SECONDS_MAX past the promotion.
     """
     try:
         before = Archive(store).catalog.tip(branch.parent)
@@ -78,7 +83,7 @@ def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> boo
         archive = Archive(store)
     except StoreError:
         raise
-    except ArchiveError:  # it covers no time
+    except ArchiveError:  # the store has no restorable backup yet
         return False
     if (tip := archive.catalog.tip(branch.parent)) is None:
         return False

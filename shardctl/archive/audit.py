@@ -1,4 +1,4 @@
-"""Checks that the objects that a continuous backup has uploaded are still stored and intact."""
+"""Checks that a continuous backup's uploaded objects are still stored and intact."""
 
 from __future__ import annotations
 
@@ -14,11 +14,14 @@ _log = logging.getLogger("shardctl.backup")
 
 
 class AuditedStore:
-    """A store that remembers which objects have been read back. Every method raises StoreError."""
+    """Wraps a store, and remembers which objects were verified as intact or found corrupt.
+
+    Every method raises StoreError.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._intact: dict[str, str] = {}  # stamps, by name
+        self._intact: dict[str, str] = {}  # the stamp of each verified object, by name
         self._corrupt: dict[str, str] = {}
 
     def __str__(self) -> str:
@@ -41,9 +44,10 @@ class AuditedStore:
         self._store.delete(name)
 
     def listing(self) -> dict[str, str]:
-        """Map each object's name to its stamp, a text that changes if the object is damaged.
+        """Map each object's name to its stamp: its size, and its mtime or ETag.
 
-        A segment that is compacted during the listing appears as itself or as its pack.
+        If a stream segment is merged into a pack during the listing, the result includes at least
+        one of the two.
         """
         known = list(self._intact)
         found = dict([*self.stamps(), *self.stamps(PACKS)])
@@ -55,8 +59,8 @@ class AuditedStore:
     def usable(self, listing: dict[str, str], replid: str) -> list[Entry]:
         """Return the catalog entries for the objects in `listing` that are not known to be corrupt.
 
-        Objects needed to restore the latest state of `replid` are verified first, unless they
-        already were.
+        First verify the checksums of the objects needed to restore the latest state of `replid`,
+        skipping those that are unchanged since they were last verified.
         """
         while True:
             entries = list(
@@ -73,7 +77,7 @@ class AuditedStore:
             verify(self._store, name)
             self._intact[name] = stamp
         except MissingError:
-            pass  # compacted, or else the next listing lacks it
+            pass  # it was compacted; if it was lost instead, the next listing shows that
         except CorruptError as error:
             _log.warning("%s", error)
             self._corrupt[name] = stamp
@@ -82,7 +86,7 @@ class AuditedStore:
 
 
 def last_restorable(catalog: Catalog, entries: list[Entry], replid: str) -> Mark | None:
-    """Return the last position (mark) in `entries` that can be restored, or None.
+    """Return the last mark (time and offset) in `entries` that `catalog` can restore, or None.
 
     Marks of the replication ID `replid` and of its ancestors take precedence over all others.
     """

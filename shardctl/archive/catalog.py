@@ -1,9 +1,11 @@
 """Works out which replication offsets can be restored from a set of backup objects. No I/O.
 
 A history is the stream of one replication ID. Histories form a tree: after a promotion, the new
-replication ID shares its parent's bytes up to the branch offset. The ranges of adjacent segments
-(stored pieces of the stream) are merged, so a catalog's size depends on the number of gaps in the
-stream and not on the length of the stream.
+replication ID shares its parent's bytes up to the branch offset. A mark is a time together with the
+replication ID and offset that the server had reached by then.
+
+The ranges of adjacent segments (stored pieces of the stream) are merged, so a catalog's size
+depends on the number of gaps in the stream and not on the length of the stream.
 """
 
 from __future__ import annotations
@@ -23,13 +25,13 @@ class Catalog:
         self.branches: dict[str, Branch] = {}
         self._ended: dict[str, Ended] = {}
         self._tips: dict[str, Mark] = {}  # the last mark, by replication ID
-        self._latest: Mark | None = None  # a cache
+        self._latest: Mark | None = None  # caches `latest`
         self._ranges: dict[str, SortedList] = {}  # disjoint (start, end), by replication ID
         for entry in entries:
             self.add(entry)
 
     def add(self, entry: Entry) -> None:
-        """Record a snapshot, a range of the stream, or the branch point or end of a history.
+        """Record a snapshot, a stream segment, or the branch point or end of a replication ID.
 
         Amortized O(log n), where n is the number of gaps in the cataloged stream.
         """
@@ -47,7 +49,11 @@ class Catalog:
             merge_range(self._ranges[entry.replid], entry.start, entry.end)
 
     def summary(self) -> list[Segment]:
-        """Return one nameless segment per contiguous range of the cataloged stream. O(gaps)"""
+        """Return one `Segment`, with an empty name, per contiguous range of the stream. O(gaps)
+
+        The first segment of each replication ID carries that ID's last mark, so the result is
+        enough to rebuild the catalog's ranges and last marks.
+        """
         tips = {replid: (tip,) for replid, tip in self._tips.items()}
         return [
             Segment(start, end, 0, replid, tips.pop(replid, ()), "")
@@ -61,9 +67,11 @@ class Catalog:
         return Catalog(chain(self.snapshots, records, self.summary(), added))
 
     def overtaken(self, now: Mark) -> list[Ended]:
-        """Return an `Ended` record for each other replication ID with a mark dated after `now`.
+        """Return `Ended` records for old replication IDs that look newer than the current one.
 
-        IDs that have already ended, or whose writes `now` includes, are left out. O(histories)
+        `now` is the server's current time and position. After the clock steps back, another ID's
+        last mark can be dated later than `now`. IDs that are already recorded as ended, or whose
+        writes `now` includes, are left out. O(histories)
         """
         return [
             Ended(tip.offset, tip.replid)
@@ -78,7 +86,8 @@ class Catalog:
     def tip(self, replid: str) -> Mark | None:
         """Return the last recorded position (mark) of a replication ID, or None.
 
-        If the ID has no marks, use an ancestor's last mark, unless it is past the branch. O(depth)
+        If the ID has no marks, return the last mark of the nearest ancestor whose marks do not go
+        past the branch point. O(depth)
         """
         tips = ((self._tips.get(one), limit) for one, limit in self.lineage(replid).items())
         return next((tip for tip, limit in tips if tip and tip.offset <= limit), None)
@@ -91,9 +100,9 @@ class Catalog:
     def last_of(self, marks: Iterable[Mark]) -> Mark | None:
         """Return the latest of `marks`, or None if there are none.
 
-        Marks are ordered by stream position, since a clock can step back. Their times decide only
-        between replication IDs that have diverged or are unrelated, and only if no follower has
-        seen the clock step back between those IDs. O(marks + histories * depth)
+        Marks are compared by stream position, since a clock can step back. Times are compared only
+        between replication IDs that have diverged or are unrelated. Even then, an ID with an
+        `Ended` record counts as older. O(marks + histories * depth)
         """
         tips: dict[str, Mark] = {}
         _advance_tips(tips, marks)
@@ -124,7 +133,7 @@ class Catalog:
         return earlier.offset <= self.lineage(later.replid, later.offset).get(earlier.replid, -1)
 
     def knows(self, replid: str) -> bool:
-        """Return whether any entry mentions this replication ID. O(snapshots)"""
+        """Return whether `replid` has a snapshot, a segment or a branch record. O(snapshots)"""
         is_named = replid in self._ranges or replid in self.branches
         return is_named or any(one.replid == replid for one in self.snapshots)
 
@@ -149,7 +158,10 @@ class Catalog:
         return sorted(usable, reverse=True)
 
     def reach(self, replid: str, offset: int) -> int:
-        """Return the offset at which the gapless stream of `replid` from `offset` ends. O(gaps)"""
+        """Return the offset up to which the stream of `replid` is stored without a gap.
+
+        The search starts at `offset`, which is returned if nothing follows it. O(gaps)
+        """
         for start, end in sorted(
             (start, min(end, limit))
             for history, limit in self.lineage(replid).items()
@@ -160,7 +172,10 @@ class Catalog:
         return offset
 
     def covers(self, mark: Mark) -> bool:
-        """Return whether the state at a mark can be restored. O(snapshots + gaps)"""
+        """Return whether `mark` can be restored from a snapshot and the stream after it.
+
+        O(snapshots + gaps)
+        """
         bases = self.bases(mark.replid, mark.offset)
         return bool(bases) and self.reach(mark.replid, bases[0].offset) >= mark.offset
 
@@ -169,8 +184,9 @@ class Catalog:
     ) -> int | None:
         """Return the offset from which to resume with PSYNC, or None if a full sync is needed.
 
-        This is the first offset, not below `backlog_start`, at which the gapless stream after a
-        snapshot ends. A `partial` catalog lacks older objects, so each segment is assumed to have a
+        The stream after each snapshot is followed up to its first gap. The result is the lowest
+        such end that is still in the server's backlog, which begins at `backlog_start`. `partial`
+        means that the catalog lacks older objects, so each stored range is assumed to have a
         snapshot. O(snapshots * gaps)
         """
         starts = [base.offset for base in self.bases(replid)]
@@ -180,7 +196,7 @@ class Catalog:
         return min((end for end in ends if end >= backlog_start), default=None)
 
     def is_abandoned(self, mark: Mark) -> bool:
-        """Whether a failover has discarded writes that the mark includes. O(depth)"""
+        """Return whether the state at `mark` includes writes that a failover discarded. O(depth)"""
         current = self.lineage((self.latest or mark).replid)
         for replid, offset in self.lineage(mark.replid, mark.offset).items():
             if replid in current:

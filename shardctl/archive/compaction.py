@@ -1,8 +1,8 @@
 """Merges a backup's small pieces of replication stream (segments) into larger objects (packs).
 
-The small packs of each hour are merged again. An object is deleted only after a newer one with all
-its bytes and marks (pairs of time and offset) has been read back and indexed. That makes it safe
-for two backup processes to compact at once.
+Small packs from the same period, at most an hour long, are merged again. An object is deleted only
+after a pack with all its bytes and marks (pairs of time and offset) has been uploaded, verified and
+indexed. That makes it safe for two backup processes to compact at once.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Compactor:
         self._store, self._scratch = store, scratch
         self.period_seconds = period_seconds
         self._corrupt: set[str] = set()
-        self._replaced: list[str] = []  # not yet deleted
+        self._replaced: list[str] = []  # obsolete objects that have yet to be deleted
 
     def is_due(self, names: Collection[str]) -> bool:
         fresh = sum(x.startswith(("stream-", "pack-")) and x not in self._corrupt for x in names)
@@ -55,7 +55,8 @@ class Compactor:
 
         One call merges about ROUND_BYTES_MAX bytes at most. Raises StoreError, OSError.
         """
-        self._delete_replaced()  # if the store refuses, more packs would only be duplicates
+        # Do this first: if the store refuses deletions, new packs would only duplicate data.
+        self._delete_replaced()
         entries = parse(set(index.list_all(self._store)) - self._corrupt)
         segments = sorted(one for one in entries if isinstance(one, Segment))
         packs = [one for one in segments if one.name.startswith(PACKS)]
@@ -66,7 +67,7 @@ class Compactor:
             if period not in open_periods:
                 groups += (group for group in _plan(members) if len(group.parts) > 1)
         merged: set[str] = set()
-        needed: set[str] = set()  # a segment with a gap is in two groups
+        needed: set[str] = set()  # still needed by a failed group; a segment can be in several
         added: list[str] = []
         budget = ROUND_BYTES_MAX
         try:
@@ -91,7 +92,10 @@ class Compactor:
         self._replaced = []
 
     def _merge(self, group: _Group) -> str | None:
-        """Merge a group into a pack. Return its name, or None if a source cannot be read."""
+        """Merge the segments of `group` into one object (a pack), and upload it.
+
+        Return the pack's name, or None if one of the segments is missing or corrupt.
+        """
         marks: set[Mark] = set()
         chunks, offset = [], group.start
         try:
@@ -101,7 +105,7 @@ class Compactor:
                 if part.end > offset:
                     chunks.append(data[offset - segment.start :])
                     offset = part.end
-        except (MissingError, CorruptError):  # the former: another follower was faster
+        except (MissingError, CorruptError):  # missing: another backup process merged it first
             return None
         time_ms = max(part.time_ms for _, part in group.parts)
         stem, head = pack_head(group.parts[0][1].replid, group.start, offset, time_ms, marks)
@@ -118,12 +122,13 @@ class Compactor:
 
 @dataclass(slots=True)
 class _Group:
-    """The segments to merge into one pack. They have no gap in their bytes or their times."""
+    """The stream segments to merge into one object. They have no gap in offsets or in time."""
 
     start: int
     end: int
     seconds: tuple[int, int] | None = None
-    parts: list[tuple[Segment, Segment]] = field(default_factory=list)  # an object, and its share
+    # Pairs of a stored segment and the part of it that belongs to this group.
+    parts: list[tuple[Segment, Segment]] = field(default_factory=list)
 
     @property
     def names(self) -> list[str]:
@@ -157,7 +162,10 @@ def _plan(segments: Iterable[Segment]) -> Iterator[_Group]:
 
 
 def _split_at_gaps(segment: Segment) -> list[Segment]:
-    """Split a segment at the time gaps between its marks. The first part keeps the bytes."""
+    """Split a segment whose marks (recorded times) have a gap into one part per mark.
+
+    The first part keeps all the stream bytes. A segment without such a gap is returned whole.
+    """
     marks = sorted(segment.marks)
     if segment.is_pack or not marks or marks[-1].second - marks[0].second <= MARK_SECONDS_MAX:
         return [segment]

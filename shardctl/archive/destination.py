@@ -40,7 +40,7 @@ SLOW_RETRY_SECONDS: Final = 60.0
 PRUNE_SECONDS: Final = 3600.0
 AUDIT_SECONDS: Final = 10.0
 AUDIT_PAUSE_FACTOR: Final = 20
-"""Listings take at most this fraction of the time."""
+"""The pause between audits is at least this many times as long as listing the store took."""
 NOTHING_STORED: Final = -1
 
 _log = logging.getLogger("shardctl.backup")
@@ -51,24 +51,25 @@ class Destination:
         self, store: Store, spool: UploadQueue, retention: float | None, stopping: threading.Event
     ) -> None:
         self.store, self.spool, self._stopping = AuditedStore(store), spool, stopping
-        self.lock = threading.Lock()  # for both catalogs
+        self.lock = threading.Lock()  # guards the `stored` and `received` catalogs
         self.stored = Catalog()
-        self.received = Catalog((*spool.snapshots, *spool.stream))  # and stored
+        self.received = Catalog((*spool.snapshots, *spool.stream))  # spooled or stored objects
         self.stored_ms = 0  # time of the latest restorable state; 0 if unknown
-        self.audited_until = 0.0  # when the last audit stops counting as proof
-        self.group = ""  # the admitted server's group
+        self.audited_until = 0.0  # monotonic time until which the last audit is trusted
+        self.group = ""  # the name that identifies the backed-up server (see admission.py)
         self.replid = ""  # the last stream's replication ID
-        self.groups: set[str] | None = None  # None until the store has been listed
+        self.groups: set[str] | None = None  # the store's group-* objects; None until it is listed
         self.listing_tried = threading.Event()
         self.is_provisional = False  # the stream began before the store was listed
-        self._uploaded: list[Entry] = []  # since the last audit began
+        self._uploaded: list[Entry] = []  # objects uploaded since the last audit began
         self._listed: set[str] = set()
         self._stored_mark: Mark | None = None
         self._retention = RetentionSetting(retention)
         self._compactor = Compactor(self.store, spool.path, self._retention.seconds / 4)
         self._prune_at = 0.0
         self._is_compaction_due = self._is_store_down = False
-        self._is_vanished = False  # perhaps an unmounted volume, so nothing is uploaded
+        # The backup's files have disappeared, perhaps with an unmounted volume. Uploads are paused.
+        self._is_vanished = False
 
     def copy_received(self) -> Catalog:
         with self.lock:
@@ -92,8 +93,9 @@ class Destination:
     def claim(self) -> None:
         """Record in the store and the spool which Sentinel group or server this backup belongs to.
 
-        Call this only once there is data to store, so that a server that refuses the follower
-        leaves no trace. Raises StoreError if another follower is claiming the empty store too.
+        Call this only once there is data to store, so that nothing is written if the server refuses
+        to be backed up. Raises StoreError if another backup process is claiming the same empty
+        store.
         """
         group, known = self.group, self.groups
         name = admission.group_object(group)
@@ -105,10 +107,10 @@ class Destination:
 
         if not (others := rivals()):
             put_text(self.store, name, group, self.spool.path)
-            if others := rivals():  # two datasets at once; both may back off
+            if others := rivals():  # a race with another dataset's backup; both may back off
                 self.store.delete(name)
         if others:
-            self.groups = None  # start over, with what the other follower has stored
+            self.groups = None  # list the store again, to see what the other process stored
             raise StoreError(f"another follower has just claimed {self.store}")
         self.groups = known | {name}
         self.spool.set_group(name)
@@ -123,9 +125,10 @@ class Destination:
             self._stopping.wait(self._audit())
 
     def load_catalog(self) -> set[str]:
-        """Add the store's objects to both catalogs, and return the names of its `group-*` objects.
+        """List the store, and add its objects to the `stored` and `received` catalogs.
 
-        Those objects record which Sentinel groups or servers the backup belongs to.
+        Return the names of its `group-*` objects, which record the Sentinel groups or servers that
+        the backup belongs to.
         """
         names = list(self.store.names())
         groups, spool = {name for name in names if name.startswith(GROUP)}, self.spool
@@ -139,7 +142,7 @@ class Destination:
                 f"{self.store} holds the backup of another group than the spool {spool.path}. "
                 "Move the spool away, or choose another destination"
             )
-        if not groups:  # before the server saves a snapshot for nothing
+        if not groups:  # test write access before making the server save a snapshot
             put_text(self.store, probe := f"{PARTIAL}{os.urandom(8).hex()}", "probe", spool.path)
             with contextlib.suppress(StoreError):
                 self.store.delete(probe)
@@ -154,7 +157,7 @@ class Destination:
         return groups
 
     def _audit(self) -> float:
-        """Rebuild the `stored` and `received` catalogs from what the store really holds.
+        """List and verify the store's objects, and rebuild the `stored` and `received` catalogs.
 
         Return the seconds to wait before the next audit.
         """
@@ -174,7 +177,8 @@ class Destination:
         has_group = any(name.startswith(GROUP) for name in listing)
         is_volume = not str(self.store).startswith(S3)
         self._is_vanished = is_volume and not has_group and self._listed.isdisjoint(listing)
-        if not has_group and not self._is_vanished:  # a lifecycle rule takes the oldest object
+        # The group object is the oldest, so an S3 lifecycle rule deletes it first. Recreate it.
+        if not has_group and not self._is_vanished:
             put_text(self.store, admission.group_object(self.group), self.group, spool.path)
         with self.lock:
             for entry in self._uploaded:
@@ -231,9 +235,9 @@ class Destination:
             _log.info("Uploads have resumed")
 
     def _awaits_snapshot(self, entry: Entry) -> bool:
-        """Return whether a segment must wait for its snapshot's upload.
+        """Return whether `entry` is a stream segment whose snapshot has yet to be uploaded.
 
-        To a reader, a segment that arrives before its only snapshot means a lost object.
+        Such a segment must wait, or a reader would conclude that the snapshot was lost.
         """
         if not (isinstance(entry, Segment) and self.spool.snapshots):
             return False
@@ -245,18 +249,19 @@ class Destination:
         mark = self.stored.tip(self.replid) or self.stored.latest
         if mark is not None and self.stored.covers(mark):
             if mark != self._stored_mark or self.stored_ms < mark.time_ms:
-                self.stored_ms = mark.time_ms  # otherwise idle time may have extended it
+                self.stored_ms = mark.time_ms  # else keep the later time set while idle
             self._stored_mark = mark
 
     def maintain(self, now: Mark) -> None:
         """Delete expired objects and compact the store, if due. `now` is the server's position.
 
-        This does nothing without a recent audit. Audits start only once the server has accepted
-        this follower, so a refused follower deletes nothing.
+        This does nothing unless the store was audited recently. Audits start only once replication
+        has begun, so a backup process that the server refuses deletes nothing.
         """
         if time.monotonic() > self.audited_until:
             return
-        if time.monotonic() >= self._prune_at:  # first: compaction fails in a store that is full
+        # Delete expired objects first, because compaction fails in a full store.
+        if time.monotonic() >= self._prune_at:
             try:
                 self._retention.sync(self.store, self.spool.path)
                 prune(self.store, now, self._retention.seconds, self.spool.path)
@@ -276,6 +281,9 @@ class Destination:
 
 
 def has_hole(catalog: Catalog, replid: str) -> bool:
-    """Return whether the latest state of `replid` lacks a snapshot or part of the later stream."""
+    """Return whether the latest state of `replid` cannot be restored from `catalog`.
+
+    Either there is no snapshot, or part of the stream after the newest snapshot is missing.
+    """
     tip, bases = catalog.tip(replid), catalog.bases(replid)
     return not bases or (tip is not None and catalog.reach(replid, bases[0].offset) < tip.offset)

@@ -32,7 +32,7 @@ _log = logging.getLogger("shardctl.backup")
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    retention: float | None  # seconds; None keeps the destination's
+    retention: float | None  # seconds; None keeps the setting saved in the destination
     snapshot_every: float  # seconds
     spool: Path | None
     spool_size: int
@@ -53,7 +53,10 @@ class Follower:
         return len(self._spool) > 0
 
     def run(self) -> None:
-        """Return after `stopping` is set. Raises ArchiveError if the server or store refuses."""
+        """Run the backup until `stopping` is set, then wait briefly for pending uploads.
+
+        Raises ArchiveError on a failure that a retry cannot fix, such as a wrong password.
+        """
         stopping, done, spool = self.stopping, threading.Event(), self._spool
         source, destination, every = self._source, self.destination, self._options.snapshot_every
         receiver = Receiver(source, destination, every, stopping)

@@ -1,10 +1,11 @@
-"""Maintains a backup's index: an object that lists packs/, so that readers need not list it.
+"""Maintains a backup's index: an object that saves readers from listing the packs/ folder.
 
-A pack is an object merged from segments, which are pieces of the replication stream. An index is
-immutable. A writer lists the indexes, then the packs, and stores a new index. Only then does it
-delete the old indexes and the objects that the packs replace. Two writers may leave two indexes, so
-a reader takes their union. A reader must list the other objects before it reads the indexes, or it
-could miss a segment that is being merged.
+A pack is an object merged from segments, which are pieces of the replication stream.
+
+An index is immutable. A writer lists the indexes, then the packs, and stores a new index. Only then
+does it delete the old indexes and the objects that the packs replace. Two writers may leave two
+indexes, so a reader takes their union. A reader must list the other objects before it reads the
+indexes, or it could miss a segment that is being merged.
 """
 
 from __future__ import annotations
@@ -28,14 +29,17 @@ def list_all(store: Store) -> list[str]:
 
 
 def pack_names(store: Store) -> set[str]:
-    """Return the names of all packs in the store. Raises StoreError."""
+    """Return the names of all packs (merged stream segments) in the store. Raises StoreError.
+
+    They come from the index or, if there is no usable index, from a listing.
+    """
     if not (indexes := _read(store)):
         return set(store.names(PACKS))
     return {name for data in indexes for name in data.decode().split("\n")[1:]}
 
 
 def pack_summary(store: Store) -> list[Entry]:
-    """Return entries that summarize all packs, enough to build a catalog. Raises StoreError."""
+    """Return catalog entries for the stream ranges stored under packs/. Raises StoreError."""
     if not (indexes := _read(store)):
         return list(parse(store.names(PACKS)))
     return [
@@ -48,9 +52,11 @@ def pack_summary(store: Store) -> list[Entry]:
 def write(
     store: Store, scratch: Path, added: Collection[str] = (), removed: Collection[str] = ()
 ) -> list[str]:
-    """Write a new index, and return the old ones to delete. Raises StoreError, OSError.
+    """Upload a new index of packs/, and return the names of the old indexes, to be deleted.
 
-    `added` and `removed` are the caller's own changes, which the listing may not show yet.
+    `added` and `removed` name packs that the caller has uploaded or is deleting, which a listing
+    may not reflect yet. `scratch` is a directory for temporary files. If there are no packs, no
+    index is written. Raises StoreError, OSError.
     """
     old = list(store.names(INDEX))
     if packs := sorted({*store.names(PACKS), *added}.difference(removed)):
@@ -61,7 +67,7 @@ def write(
 
 
 def _read(store: Store) -> list[bytes]:
-    """Read all indexes. Return [] if one is corrupt or has just been replaced."""
+    """Return the contents of all indexes, or [] if one is corrupt or has just been replaced."""
     try:
         return [b"".join(unpack(store, name)) for name in list(store.names(INDEX))]
     except (MissingError, CorruptError):

@@ -20,11 +20,11 @@ UNREACHABLE_REPLICAS: Final = "1000000"
 
 
 def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
-    """Return the server's current position (mark) and INFO replication, and prompt an upload.
+    """Return the same as `read_position`, and prompt the backup process to upload its data.
 
-    Use this before waiting for the backup to include the mark. It sends a WAIT that blocks, which
-    puts a GETACK into the stream. That makes an idle follower upload, even one that follows a
-    replica.
+    Use this before waiting for the backup to reach the returned position. It sends a WAIT that
+    blocks briefly, which puts a REPLCONF GETACK into the replication stream. An idle backup process
+    then uploads, even if it is connected to a replica.
     """
     mark, info = read_position(client)
     with contextlib.suppress(ServerError):
@@ -33,9 +33,9 @@ def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
 
 
 def read_position(client: Client) -> tuple[Mark, dict[str, str]]:
-    """Return the server's current mark, and its INFO replication.
+    """Return the server's time, replication ID and offset as a `Mark`, and its INFO replication.
 
-    The time is read last, so a mark includes no write after its time.
+    The time is read last, so the offset includes no write made after that time.
     """
     info = parse_info(client.call("INFO", "replication"))
     if "master_replid" not in info:
@@ -46,9 +46,9 @@ def read_position(client: Client) -> tuple[Mark, dict[str, str]]:
 
 
 class Link(ReplicationClient):
-    """A backup follower's replication connection. Its handshake can also raise ServerError."""
+    """A continuous backup's replication connection. Its handshake can also raise ServerError."""
 
-    replid = ""  # under which the stream continues
+    replid = ""  # the replication ID from the server's +CONTINUE reply
 
     def _introduce(self) -> None:
         target = self.target
@@ -62,9 +62,9 @@ class Link(ReplicationClient):
             raise
 
     def announce(self) -> None:
-        """Tell the server that a backup follower exists, so that INFO reports the backup's age.
+        """Tell the server that it has a continuous backup, so that INFO reports the backup's age.
 
-        No stream is started. A 0.3.0 server answers with a tiny snapshot.
+        No replication stream is started. A 0.3.0 server replies with a tiny snapshot.
         """
         self._introduce()
         self._call("REPLCONF", "capa", "eof", "rdb-only", 1, "rdb-filter-only", "functions")

@@ -35,9 +35,9 @@ GROUP: Final = "group-"
 EXPIRED: Final = "expired-"
 FORGET: Final = "forget-"
 MARK_SECONDS_MAX: Final = 2
-"""Marks further apart than this have a gap between them."""
+"""If two consecutive marks are further apart than this, the time between them is not restorable."""
 BUFFERED_BYTES_MAX: Final = 1 << 20
-"""A larger download goes to a temporary file."""
+"""Downloads up to this size are buffered in memory, and larger ones in a temporary file."""
 
 
 class Mark(NamedTuple):
@@ -49,7 +49,7 @@ class Mark(NamedTuple):
 
     @property
     def second(self) -> int:
-        """The first whole second that is not before the mark."""
+        """The mark's time in Unix seconds, rounded up."""
         return -(-self.time_ms // 1000)
 
 
@@ -70,12 +70,18 @@ class Segment(NamedTuple):
 
     @property
     def is_pack(self) -> bool:
-        """Whether compaction made this object by merging segments. Such a pack has no time gaps."""
+        """Whether this object is a pack, whose first line lists all its marks (times and offsets).
+
+        Packs are made by compaction, and for idle periods. Their marks have no time gaps.
+        """
         return not self.name.startswith("stream-")
 
     @property
     def spans(self) -> list[tuple[Mark, Mark]]:
-        """The first and last mark of each period that this segment covers with no possible gap."""
+        """The (first, last) marks of each period that this segment is known to cover fully.
+
+        A pack covers one period. In a plain segment, each mark is a period of its own.
+        """
         if self.is_pack and self.marks:
             return [(self.marks[0], self.marks[-1])]
         return [(mark, mark) for mark in self.marks]
@@ -94,7 +100,7 @@ class Branch(NamedTuple):
 class Ended(NamedTuple):
     """Records that a replication ID ended at `offset` and was superseded by another.
 
-    It is needed when the clock has stepped back, so that the older ID would look like the newer.
+    It is written only after the clock has stepped back, which makes the old ID look newer.
     """
 
     offset: int
@@ -124,7 +130,7 @@ def parse(names: Iterable[str]) -> Iterator[Entry]:
 
 
 def marker_time(prefix: str, names: Iterable[str]) -> int:
-    """Return the latest time among the names of the form `prefix` + time, or 0 if there is none."""
+    """Return the latest time among object names of the form `prefix` + Unix ms, or 0 if none."""
     endings = (name.removeprefix(prefix) for name in names if name.startswith(prefix))
     return max((int(one) for one in endings if one.isdecimal()), default=0)
 
@@ -155,10 +161,11 @@ def stream_order(mark: Mark) -> tuple[int, int]:
 def pack_head(
     replid: str, start: int, end: int, time_ms: int, marks: Collection[Mark]
 ) -> tuple[str, bytes]:
-    """Return the name stem and the first line for a pack, an object made of merged segments.
+    """Return the start of the name, and the first line, of a pack (a segment with many marks).
 
-    The line holds a random ID, so a deleted pack's name is never reused. Otherwise two followers
-    could each delete the other's copy of the same data.
+    The line lists all the `marks`; the name has only the first and last. The line also holds a
+    random ID, which changes the checksum in the name, so a deleted pack's name is never reused.
+    Otherwise two backup processes could each delete the other's copy of the same data.
     """
     ordered = sorted(marks)
     ends = {*ordered[:1], *ordered[-1:]}
@@ -180,13 +187,19 @@ def format_time(second: int) -> str:
 
 
 def pack(stem: str, chunks: Iterable[bytes], path: Path) -> str:
-    """Write an object's contents to a file, and return its name. Raises OSError."""
+    """Compress `chunks` into the file `path`, and return the object name for it. Raises OSError.
+
+    The name is `stem` followed by a checksum.
+    """
     with path.open("wb") as file:
         return compress(stem, chunks, file.write)
 
 
 def compress(stem: str, chunks: Iterable[bytes], write: Callable[[bytes], object]) -> str:
-    """Pass an object's compressed contents to `write`, and return its name."""
+    """Compress `chunks`, pass the output to `write`, and return the object name for it.
+
+    The name is `stem` followed by a checksum of the compressed data.
+    """
     compressor, checksum = zstandard.ZstdCompressor(level=1).compressobj(), xxhash.xxh3_64()
     for data in map(compressor.compress, chunks):
         checksum.update(data)
@@ -197,22 +210,31 @@ def compress(stem: str, chunks: Iterable[bytes], write: Callable[[bytes], object
 
 
 def upload(store: Store, stem: str, chunks: Iterable[bytes], scratch: Path) -> str:
-    """Compress and store an object, and return its name. Raises StoreError, OSError."""
+    """Compress `chunks`, store them as an object, and return its name: `stem` plus a checksum.
+
+    `scratch` is a directory for temporary files. Raises StoreError, OSError.
+    """
     with scratch_file(scratch) as path:
         store.put(name := pack(stem, chunks, path), path)
     return name
 
 
 def put_text(store: Store, name: str, text: str, scratch: Path) -> None:
-    """Upload a text as an object. Raises StoreError, OSError."""
+    """Store `text`, uncompressed, as the object `name`.
+
+    `scratch` is a directory for temporary files. Raises StoreError, OSError.
+    """
     with scratch_file(scratch) as path:
         path.write_bytes(os.fsencode(text))
         store.put(name, path)
 
 
 def verify(store: Store, name: str, copy: IO[bytes] | None = None) -> None:
-    """Read an object, and raise ArchiveError unless it is intact."""
-    for _ in range(2):  # the transfer may be at fault
+    """Download an object, and raise CorruptError unless it matches the checksum in its name.
+
+    If `copy` is given, the compressed data is written to that file. Also raises StoreError.
+    """
+    for _ in range(2):  # retry once, in case the data was corrupted in transit
         checksum = xxhash.xxh3_64()
         if copy is not None:
             copy.seek(0)
@@ -235,7 +257,10 @@ def unpack(store: Store, name: str) -> Iterator[bytes]:
 
 
 def read_segment(store: Store, segment: Segment) -> tuple[list[Mark], bytes]:
-    """Download a segment's marks and its part of the stream. Raises ArchiveError, OSError."""
+    """Download a segment, and return all its marks (times and offsets) and its stream bytes.
+
+    Raises ArchiveError, OSError.
+    """
     data = b"".join(unpack(store, segment.name))
     if not segment.is_pack:
         return list(segment.marks), data

@@ -27,18 +27,20 @@ from shardctl.archive.stores import ArchiveError, CorruptError, MissingError, St
 
 @dataclass(slots=True)
 class Period:
-    """Consecutive seconds, both ends included."""
+    """A range of Unix seconds in a backup, from `first` to `last` inclusive."""
 
     first: int
     last: int
     abandoned: bool
-    problem: str  # why they cannot be restored
+    problem: str  # why the period cannot be restored, or "" if it can
 
 
 class Archive:
-    """The contents of a store at one moment. Every method raises ArchiveError.
+    """A read-only view of a continuous backup, as listed at one moment.
 
-    Opening it downloads only the index. It keeps working while a follower compacts the segments.
+    Opening it downloads only the index, which lists the merged segments. Without `use_index`, the
+    store is asked to list those too. The view keeps working while a running backup merges segments.
+    Every method raises ArchiveError.
     """
 
     def __init__(self, store: Store, *, use_index: bool = True) -> None:
@@ -55,10 +57,10 @@ class Archive:
         self._unreadable: set[str] = set()
         marks = (mark for segment in self.segments for mark in segment.marks)
         self.outline = sorted(filter(self._is_retained, marks))
-        """The marks in the names of objects. They include both ends of every gap."""
+        """The marks known from object names alone. They include both ends of every time gap."""
         if not self.outline or (latest := self.catalog.latest) is None:
             raise ArchiveError(f"{store} has no continuous backup, or it covers no time yet")
-        self.latest = latest  # `outline` is in clock order, which may differ
+        self.latest = latest  # not always last in `outline`, since the clock can step back
 
     def marks_of(self, segment: Segment) -> list[Mark]:
         marks = list(segment.marks)
@@ -76,9 +78,9 @@ class Archive:
         return list(filter(self._is_retained, marks))
 
     def first_mark_from(self, offset: int, until: Mark) -> Mark:
-        """Return the first mark at or after `offset` in the stream that leads to `until`.
+        """Return the first mark (recorded time and offset) at or after the stream offset `offset`.
 
-        Return `until` itself if there is no such mark.
+        Only the stream that leads to `until` is searched. Return `until` if it has no such mark.
         """
         limits = self.catalog.lineage(until.replid, until.offset)
         later = [until, *self.outline]
@@ -105,7 +107,7 @@ class Archive:
         self.segments = sorted(one for one in entries if isinstance(one, Segment))
 
     def problem(self, mark: Mark) -> str:
-        """Name the missing object that prevents restoring a mark, or return ""."""
+        """Return a message naming the missing object that is needed to restore `mark`, or ""."""
         bases = self.catalog.bases(mark.replid, mark.offset)
         if not bases:
             return f"{self.store}/snapshot-{mark.replid}-* or its branch record is missing"
@@ -115,10 +117,10 @@ class Archive:
         return f"{self.store}/stream-{replid}-{end:016}-* is missing"
 
     def lost_segments(self, since_ms: int, until_ms: int) -> Iterator[str]:
-        """Yield a description of each segment lost between `since_ms` and `until_ms`.
+        """Yield a message for each stream segment lost between `since_ms` and `until_ms`.
 
-        When a follower misses part of the stream, it resumes with a new snapshot. So a hole that
-        does not end at a snapshot means a lost object.
+        When the backup process misses part of the stream, it resumes with a new snapshot. So a gap
+        that does not end at a snapshot means that an object was lost.
         """
         for segment in self.segments:
             start = Mark(segment.time_ms, segment.replid, segment.start)
@@ -170,9 +172,10 @@ class Archive:
         return self.catalog.is_abandoned(mark), self.problem(mark)
 
     def mark_at(self, second: int | None) -> Mark:
-        """Return the last mark at or before the Unix time `second`, or the latest mark for None.
+        """Return the recorded position (mark) to restore for the Unix time `second`.
 
-        Raises ArchiveError if the backup does not cover that second.
+        This is the last mark at or before `second`, or the latest mark if `second` is None. Raises
+        ArchiveError if the backup does not cover that time.
         """
         if second is None:
             return self.latest
@@ -184,7 +187,7 @@ class Archive:
         after = min((one for one in marks if one.second >= second), default=None)
         problem = ""
         if before and after:
-            if before.second < second:  # its own mark may be in a lost segment
+            if before.second < second:  # the mark for `second` may be in a lost segment
                 lost = self.lost_segments(before.time_ms, after.time_ms)
                 problem = next(lost, self.problem(after))
             if not problem and after.second - before.second <= MARK_SECONDS_MAX:
@@ -210,7 +213,7 @@ class Archive:
     def stream(self, base: Snapshot, mark: Mark) -> Iterator[bytes]:
         """Yield the replication stream from the snapshot `base` up to `mark`.
 
-        Each byte is yielded once, even where the segments of two followers overlap.
+        Each byte is yielded once, even where segments from two backup processes overlap.
         """
         offset = base.offset
         failure = ArchiveError(f"{self.store} lacks part of the stream after {base.name}")
@@ -226,7 +229,10 @@ class Archive:
                 self._relist()
 
     def _plan(self, offset: int, mark: Mark) -> list[tuple[Segment, int, int]]:
-        """Return (segment, start, end) for each piece from `offset` to the mark; [] on a gap."""
+        """Choose the segments to download for the stream from `offset` up to `mark`.
+
+        Return (segment, start offset, end offset) for each piece, or [] if the stream has a gap.
+        """
         limits = self.catalog.lineage(mark.replid, mark.offset)
         pieces = []
         for segment in sorted(self.segments, key=lambda one: (one.start, -one.end)):

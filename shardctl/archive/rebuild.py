@@ -26,26 +26,27 @@ BULK_BYTES_MAX: Final = 1 << 40
 
 
 class Flush(NamedTuple):
-    database: int | None  # None: more than one
+    database: int | None  # None for FLUSHALL, or if a transaction flushed several databases
     size: int  # the incr file's size before the flush's transaction
-    offset: int = 0  # in the stream, after it
+    offset: int = 0  # the replication offset just after the flush's transaction
 
     def __str__(self) -> str:
         return "FLUSHALL" if self.database is None else f"FLUSHDB of database {self.database}"
 
 
 class Point(NamedTuple):
-    """The point in time that was rebuilt."""
+    """Describes the point in time to which a dataset was rebuilt."""
 
     description: str
     warnings: list[str]
-    database: int | None = None  # the only one that was flushed
+    database: int | None = None  # set if the point is just before a flush of only this database
 
 
 def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
-    """Write the AOF files for the state at a mark. Raises ArchiveError, OSError.
+    """Write the AOF files `base` and `incr` for the dataset at the backup position `mark`.
 
-    With `before_flush`, stop before the last flush up to that mark.
+    With `before_flush`, stop just before the last FLUSHALL or FLUSHDB that precedes `mark`. Return
+    a description of the point in time reached. Raises ArchiveError, OSError.
     """
     catalog, earlier = archive.catalog, archive.outline
     warnings: list[str] = []
@@ -116,8 +117,8 @@ def _write_incr(
 def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Path) -> Flush | None:
     """Write a replication stream to an AOF file, without any unfinished transaction at its end.
 
-    The stream begins at `offset`, with `database` selected. Return its last FLUSHALL or FLUSHDB, or
-    None.
+    The stream begins at `offset`, with `database` selected. Return the stream's last FLUSHALL or
+    FLUSHDB, or None if it has none.
     """
     last: Flush | None = None
     with path.open("wb") as file:
@@ -135,11 +136,12 @@ def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Pa
 def split_writes(
     stream: Iterable[bytes], offset: int, first_database: Callable[[], int]
 ) -> Iterator[tuple[bytes, bool, Flush | None]]:
-    """Split a replication stream into pieces, and yield (data, is_complete, flush) for each.
+    """Yield (data, is_complete, flush) for each run of commands in a replication stream.
 
+    The stream begins at `offset`. Commands that write nothing, such as PING, are dropped.
     `is_complete` is False inside MULTI. `flush` is the FLUSHALL or FLUSHDB that takes effect with
-    this piece, or None. `first_database` is called only for a FLUSHDB before any SELECT. Raises
-    ProtocolError.
+    `data`, or None. `first_database` returns the database selected at the start of the stream, and
+    is called only for a FLUSHDB before any SELECT. Raises ProtocolError.
     """
     scanner, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), False
     database: int | None = None

@@ -34,7 +34,7 @@ SYNC_BACKOFF_SECONDS_MAX: Final = 300.0
 FALLBACK_SECONDS: Final = 30.0
 """How long to follow a fallback replica before retrying the given address."""
 STALL_SECONDS_MAX: Final = 60.0
-"""How long a server that still answers may send nothing, as it may during one huge write."""
+"""How long the stream may stall, as during one huge write, while the server still answers INFO."""
 DRAIN_SECONDS_MAX: Final = 3.0
 """How long a stopping follower keeps reading the writes made before the stop request."""
 GETACK_END: Final = b"GETACK\r\n$1\r\n*\r\n"
@@ -66,13 +66,15 @@ class Receiver:
         replid = now.replid
         offset = catalog.resume_offset(replid, backlog_start, partial=partial)
         if offset is None and (last := catalog.latest) and info["repl_backlog_active"] == "0":
-            # A server that is starting shows a temporary ID, and may yet resume our history.
+            # A server that is starting reports a temporary replication ID, but may still accept
+            # a PSYNC for the ID that was last backed up.
             replid, offset = last.replid, catalog.reach(last.replid, last.offset)
         try:
             with contextlib.closing(Link(source)) as link:
                 position = link.sync(replid, offset)
                 if position is None and link.replid != now.replid:
-                    _, now, info = self._source.find()  # the open link keeps the backlog for us
+                    # Meanwhile, the open link keeps the server from dropping its backlog.
+                    _, now, info = self._source.find()
                     if link.replid != now.replid:
                         raise ConnectionError("the primary has changed")
                     records += _new_branches(catalog, info, partial)
@@ -86,16 +88,19 @@ class Receiver:
                     self._stream(link, now._replace(offset=offset or 0))
         except SpoolFull as error:
             if not len(self._spool):
-                if error.errno:  # another process may free space, and a restart resets the backoff
+                # The disk is full. Retry rather than exit: another process may free space, and a
+                # restart would reset the backoff.
+                if error.errno:
                     raise
                 raise ArchiveError(f"{error}, although nothing awaits upload") from None
             _log.warning("Disconnected until the uploads catch up: %s", error)
             destination.await_uploads()
 
     def _full_sync(self, first: Link, start: Mark) -> None:
-        """Receive a snapshot, while reading the stream on a second link.
+        """Receive a snapshot on the connection `first`, and the stream after it on a second one.
 
-        A busy server would otherwise have to buffer the stream.
+        `start` is the snapshot's position. The two connections are read concurrently, so that a
+        busy server need not buffer the stream during the transfer.
         """
         self._backoff_seconds = min(2 * self._backoff_seconds or 1, SYNC_BACKOFF_SECONDS_MAX)
         with self._destination.lock:
@@ -122,9 +127,10 @@ class Receiver:
                 first.interrupt()
 
     def _stream(self, link: Link, start: Mark, snapshot: Future[None] | None = None) -> None:
-        """Receive the replication stream into segments.
+        """Read the replication stream from the position `start`, and queue it for upload in pieces.
 
-        Segments stay staged until the `snapshot` that they depend on is complete.
+        `snapshot` is the download of the stream's base snapshot, if one is in progress. Nothing is
+        queued until that download has succeeded.
         """
         source, destination = self._source, self._destination
         _log.info("Following %s from offset %d of %s", link.target, start.offset, start.replid)
@@ -152,7 +158,7 @@ class Receiver:
                         return
                 if now - acked >= ACK_SECONDS:
                     self._extend_while_idle(segmenter)
-                    with contextlib.suppress(ConnectionError):  # read what has arrived first
+                    with contextlib.suppress(ConnectionError):  # still read the data that arrived
                         link.acknowledge(segmenter.offset, destination.stored_ms)
                     acked = now
                 if data := link.poll(POLL_SECONDS):
@@ -172,7 +178,7 @@ class Receiver:
                     if link.target != source.target and now - began > FALLBACK_SECONDS:
                         return
                     if destination.is_provisional and destination.groups is not None:
-                        return  # check the group and the position against the store
+                        return  # reconnect, to check the server against the newly listed store
                 elif snapshot is not None and snapshot.done():
                     snapshot.result()  # raises its error
         finally:
@@ -210,13 +216,13 @@ class Receiver:
             if is_stored and time.monotonic() < destination.audited_until:
                 destination.stored_ms = time_ms
         if tip and bases and tip.offset < bases[0].offset:
-            segmenter.flush()  # a snapshot is useless without a later mark
+            segmenter.flush()  # a snapshot is restorable only once a later mark is stored
 
     def _write_snapshot(self, link: Link, at: Mark) -> None:
         _log.info("Receiving a snapshot at offset %d", at.offset)
         stem = snapshot_stem(at.replid, at.offset, at.time_ms)
         entry = self._spool.stage(stem, link.snapshot(), SNAPSHOT_SHARE)
-        link.interrupt()  # the server may still count it as a second follower
+        link.interrupt()  # or the server may still count this connection as a second backup
         try:
             self._destination.claim()
         except BaseException:
@@ -254,10 +260,10 @@ class Receiver:
 
 
 def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list[Branch]:
-    """Record the server's last change of replication ID (a branch) in the catalog.
+    """Add the server's last change of replication ID (a branch) to `catalog`, if it is new.
 
-    The branch must be new and, unless the catalog is `partial`, continue a known ID. Return the
-    branches that were added.
+    `info` is the server's INFO replication. The previous ID must be in the catalog, unless
+    `partial` says that the catalog is incomplete. Return a list of the added branch, or [].
     """
     branch = branch_of(info)
     is_new = branch.offset >= 0 and branch.replid not in catalog.branches
@@ -270,8 +276,10 @@ def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list
 def has_stalled(idle_seconds: float, unanswered_seconds: float, timeout_seconds: float) -> bool:
     """Return whether the replication link has been idle for so long that it should be closed.
 
-    The limit is longer while the server still answers other requests: disconnecting from a server
-    that is only slow can overrun its backlog, and cost a new snapshot.
+    `idle_seconds` is the time since the stream last advanced or was known to be up to date.
+    `unanswered_seconds` is the time since the server last replied to INFO. The limit is longer
+    while the server still replies: disconnecting from a server that is only slow can overrun its
+    backlog, and cost a new snapshot.
     """
     is_gone = min(idle_seconds, unanswered_seconds) > timeout_seconds + MARK_SECONDS_MAX
     return is_gone or idle_seconds > max(STALL_SECONDS_MAX, timeout_seconds)

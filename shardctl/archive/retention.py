@@ -1,8 +1,8 @@
 """Deletes the backup objects that are not needed to restore any time in the retention period.
 
-The period counts only time that the backup covers, going back along the replication stream. So
-neither an outage nor a clock jump expires anything. The last state of every replication ID that has
-ended is kept as well.
+The period is measured backwards along the replication stream, and counts only time that the backup
+covers. So neither an outage nor a clock jump expires anything. The last state of every replication
+ID that has ended is kept as well, until `shardctl backup --forget-before` releases it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> N
 
     `now` gives the server's current time and replication ID. Raises StoreError, OSError.
     """
-    names = {*index.list_all(store), *index.list_all(store)}  # one may miss a concurrent merge
+    # List twice, because one listing may miss a segment that is being merged.
+    names = {*index.list_all(store), *index.list_all(store)}
     entries, forget_ms = set(parse(names)), marker_time(FORGET, names)
     while True:
         plan = _Plan(entries, now, retention_seconds, forget_ms)
@@ -81,8 +82,9 @@ class _Plan:
     def __init__(self, entries: set[Entry], now: Mark, seconds: float, forget_ms: int) -> None:
         catalog = self._catalog = Catalog(entries)
         self.unneeded: set[Entry] = set()
-        self.floors: dict[str, int] = {}  # by history; marks below may lose what they need
-        self.ended = 0  # histories that are kept only for their last state
+        # By replication ID, the offset below which states may no longer be restorable.
+        self.floors: dict[str, int] = {}
+        self.ended = 0  # how many replication IDs are kept only for their last state
         self._bases: set[Snapshot] = set()
         self._needed: dict[str, list[tuple[int, int]]] = defaultdict(list)
         tip = catalog.tip(now.replid)
@@ -104,7 +106,8 @@ class _Plan:
             self._bases.add(catalog.bases(mark.replid, mark.offset)[0])
             self.floors[mark.replid] = min(mark.offset, self.floors.get(mark.replid, sys.maxsize))
             self._keep_from(mark)
-        # An end that cannot be restored may lack only an object that is late, or was not listed.
+        # Keep each replication ID's last state even if it cannot be restored: the missing object
+        # may still be uploaded, or the listing may have missed it.
         for end in filter(is_kept, _last_of_each(marks + snapshots, lambda _: True)):
             self._keep_from(end)
         self.ended = len(self.floors) - len(first)
@@ -120,9 +123,9 @@ class _Plan:
                 self.unneeded.add(snapshot)
 
     def _keep_from(self, mark: Mark) -> None:
-        """Retain the stream of the mark's replication ID, from the last snapshot before `mark` on.
+        """Keep the last snapshot at or before `mark`, and all later data of its replication ID.
 
-        If there is no such snapshot, retain the stream from its start.
+        If there is no such snapshot, keep the stream from its start.
         """
         bases = self._catalog.bases(mark.replid, mark.offset)
         for history, limit in self._catalog.lineage(mark.replid).items():
@@ -138,10 +141,11 @@ class _Plan:
 
 
 def _window(catalog: Catalog, segments: list[Segment], now: Mark, seconds: float) -> set[Segment]:
-    """Return the segments to retain: the newest ones that together cover `seconds` of time.
+    """Return the stream segments to retain: the newest ones that together cover `seconds`.
 
-    Gaps in the backup do not count as time. The segment that crosses the limit is included, and
-    with it the newest state before the window. So is any segment dated within `seconds` of `now`.
+    Gaps in the backup do not count as time. The segment that crosses the limit is included, so that
+    the start of the period can be restored. Any segment dated within `seconds` of `now` is included
+    too.
     """
     depths = {replid: depth for depth, replid in enumerate(catalog.lineage(now.replid))}
     tips = {replid: catalog.tip(replid) for replid in {one.replid for one in segments}}

@@ -27,8 +27,10 @@ class RetentionSetting:
 
     def __init__(self, given_seconds: float | None) -> None:
         self._given = math.ceil(given_seconds or 0)
-        self._is_pending = bool(self._given)  # stored only once, or two followers would take turns
-        self._stored = 0, 0  # version and seconds; a listing that lacks them does not reset them
+        # Save the given value only once, or two backup processes would keep overwriting each other.
+        self._is_pending = bool(self._given)
+        # The newest (version, seconds) seen in the store. Kept even if a later listing lacks it.
+        self._stored = 0, 0
         self._logged = 0
 
     @property
@@ -45,7 +47,10 @@ class RetentionSetting:
         return [one[0] for one in found]
 
     def sync(self, store: Store, scratch: Path) -> None:
-        """Read the setting, and store it if it is new or was lost. Raises StoreError, OSError."""
+        """Read the setting from `store`, and save it there if it has changed or was lost.
+
+        `scratch` is a directory for temporary files. Raises StoreError, OSError.
+        """
         names = list(store.names())
         if not any(name.startswith(GROUP) for name in names):  # perhaps an unmounted volume
             raise StoreError(f"the backup has vanished from {store}")

@@ -17,18 +17,22 @@ SEGMENT_BYTES_MAX: Final = 8 << 20
 MARKS_PER_SEGMENT: Final = 2
 IDLE_SECONDS_MAX: Final = 600
 IDLE_DIVISOR: Final = 10
-"""An idle segment spans this fraction of the time since the last write."""
+"""While no writes arrive, a segment spans the time since the last write divided by this."""
 HEARTBEATS: Final = re.compile(
     rb"(?:\*1\r\n\$4\r\nping\r\n"
     rb"|\*2\r\n\$6\r\nselect\r\n\$\d+\r\n\d+\r\n"
     rb"|\*3\r\n\$7\r\npublish\r\n\$18\r\n__sentinel__:hello\r\n\$\d+\r\n[^\r\n]*\r\n)+",
     re.IGNORECASE,
 )
-"""Anything else counts as a write. That includes GETACK, so WAIT makes a follower upload."""
+"""Matches stream data that is not a write. GETACK is omitted, so that WAIT triggers an upload."""
 
 
 class Segmenter:
-    """Cuts a stream into segments. `write` takes a segment's name stem and its contents."""
+    """Splits a replication stream, from the position `start`, into segments for upload.
+
+    `write(stem, chunks)` is called for each finished segment, with the start of its object name and
+    its contents.
+    """
 
     def __init__(self, start: Mark, write: Callable[[str, list[bytes]], object]) -> None:
         self._time_ms, self.replid, self.start = start
@@ -36,13 +40,14 @@ class Segmenter:
         self._write = write
         self._chunks: list[bytes] = []
         self._marks: list[Mark] = []
-        self._written = self._marked = start.offset  # after the last write; of the last mark
+        # The offset after the last write, and the offset of the last mark.
+        self._written = self._marked = start.offset
         self._has_marked = False
         self._idle_marks = 0
 
     @property
     def idle_until_ms(self) -> int | None:
-        """The latest time at which the dataset was still unchanged since the offset `start`.
+        """The latest time, in Unix ms, at which no write had followed the offset `self.start`.
 
         None unless the current segment is being held open because no writes have arrived.
         """
@@ -64,10 +69,10 @@ class Segmenter:
             self.seal()
 
     def take_marks(self, pending: deque[Mark], lineage: dict[str, int]) -> None:
-        """Move marks from `pending` into the current segment once the stream has reached them.
+        """Attach each mark (time and offset) in `pending` once the stream has reached its offset.
 
-        `lineage` maps this replication ID and its ancestors to their last valid offsets. Marks
-        outside it are dropped.
+        `lineage` maps this replication ID and its ancestors to their last valid offsets. Marks of
+        other IDs, past those offsets or before the start of the stream are dropped.
         """
         while pending:
             mark = pending[0]
@@ -80,7 +85,7 @@ class Segmenter:
 
     def _add(self, mark: Mark) -> None:
         if self._marks and not 0 <= mark.second - self._marks[-1].second <= MARK_SECONDS_MAX:
-            self.seal()  # a pack has no gap
+            self.seal()  # a segment must not span a time gap or a backward clock step
         self._marks.append(mark)
         self._time_ms, self._marked, self._has_marked = mark.time_ms, mark.offset, True
         self._idle_marks += mark.offset >= self._written
@@ -92,9 +97,10 @@ class Segmenter:
         return max(MARKS_PER_SEGMENT, min(self._idle_marks // IDLE_DIVISOR, IDLE_SECONDS_MAX))
 
     def finish(self, time_ms: int | None) -> None:
-        """Seal the last segment, because the stream has ended.
+        """Write the last segment, after the stream has ended.
 
-        `time_ms` is when its last bytes arrived, or None if some are missing.
+        `time_ms` is when the last bytes arrived, by the server's clock. Pass None if the server is
+        known to have later writes, so that the final offset is not given a time.
         """
         if time_ms is not None and (self._written > self._marked or not self._has_marked):
             self._add(Mark(max(time_ms, self._time_ms), self.replid, self.offset))

@@ -29,9 +29,9 @@ class Source:
     ) -> None:
         self.target = target
         self._group_name, self._destination, self._stopping = group, destination, stopping
-        self.current: Target | None = None  # the server that has last been admitted
+        self.current: Target | None = None  # the server that last passed the checks in `find`
         self.marks: deque[Mark] = deque()
-        self.observed = 0.0, Mark(0, "", 0)  # the last mark, and when it was requested
+        self.observed = 0.0, Mark(0, "", 0)  # (monotonic time of the request, latest mark)
         self.answered = 0.0  # when the server last replied to INFO
         self.streaming = ""  # the replication ID of the stream that is being spooled
         self._replicas: list[Target] = []
@@ -51,7 +51,7 @@ class Source:
     def _connect(self) -> Client:
         """Connect to the server or, while it is unreachable, to one of its replicas.
 
-        After a failover, that replica forwards the new primary's stream.
+        After a failover, such a replica is the new primary or forwards the new primary's stream.
         """
         try:
             return Client(self.target)
@@ -71,15 +71,17 @@ class Source:
             return any(map(destination.received.knows, replids))
 
     def _admit(self, client: Client, info: dict[str, str]) -> str:
-        """Check that the server belongs to this backup, and return its group name.
+        """Check that the server belongs to this backup, and return the name that identifies it.
 
-        A server whose group name the store does not know must share the backup's replication ID, or
-        have been promoted from it.
+        That name is the --group option, the server's Sentinel group or its address. If the store
+        has only other names, the server must have a replication ID that is in the backup, or have
+        been promoted from one. Raises ArchiveError otherwise.
         """
         destination = self._destination
         group = self._group_name or admission.default_group(client, self.target)
         name, groups = admission.group_object(group), destination.groups
-        if groups is None:  # the store has admitted what the spool holds
+        # The store is unreachable, so rely on the spool, whose data passed this check earlier.
+        if groups is None:
             with destination.lock:
                 is_known = destination.received.knows(info["master_replid"])
             if is_known or name == destination.spool.group:
@@ -121,7 +123,7 @@ class Source:
                     return  # a load balancer may have left this connection on an old primary
 
     def announce(self) -> None:
-        """Tell the primary that this follower exists, if the store has never been reachable.
+        """Tell the primary that it has a continuous backup, if the store has never been reachable.
 
         The primary's INFO can then show that the backup is not working.
         """
@@ -141,7 +143,7 @@ def branch_of(info: dict[str, str]) -> Branch:
 
 
 def has_current_offset(info: dict[str, str]) -> bool:
-    """Whether the offset in this INFO includes the latest writes, and can serve as a mark."""
+    """Return whether the offset in this INFO replication includes the server's latest writes."""
     if "stalled_reason" in info and not info["stalled_reason"].endswith(SILENT_REPLICA):
         return False
     return info["repl_backlog_active"] == "1" and "master_link_down_since_seconds" not in info

@@ -24,7 +24,7 @@ _Result = TypeVar("_Result")
 
 
 class ArchiveError(Exception):
-    """The operation cannot succeed; the text says why."""
+    """A backup operation has failed. The message gives the reason."""
 
 
 class StoreError(ArchiveError):
@@ -32,7 +32,7 @@ class StoreError(ArchiveError):
 
 
 class CorruptError(ArchiveError):
-    """An object fails its checksum."""
+    """A stored object has the wrong checksum or length."""
 
 
 class MissingError(StoreError):
@@ -44,7 +44,8 @@ class Store(Protocol):
 
     Every method raises StoreError. An object appears atomically and durably.
 
-    A name has at most one folder. A stamp is a text that changes if an object is damaged.
+    An object's name may include one folder, as in `packs/NAME`. Its stamp is a string of metadata,
+    such as size and mtime, that changes when the object is modified.
     """
 
     def names(self, prefix: str = "") -> Iterator[str]: ...
@@ -53,7 +54,7 @@ class Store(Protocol):
     def put(self, name: str, file: Path) -> str:
         """Store a file as the object `name`, and read it back to verify it.
 
-        Return the object's stamp, a text that changes if the object is damaged.
+        Return the object's stamp, a string that changes when the object is modified.
         """
 
     def delete(self, name: str) -> None: ...
@@ -104,7 +105,10 @@ def _resuming(read_from: Callable[[int], Iterator[bytes]]) -> Generator[bytes, N
 
 @contextlib.contextmanager
 def scratch_file(directory: Path) -> Iterator[Path]:
-    """Yield a temporary path. tempfile would pass its mode 0600 on to the stored object."""
+    """Yield an unused path in `directory`, and delete the file there afterwards.
+
+    tempfile is not used, because the stored object would inherit its file mode of 0600.
+    """
     path = directory / f"{PARTIAL}{os.urandom(8).hex()}"
     try:
         yield path
@@ -118,7 +122,10 @@ def _equals(chunks: Iterable[bytes], path: Path) -> bool:
 
 
 class DirectoryStore:
-    """A store in an existing directory. A missing one is not created: it may be unmounted."""
+    """A store in an existing directory.
+
+    A missing directory is not created, because its volume may be unmounted.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
@@ -243,11 +250,11 @@ class S3Store:
         return _resuming(read_from)
 
     def put(self, name: str, file: Path) -> str:
-        """Upload a file, read it back to verify it, and return the object's stamp.
+        """Upload a file, read it back to verify it, and return its stamp (size and ETag).
 
         Some S3 services wrongly store the aws-chunked framing that carries boto3's checksum. Object
-        Lock requires that checksum, so it is omitted only after an upload has read back
-        differently.
+        Lock requires that checksum, so it is turned off only after an upload has failed
+        verification. The upload is then retried.
         """
         client, key = self._client, self._prefix + name
         reply: dict[str, Any] = {}

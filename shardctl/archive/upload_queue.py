@@ -1,4 +1,7 @@
-"""Keeps backup objects in a spool until they are uploaded, even across a crash."""
+"""Keeps backup objects in a local directory (the spool) until they are uploaded.
+
+The queue survives a crash.
+"""
 
 from __future__ import annotations
 
@@ -22,18 +25,22 @@ from shardctl.common.spool import Spool, SpoolFile
 
 OBJECTS_MAX: Final = 50_000
 SNAPSHOT_SHARE: Final = 0.9
-"""The rest of the space is reserved for the stream."""
+"""The fraction of the spool that a snapshot may fill. The rest is reserved for the stream."""
 
 
 class SpoolFull(OSError):
-    """The spool has no room.
+    """There is no room for more data in the spool, the local directory of pending uploads.
 
     `errno` is set if the disk is full, and None if the spool has reached its own limit.
     """
 
 
 class UploadQueue(Spool):
-    """A backup's spool. It adopts the files of a dead follower with the same destination."""
+    """A local directory (the spool) of backup objects that are waiting to be uploaded.
+
+    It is created in `parent`, or in the system's temporary directory. If an earlier backup process
+    left files there for the same `destination`, they are queued again.
+    """
 
     def __init__(self, parent: Path | None, destination: str, bytes_max: int) -> None:
         key = f"shardis-spool-{os.getuid()}-{xxhash.xxh3_64_hexdigest(os.fsencode(destination))}"
@@ -50,7 +57,7 @@ class UploadQueue(Spool):
         full = f"the spool {path} is full (see --spool-size)"
         super().__init__(path, bytes_max, lambda: SpoolFull(full))
         self.snapshots: deque[Entry] = deque()
-        self.stream: deque[Entry] = deque()  # a queue of its own, never stuck behind a snapshot
+        self.stream: deque[Entry] = deque()  # separate, so it never waits for a large snapshot
         for partial in path.glob(f"{PARTIAL}*"):
             partial.unlink()
         for entry in parse(sorted(os.listdir(self.path))):
@@ -65,15 +72,15 @@ class UploadQueue(Spool):
 
     def close(self) -> None:
         if not len(self):
-            with contextlib.suppress(OSError):  # not empty
+            with contextlib.suppress(OSError):  # the directory may not be empty
                 self.set_group("")
                 self.path.rmdir()
         os.close(self._descriptor)
 
     def set_group(self, name: str) -> None:
-        """Record which backup the spool's files belong to, for a follower that adopts them later.
+        """Record which backup the queued files belong to, for a process that finds them later.
 
-        `name` is the name of the backup's `group-*` object in the store.
+        `name` is the name of the backup's `group-*` object in the store, or "" to clear the record.
         """
         if name:
             (self.path / name).touch()
@@ -87,10 +94,11 @@ class UploadQueue(Spool):
         super().reserve(size, share)
 
     def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
-        """Compress an object into the spool, and return its catalog entry.
+        """Compress `chunks` into a new spool file, and return the object's catalog entry.
 
-        Until `commit`, it is not uploaded, and a crash discards it. Raises SpoolFull if the spool
-        would exceed the fraction `share` of its size limit, and OSError for other failures.
+        The object's name starts with `stem`. Until `commit` is called, it is not uploaded, and a
+        crash discards it. Raises SpoolFull if the disk is full or the spool would exceed the
+        fraction `share` of its size limit, and OSError for other failures.
         """
         try:
             file = SpoolFile(self, f"{PARTIAL}{stem}", share)
