@@ -39,8 +39,8 @@ class Found(NamedTuple):
     path: Path
     transaction: bytes
     second: int
-    is_sharded: bool  # the server had several shards then
-    slot_map: int  # its checksum; 0: the AOF does not record it
+    is_sharded: bool  # whether the server had several shards at the time
+    slot_map: int  # the slot map's checksum, or 0 if the AOF does not record it
 
 
 class Shard(NamedTuple):
@@ -82,9 +82,10 @@ def rebuild_before_flush(directory: Path, target: Path) -> Point:
 def _shards_at_flush(
     root: Path, logs: list[tuple[Path, Manifest]]
 ) -> tuple[dict[int, Shard], Slots]:
-    """Return the shards whose AOFs contain the last flush, by index, and the slot map of that time.
+    """Find the last FLUSHALL or FLUSHDB in the shards' AOFs. Raises BackupError.
 
-    The slot map is empty if the AOF names none. Raises BackupError.
+    `logs` has each shard's AOF directory and manifest. Return the shards whose AOFs contain the
+    flush, by index, and the slot map of that time. The slot map is empty if the AOF records none.
     """
     shards = {index: one for index, log in enumerate(logs) if (one := _read_shard(*log))}
     if not shards:
@@ -125,14 +126,15 @@ def _last_flush(paths: list[Path]) -> Found | None:
             if not in_multi and not transaction:
                 start = offset
             name = words[0].upper()
-            if name == b"#TXN":  # before format 4, a part has a length instead of an #END
+            if name == b"#TXN":  # before AOF format 4, #TXN gives a length, and there is no #END
                 transaction, part_end = words[1], end + int(words[3]) if len(words) > 3 else 0
             elif name == b"#ERA":
                 is_sharded = words[1:2] != [b"0"]
                 slot_map = slot_map if is_sharded else 0
             elif name == b"#MAP" and len(words) > 1 and words[1].isdigit():
                 slot_map = int(words[1]) & CHECKSUM_MASK
-                if last and is_unsealed:  # a change is recorded at the end of the next write
+                # A new slot map is logged at the end of the first write that uses it.
+                if last and is_unsealed:
                     last = last._replace(slot_map=slot_map)
             elif name == b"#W":
                 is_unsealed = False
@@ -154,9 +156,9 @@ def _last_flush(paths: list[Path]) -> Found | None:
 
 
 def _records(path: Path) -> Iterator[tuple[int, int, list[bytes]]]:
-    """Yield (start offset, end offset, words) for each command and annotation in an AOF file.
+    """Yield (start offset, end offset, args) for each command and annotation in an AOF file.
 
-    Long words are cut short. A truncated last command is skipped.
+    A command's args are cut to WORD_BYTES_MAX bytes each. A truncated last command is skipped.
     """
     size, start = written_size(path), 0
     with path.open("rb") as file:

@@ -38,7 +38,7 @@ from shards.process.main import SCRIPT_BYTES_MAX
 
 PREAMBLE_MARKS: Final = (b"\x0caof-preamble\xc0\x01", b"\x08aof-base\xc0\x01")
 HEAD_BYTES: Final = 256
-CHECKSUM_BYTES: Final = 8  # these end an RDB preamble, and may be zeros
+CHECKSUM_BYTES: Final = 8  # the checksum that ends an RDB preamble, which may be all zeros
 WITHOUT_REDIS: Final = ". Otherwise start a server on a copy of this AOF, and check that document"
 
 
@@ -90,15 +90,15 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
 def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Context]:
     """Replay AOF files into a new keyspace, and return it with its command context.
 
-    Raises BackupError if any command fails. Only with `is_import` can JSON paths be read as Redis
-    reads them; see shards/durability/aof_origin.
+    Set `is_import` to interpret JSON paths as Redis does if Redis wrote the AOF's base; see
+    shards/durability/aof_origin.py. Raises BackupError if any command fails.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
     scripts.register(lane)
     context = Context(keyspace, Settings({}), table.table, DATABASES_MAX)
     runner = Runner(table, keyspace, context, lane)
-    scripts.ShardScripts(runner, SCRIPT_BYTES_MAX)  # the context keeps it
+    scripts.ShardScripts(runner, SCRIPT_BYTES_MAX)  # the context keeps a reference to it
     json_rules = SHARDIS_0_2
     for path, size in zip(files, replayable_sizes(files), strict=True):
         try:
@@ -119,7 +119,11 @@ def convert(
     *,
     is_import: bool = False,
 ) -> None:
-    """Replay the AOF files into an RDB file. Raises BackupError unless every command applies."""
+    """Replay the AOF `files`, and save the result as the RDB file `target`.
+
+    `edit`, if given, may modify the keyspace before it is saved. `is_import` is passed to `load`.
+    Raises BackupError if any command fails.
+    """
     keyspace, context = load(files, is_import=is_import)
     if edit is not None:
         edit(keyspace)
@@ -133,7 +137,7 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
     """Load an AOF's RDB preamble into `keyspace`. Return (0, [], 0) if there is none.
 
     Otherwise return the offset where the commands begin, the preamble's function libraries and
-    search indexes, and the version of the JSON path rules to replay the commands with.
+    search indexes, and the protocol/json_rules flags to replay the commands with.
     """
     with mapped(path) as data:
         if not has_signature(data):
@@ -145,15 +149,15 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
             json_rules = json_rules_after(loader, keyspace, is_import=is_import)
             return loader.position, definitions_in(loader), json_rules
         finally:
-            del loader  # it pins the mapping
+            del loader  # it would keep the mmap from being closed
 
 
 def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: int) -> int:
     """Replay an AOF file's commands from the offset `start` up to the offset `written`.
 
-    `json_rules` is the version of the JSON path rules to start with. Return the version in effect
-    at the end. A truncated last command raises BackupError unless zero bytes follow it, in which
-    case import prints a warning.
+    `json_rules` are the protocol/json_rules flags to start with, which say how JSON paths are read.
+    Return the flags in effect at the end. A truncated last command raises BackupError unless zero
+    bytes follow it; `zero_tail_warnings` reports that case.
     """
     with mapped(path) as data, memoryview(data)[: max(start, written)] as commands:
         has_zero_tail = len(commands) < len(data)

@@ -1,4 +1,4 @@
-"""shardctl backup and restore: make and restore copies of a server's AOF, or continuous backups."""
+"""shardctl backup and restore: make and restore one-off AOF copies and continuous backups."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from shardctl.storage.remote import failing_as, local_backup, scratch_directory,
 from shardctl.storage.running import require_stopped, warn_if_member
 
 SIZE_FILE = "backup-size"
-"""The total size of a backup's AOF files when it was taken."""
+"""The file that records the total size of a backup's AOF files when the backup was taken."""
 
 
 @click.command()
@@ -136,7 +136,7 @@ def _back_up(directory: Path, target: Target) -> int:
     with Client(target) as client:
         second = int(time.time())
         try:
-            made = Path(str(call_admin(client, "BACKUP", patiently=True)))  # waits for a save
+            made = Path(str(call_admin(client, "BACKUP", patiently=True)))  # may wait for a save
         except ServerError as error:
             if "AOF is disabled" not in str(error):
                 raise
@@ -149,9 +149,10 @@ def _back_up(directory: Path, target: Target) -> int:
 
 
 def _copy_out(links: Path, directory: Path, second: int) -> int:
-    """Copy the AOF files that the server has linked in `links` to the backup `directory`.
+    """Copy the AOF files that the server has hard-linked into `links` to the backup `directory`.
 
-    Record `second` as the backup's time, and return its size in bytes. Raises BackupError, OSError.
+    Record the Unix time `second` as the backup's time, and return the backup's size in bytes.
+    Raises BackupError, OSError.
     """
     from persistence.aof.backup import TIME_FILE, check, copy
     from persistence.files.durable import sync_below, sync_directory
@@ -271,7 +272,7 @@ def _stage_point(
         mention_earlier_history(archive)
     groups = BUILT_IN if archive else None  # a rebuilt AOF records no key groups
     for place in (directory, source) if isinstance(source, Path) else (directory,):
-        with contextlib.suppress(LayoutError, OSError):  # a preference must not stop a restore
+        with contextlib.suppress(LayoutError, OSError):  # the rules are optional, so ignore errors
             groups = groups if (stored := read_groups(place)) is None else stored
     if groups is not None:
         write_groups(staged, groups)
@@ -279,7 +280,11 @@ def _stage_point(
 
 
 def _stage_copy(source: Path, staged: Path, second: int | None) -> None:
-    """Copy a backup, and cut it at `second` if given. Raises BackupError, LayoutError, OSError."""
+    """Validate the one-off backup `source`, and copy it to the directory `staged`.
+
+    If `second` is given, drop the writes after that Unix time from the copy. Raises BackupError,
+    LayoutError, OSError.
+    """
     from persistence.aof.backup import (
         copy,
         cut_at,
@@ -316,7 +321,7 @@ def _stage_copy(source: Path, staged: Path, second: int | None) -> None:
 
 
 def _aof_size(directory: Path) -> int:
-    """Total size of the files that the manifests list. Raises BackupError, OSError."""
+    """Return the total size of the AOF files in `directory`. Raises BackupError, OSError."""
     from persistence.aof.backup import logs_in
 
     paths = (log / part.name for log, manifest in logs_in(directory) for part in manifest.parts)

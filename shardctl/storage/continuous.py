@@ -43,7 +43,8 @@ def follow(destination: Path | str, target: Target, options: Options) -> None:
         target.context()  # an unreadable certificate is not worth retrying
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     follower = Follower(target, open_store(destination), options)
-    if isinstance(destination, Path) and not follower.has_spooled:  # otherwise it will return
+    # If uploads are pending, a missing directory is probably an unmounted volume: wait for it.
+    if isinstance(destination, Path) and not follower.has_spooled:
         destination.mkdir(parents=True, exist_ok=True)
     follower.run()
 
@@ -85,7 +86,7 @@ def verify_backup(source: Path | str, second: int | None, as_json: bool) -> None
 
     if second is not None or is_archive(source):
         archive = Archive(open_store(source), use_index=second is not None)
-        if second is not None:  # loading would fall back to an older snapshot
+        if second is not None:  # loading would hide a corrupt snapshot by using an older one
             verify(archive.store, archive.base_of(archive.mark_at(second)).name)
         elif problems := _problems(archive):
             refuse("\n".join(["Verification failed:", *problems]))
@@ -101,7 +102,8 @@ def verify_backup(source: Path | str, second: int | None, as_json: bool) -> None
 def _problems(archive: Archive) -> list[str]:
     store, problems = archive.store, {one.problem for one in archive.periods() if one.problem}
     problems.update(archive.lost_segments(archive.outline[0].time_ms, archive.outline[-1].time_ms))
-    # Restores use the index. The second comparison rules out a concurrent deletion by retention.
+    # Restores rely on the index, so compare it with a full listing. Do so twice, to rule out a
+    # concurrent deletion by retention.
     if Archive(store).lacks(archive):
         listed = Archive(store, use_index=False)
         if Archive(store).lacks(listed):
@@ -114,7 +116,7 @@ def _problems(archive: Archive) -> list[str]:
     def check(name: str) -> None:
         try:
             verify(store, name)
-        except MissingError:  # a follower has just compacted it, or retention has deleted it
+        except MissingError:  # a running backup has just merged or expired it
             vanished.append(name)
         except CorruptError as error:
             problems.add(str(error))

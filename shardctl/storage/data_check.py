@@ -19,7 +19,7 @@ from persistence.files import replacement, slot_files
 from persistence.files.layout import LayoutError
 
 Problem = tuple[bool, str]
-"""Whether it prevents a start, and the message."""
+"""(is_fatal, message). A fatal problem prevents the server from starting."""
 
 
 def problems(
@@ -27,8 +27,9 @@ def problems(
 ) -> list[Problem]:
     """Return (is_fatal, message) for each problem that a server would find in its files at startup.
 
-    Check the AOF if `aof` is set, otherwise the snapshot. With `is_stopped` the files cannot
-    change, so the shards' AOFs are also compared write by write. Raises PermissionError.
+    Check the AOF if `aof` is set, otherwise the snapshot. `names` are the configured file names.
+    Set `is_stopped` if no server is using the files; the shards' AOFs are then also checked against
+    each other. Raises PermissionError.
     """
     try:
         root = log_layout.place_of(directory) if aof else directory

@@ -18,15 +18,15 @@ NEWEST_FIRST: Final = {
     "valkey": (((9, 0), RDB_VALKEY), ((7, 0), RDB_72)),
 }
 MODULES: Final = tuple(info.category for info in MODULE_TYPES)
-"""Redis 8 includes all of these."""
+"""The module names that --with-module accepts. Redis 8 includes all of these modules."""
 NAME: Final = re.compile(r"(redis|valkey)[-: ]?(\d{1,2})(?:\.(\d{1,3})(?:\.\d{1,3})?)?")
 
 
 @dataclass(frozen=True, slots=True)
 class Format:
     server: str
-    version: int  # the newest RDB version that it loads and that we write
-    modules: tuple[str, ...] = ()  # whose values it loads
+    version: int  # the newest RDB version that the server loads and shardis can write
+    modules: tuple[str, ...] = ()  # the modules whose data types the server can load
 
     @property
     def is_valkey(self) -> bool:

@@ -1,4 +1,4 @@
-"""Finds the module types in snapshots, as not every server can load them.
+"""Finds keys of module types (such as JSON) in RDB files, since not every server can load them.
 
 This module needs the compiled extensions.
 """

@@ -39,7 +39,7 @@ EXPIRY: Final = b"\xfc"
 HASH: Final = b"\x04"
 VALKEY_TIMED_HASH: Final = b"\x16"
 TYPE_MAX: Final = 21
-"""The last value type that Redis 7.2 and Valkey share."""
+"""The highest RDB value type that both Redis 7.2 and Valkey know."""
 TIMED_HASHES: Final = (24, 25)
 EXPIRY_BYTES: Final = 8
 FOOTER_BYTES: Final = 10
@@ -57,7 +57,12 @@ class Export:
 def write_export(
     files: Sequence[BinaryIO], path: Path, wanted: Format | None, *, drop_field_ttls: bool
 ) -> Export:
-    """Write the export, replacing the file atomically. Raises MergeError, OSError."""
+    """Combine the shards' RDB `files` into one RDB file, which replaces `path` atomically.
+
+    `wanted` is the format to convert to if necessary, or None for no conversion. If that format has
+    no hash field TTLs, `drop_field_ttls` removes them instead of failing. Return the file's size,
+    RDB version and any warnings. Raises MergeError, OSError.
+    """
     modules_warning = _check_modules(files, wanted)
     written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)
     if wanted is not None and wanted.is_valkey:
@@ -121,7 +126,10 @@ def _write(
 
 
 def describe_file(path: Path) -> Export:
-    """Describe an existing file that needs no conversion. Raises MergeError, OSError."""
+    """Return the size, RDB version and warnings for an RDB file that is exported as it is.
+
+    Raises MergeError, OSError.
+    """
     with path.open("rb") as file:
         version = _version(file)
         warning = _joined(_requirement(version), _check_modules([file], None))
@@ -146,7 +154,10 @@ def _requirement(version: int) -> str:
 
 
 class _Converter:
-    """Decodes a few keys at a time and encodes them again. LRU and LFU data is not kept."""
+    """Rewrites RDB files in the `wanted` format, decoding and encoding a few keys at a time.
+
+    LRU and LFU data is not kept.
+    """
 
     def __init__(self, output: Output, wanted: Format, *, drop_field_ttls: bool) -> None:
         self._write = output.write
@@ -183,7 +194,10 @@ class _Converter:
                 self._write(label + value[:1] + _string(key) + value[1:])
 
     def _timed_hash(self, view: HashView, database: int) -> bytes:
-        """Encode the RDB type and value of a hash with field TTLs; b"" if all have expired."""
+        """Encode a hash that has field TTLs as an RDB type byte and value, in the wanted format.
+
+        Return b"" if all its fields have expired.
+        """
         fields = []
         for name, value in view.items():
             deadline, pair = view.deadline(name) or 0, _string(name) + _string(value)

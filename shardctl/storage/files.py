@@ -39,7 +39,7 @@ def _saved_by(client: Client) -> tuple[Path, str]:
     data, dbfilename = Path(str(settings["dir"])), str(settings["dbfilename"])
     before = _snapshot_versions(data, dbfilename)
     save_snapshot(client)
-    if _snapshot_versions(data, dbfilename) == before:  # any files there are another server's
+    if _snapshot_versions(data, dbfilename) == before:  # the server uses another file system
         refuse(
             f"The server's new snapshot did not appear in {data}. Run the export on the server's "
             "machine or in its container, or use redis-cli --rdb."
@@ -48,9 +48,9 @@ def _saved_by(client: Client) -> tuple[Path, str]:
 
 
 def _snapshot_versions(data: Path, dbfilename: str) -> list[tuple[int, int]]:
-    """Return the inode and mtime of the snapshot file and the manifest, to detect a save.
+    """Return the inode and mtime of the RDB file and of the snapshot manifest in `data`.
 
-    Every save replaces at least one of these files.
+    Every save replaces at least one of these files, so a changed result means that a save happened.
     """
     from persistence.files.layout import MANIFEST
 
@@ -75,7 +75,10 @@ def _is_outdated(data: Path, dbfilename: str) -> bool:
 
 
 def _check_target(path: Path, force: bool) -> None:
-    """Refuse to overwrite anything but an earlier export or an empty file."""
+    """Exit if `path` exists and is neither an RDB file nor empty.
+
+    With `force`, any regular file may be overwritten.
+    """
     from persistence.rdb.merging import is_rdb
 
     if not path.exists():
@@ -190,7 +193,8 @@ def export(
             )
         if path.name == FILE and path.exists() and not (force or is_servers_file):
             require_stopped(path.parent)
-        if is_servers_file:  # a restart would take a file of ours for a restored backup
+        # Never rewrite the server's own RDB file: a restart would mistake it for a restored backup.
+        if is_servers_file:
             if wanted is not None or not _is_current(data, dbfilename):
                 refuse(f"{path} belongs to the running server. Choose another file.")
             written = describe_file(path)

@@ -25,9 +25,10 @@ ARGUMENT_BYTES_MAX: Final = 4 << 30
 
 
 def without_unsupported(source: Path, directory: Path, left_out: LeftOut) -> Path:
-    """Copy an RDB file or an AOF into a new directory, and return what to import instead.
+    """Copy the RDB file or AOF `source` into a new `directory`, without keys of unsupported types.
 
-    Raises BackupError, OSError.
+    Record the skipped keys in `left_out`, and return the path to import instead of `source`. Raises
+    BackupError, OSError.
     """
     directory.mkdir()
     types, parts = TypeFilter(left_out.add), aof_files(source)
@@ -46,9 +47,11 @@ def without_unsupported(source: Path, directory: Path, left_out: LeftOut) -> Pat
 
 
 def _copy(path: Path, commands_end: int, target: Path, types: TypeFilter) -> None:
-    """Copy an RDB or AOF file without its unsupported types.
+    """Copy the RDB or AOF file `path` to `target`, without keys of unsupported types.
 
-    A torn command or a tail of zeros is kept, so that the import treats it as usual.
+    `commands_end` is the offset at which an AOF's commands end, or 0 for an RDB file. A truncated
+    last command or trailing zero bytes are copied unchanged, so that the import handles them as
+    usual.
     """
     scanner = Scanner(bulk_bytes_max=ARGUMENT_BYTES_MAX)
     with mapped(path) as data, target.open("wb") as output:
@@ -57,7 +60,7 @@ def _copy(path: Path, commands_end: int, target: Path, types: TypeFilter) -> Non
             types.translate([b"SELECT", b"0"])
             for at in range(start, commands_end, PIECE_BYTES):
                 for words in scanner.feed(data[at : min(at + PIECE_BYTES, commands_end)]):
-                    if not words[0].startswith(b"#"):  # an annotation
+                    if not words[0].startswith(b"#"):  # skip AOF annotations
                         output.writelines(map(encode, types.translate(words)))
         except (RdbError, ProtocolError) as error:
             raise BackupError(f"{path} cannot be loaded: {str(error).splitlines()[-1]}") from None

@@ -29,9 +29,11 @@ LIBRARY_NAME: Final = re.compile(rb"#![^\n]*?\sname=[\"']?(\w+)", re.IGNORECASE)
 def merge_files(
     files: Sequence[Path], target: Path, duplicates: str, report: Callable[[str], None]
 ) -> None:
-    """Merge files into one snapshot.
+    """Merge RDB files or AOFs into the RDB file `target`. Raises BackupError, OSError.
 
-    `duplicates` is refuse, first or last. Raises BackupError, OSError.
+    `duplicates` says what to do if several files have the same key or function library: "refuse"
+    fails, and "first" or "last" keeps that file's copy. `report` receives messages about
+    duplicates.
     """
     merged = _Merged(report)
     for file in reversed(files) if duplicates == "first" else files:  # later loads overwrite
@@ -86,13 +88,13 @@ class _Merged:
     def __init__(self, report: Callable[[str], None]) -> None:
         self._report = report
         self.keyspace = Keyspace(DATABASES_MAX)
-        # A snapshot needs the effects that a context attaches to the keyspace.
+        # Creating a Context attaches the write hooks to the keyspace, which Snapshot needs.
         self._context = Context(self.keyspace, Settings({}), None, DATABASES_MAX)  # type: ignore[arg-type]
         self.libraries: dict[bytes, bytes] = {}
         self.indexes: dict[tuple[bytes, bytes], None] = {}  # the distinct aux fields, in order
         self._library_files: dict[bytes, Path] = {}
         self.duplicates = 0
-        # The duplicates to show, with their databases.
+        # The (database, key) of each duplicate to report.
         self.duplicate_keys: list[tuple[int, bytes]] = []
 
     def add(self, path: Path, shown: Path) -> None:
@@ -121,9 +123,9 @@ class _Merged:
                 self.indexes |= dict.fromkeys(search_fields(definitions_in(loader)))
                 return loader.libraries
             finally:
-                del loader  # it pins the mapping
+                del loader  # it would keep the mmap from being closed
 
     def _count_duplicate(self) -> bool:
-        """Count a duplicate key, and return whether to report it."""
+        """Count a duplicate key or function library, and return whether to report it by name."""
         self.duplicates += 1
         return self.duplicates <= DUPLICATES_SHOWN_MAX

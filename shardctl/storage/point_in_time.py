@@ -42,7 +42,10 @@ def is_archive(source: Path | str) -> bool:
 def await_archive(
     source: Path | str, is_ready: Callable[[Archive], bool], seconds: float
 ) -> Archive:
-    """Poll the archive until `is_ready` accepts it or the time is up, and return it."""
+    """Reopen the continuous backup at `source` until `is_ready` accepts it, and return it.
+
+    After `seconds`, return it even if it is not ready.
+    """
     store, deadline = open_store(source), time.monotonic() + seconds
     while True:
         is_last = time.monotonic() >= deadline  # one listing may take longer than the timeout
@@ -52,9 +55,10 @@ def await_archive(
 
 
 def recent_archive(source: Path | str, second: int | None) -> Archive:
-    """Open the backup at `source`, waiting briefly for a running follower to upload recent writes.
+    """Open the continuous backup at `source`, waiting briefly for recent writes to be uploaded.
 
     The wait ends once the backup reaches the Unix time `second`, or the present if that is None.
+    There is no wait if the backup is already more than LAG_SECONDS_MAX behind.
     """
     now = time.time()
     wanted = now if second is None else min(now, second - 1)
@@ -66,7 +70,10 @@ def recent_archive(source: Path | str, second: int | None) -> Archive:
 
 
 def mention_earlier_history(archive: Archive) -> None:
-    """Suggest an --at time if the latest state may be that of a server that came back empty."""
+    """Print an --at time to try if the backup has an earlier, unrelated replication history.
+
+    The server may have restarted without its data, so the latest state may not be the one wanted.
+    """
     if unrelated := [one for one in archive.ended() if not archive.catalog.is_abandoned(one)]:
         when = format_time(unrelated[-1].second)
         click.echo(
@@ -78,6 +85,11 @@ def mention_earlier_history(archive: Archive) -> None:
 
 class Dataset:
     """A backup's dataset at one point in time, loaded into memory.
+
+    `second` is a Unix time, an exact stream position, or None for the latest state. With
+    `before_flush`, the dataset is from just before the last FLUSHALL or FLUSHDB up to that point.
+    If `source` is a path or URL instead of an `Archive`, it holds AOF files, and only the state
+    before their last flush can be loaded.
 
     Creating it writes an AOF below `directory`. Raises ArchiveError, BackupError, OSError.
     """
@@ -113,7 +125,8 @@ class Dataset:
     def _drop_staged_keys(self, incr: Path) -> None:
         """Delete the temporary keys of any `shardctl undo` that was running at the restored time.
 
-        That undo will never commit them in the restored data.
+        That undo will never finish in the restored data. The deletions are also appended to the AOF
+        file `incr`.
         """
         with incr.open("ab") as file:
             for database in filter(self.keyspace.size, range(self.context.databases)):
@@ -124,7 +137,7 @@ class Dataset:
         self.context.database = 0
 
     def count(self) -> tuple[int, int]:
-        """Return the number of keys in `databases`, and how many of them have expired. O(keys)"""
+        """Return the number of keys in `self.databases`, and how many have expired. O(keys)"""
         keyspace, now_ms = self.keyspace, time.time() * 1000
         expired = sum(
             0 < (keyspace.expire_ms(database, key) or 0) <= now_ms

@@ -86,7 +86,7 @@ def local_backup(source: Path | str) -> Iterator[Path]:
 def _extract(tar: tarfile.TarFile, directory: Path) -> None:
     """Extract a tar's regular files, refusing paths outside `directory`.
 
-    tarfile's extraction filters would need Python 3.11.4.
+    tarfile's own extraction filters are not used, because they need Python 3.11.4 or later.
     """
     for member in tar:
         path = (directory / member.name).resolve()

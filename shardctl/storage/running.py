@@ -47,7 +47,8 @@ def require_stopped(directory: Path) -> None:
 def warn_if_member(directory: Path) -> None:
     """Print a warning if the data directory belongs to a member of a Sentinel group.
 
-    Call this before replacing the data. The caller must then delete MEMBER_FILE.
+    Call this before replacing the data. The caller must then delete MEMBER_FILE, the file that
+    records the membership.
     """
     from persistence.files.layout import MEMBER_FILE
 

@@ -243,8 +243,9 @@ def _restore(
 def _finish_interrupted(client: Client, request: str) -> bool:
     """Delete the temporary keys that interrupted undos have left on the server.
 
-    Return True if one of those undos had already committed `request`, so that nothing remains to
-    do. Exit if that commit left some keys unrestored.
+    `request` identifies this undo by its point in time and options. Return True if an interrupted
+    undo had already committed the same request, so that nothing remains to do. Exit with an error
+    if that commit left some keys unrestored.
     """
     from shardctl.undo import staging
 
@@ -289,10 +290,11 @@ def _report(result: Result, as_json: bool) -> None:
 
 
 def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) -> Archive:
-    """Return the backup once it reaches `second` or, for None, the server's position `now`.
+    """Wait until the continuous backup at `source` is recent enough, and return it.
 
-    Otherwise an earlier flush could be mistaken for the last one. Exit if that takes over `wait`
-    seconds; with a `wait` of 0, return the backup as it is.
+    It must reach the Unix time `second` or, if that is None, the server's current position `now`.
+    Otherwise an earlier flush could be mistaken for the last one. Exit if that takes more than
+    `wait` seconds. With a `wait` of 0, return the backup as it is.
     """
     from shardctl.storage.point_in_time import await_archive
 
@@ -315,9 +317,10 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
 def _definitions(
     dataset: Dataset, client: Client, *, indexes: bool, functions: bool, overwrite: bool
 ) -> Iterator[tuple[str, list[str]]]:
-    """Yield (line to show in the plan, command) to restore search indexes and function libraries.
+    """Yield the commands that restore the backup's search indexes and function libraries.
 
-    `indexes` and `functions` select which to restore. `overwrite` replaces existing libraries.
+    Each item is (label to show to the user, command). `indexes` and `functions` select which to
+    restore. `overwrite` replaces existing libraries.
     """
     from persistence.rdb.definitions import libraries_in, search_commands
     from shards.modules.definitions import current_definitions

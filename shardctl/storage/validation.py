@@ -34,7 +34,8 @@ def check_rdb(
 ) -> None:
     """Raise BackupError unless the server can load the RDB file at `path`.
 
-    Error messages call the file `shown`. Also raises OSError.
+    Error messages name the file as `shown`. Keys are loaded in batches, and `visit(keyspace,
+    database)` is called for each batch. Also raises OSError.
     """
     if not is_rdb(path):
         raise BackupError(f"{shown} is not an RDB file")
@@ -51,9 +52,10 @@ def check_rdb(
 
 
 def check_backup(directory: Path, torn: Container[Path] = ()) -> None:
-    """Check every AOF file and the slot map. Raises BackupError, LayoutError, OSError.
+    """Validate a backup's AOF files and slot map. Raises BackupError, LayoutError, OSError.
 
-    The `torn` files may end inside a command. They are checked only by recovery's scan.
+    The files in `torn` may end in the middle of a command. They are checked only as leniently as
+    crash recovery would check them.
     """
     check(directory, skipped=torn)
     logs = logs_in(directory)
@@ -96,7 +98,10 @@ def import_warnings(files: Sequence[Path]) -> Iterator[str]:
 
 
 def load_head(path: Path) -> RdbLoader:
-    """Load only an RDB file's aux fields and libraries. Raises RdbError, OSError."""
+    """Load only an RDB file's aux fields and function libraries, and return the loader.
+
+    Raises RdbError, OSError.
+    """
     with mapped(path) as data:
         loader = RdbLoader(Keyspace(1), data[: end_of_head(data)] + END + bytes(CHECKSUM_BYTES))
     while not loader.step(STEP_US):
