@@ -18,14 +18,14 @@ from shardctl.archive.stores import ArchiveError
 class Listed(NamedTuple):
     second: int
     id: str
-    database: int | None  # None: more than one
+    database: int | None  # None for FLUSHALL, or if a transaction flushed several databases
     abandoned: bool
 
 
 def list_flushes(archive: Archive) -> list[Listed]:
-    """List the archive's flushes, oldest first. Raises ArchiveError, OSError.
+    """List the FLUSHALL and FLUSHDB commands in a continuous backup, oldest first.
 
-    This reads the whole stream.
+    This reads the whole replication stream. Raises ArchiveError, OSError.
     """
     catalog, found = archive.catalog, {}
     for replid in {one.replid for one in archive.outline}:
@@ -67,7 +67,10 @@ def mark_after(archive: Archive, id: str) -> Mark:
 
 
 def _scan(archive: Archive, base: Snapshot, end: Mark) -> Iterator[tuple[int, int | None]]:
-    """Yield the end offset and the database of each transaction that contains a flush."""
+    """Yield (end offset, database) for each flush in the stream from `base` to `end`.
+
+    A flush inside MULTI ends at the EXEC. The database is None if more than one was flushed.
+    """
     stream = archive.stream(base, end)
     try:
         for _, _, flush in split_writes(stream, base.offset, lambda: _selected_at(archive, base)):

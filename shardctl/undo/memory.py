@@ -8,7 +8,7 @@ from shardctl.common.client import Client
 from shardctl.common.status import parse_info
 
 MARGIN: Final = 1.05
-"""The server's encodings and allocator may need more than this process's."""
+"""Safety factor for sizes, since a value may take more memory on the server than in shardctl."""
 
 
 class Room(NamedTuple):

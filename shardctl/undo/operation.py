@@ -28,12 +28,13 @@ BUSY: Final = "both the server and the backup have too many"
 @dataclass(slots=True)
 class Result:
     restored: int = 0
-    kept: int = 0  # equal to the backup's, or in conflict
+    kept: int = 0  # keys left as they are on the server: equal to the backup's, or in conflict
     expired: int = 0
     rejected: int = 0
     merged: int = 0
     renamed: int = 0
-    conflicts: list[tuple[int, str]] = field(default_factory=list)  # their old values are left out
+    # The (database, key) of each key whose backup value was not restored, or only in part.
+    conflicts: list[tuple[int, str]] = field(default_factory=list)
 
     def reject(self, label: str, error: ServerError) -> None:
         self.rejected += 1
@@ -50,14 +51,16 @@ class Operation:
     """Plans and runs one undo. Every method raises OSError, ServerError or UndoError."""
 
     def __init__(self, targets: list[tuple[Values, int]], reserved: list[int], policy: Policy):
-        """Prepare to restore each of the backup's databases into its target database.
+        """Prepare to restore each of the backup's databases into a database on the server.
 
-        `reserved` are the databases that the application may use, even if they are empty.
+        `targets` has (backup database, server database number) pairs. `reserved` lists databases
+        that must not hold temporary keys, because the application may use them even if they are
+        empty.
         """
         self._targets, self._policy = targets, policy
         self._reserved = [*reserved, *(target for _, target in targets)]
         self.transfers: list[Transfer] = []
-        self._pairs: list[tuple[int, Transfer]] = []  # with their staging databases
+        self._pairs: list[tuple[int, Transfer]] = []  # (staging database, transfer)
         self._why_unstaged = ""
         self._memory = ""
 
@@ -169,7 +172,7 @@ class Operation:
                 area.yield_to_application(database, taken)
             for name, error in rejected.items():
                 with contextlib.suppress(ServerError):  # an ACL may deny the key altogether
-                    writer.client.call("UNLINK", name)  # the pieces before the rejected one
+                    writer.client.call("UNLINK", name)  # remove a partly written value
                 _reject(result, one, name, error)
         writer.check_memory(0)
         for commit in area.commit(request, len(result.conflicts) + result.rejected):

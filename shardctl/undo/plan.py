@@ -1,4 +1,7 @@
-"""Compares a backup with the server, and decides which keys to write. It changes nothing."""
+"""Compares a backup with the server, and decides which keys `shardctl undo` must write.
+
+Only `read_counters` can change anything on the server.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +19,13 @@ from shardctl.undo.values import SPLIT_BYTES, Command, Values
 BATCH_KEYS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 2 << 20
 COMPARED_BYTES_MAX: Final = 64 << 20
-"""A DUMP of more would stall the shard. Such a key counts as a conflict."""
+"""A larger key counts as a conflict without being compared, because DUMP would stall its shard."""
 KEY_OVERHEAD_BYTES: Final = 32
 WRITE_ORDER: Final = {b"set": 1, b"zset": 2, b"stream": 3, b"list": 4}
-"""If keys cannot appear together, queues follow the values that they may refer to."""
+"""The order in which types are written, with unlisted types first.
+
+If the keys cannot be restored atomically, a queue then appears after the keys that it refers to.
+"""
 
 
 class UndoError(Exception):
@@ -29,7 +35,7 @@ class UndoError(Exception):
 @dataclass(frozen=True, slots=True)
 class Policy:
     mode: Literal["keep", "overwrite", "merge"] = "keep"
-    prefix: bytes = b""  # for the backup's value, if it loses a conflict
+    prefix: bytes = b""  # if set, a backup value that loses a conflict is restored as prefix + key
     patterns: tuple[bytes, ...] = ()
     counters: tuple[bytes, ...] = ()
 
@@ -41,14 +47,14 @@ class Transfer:
     values: Values
     target: int
     renumberings: list[Renumbering] = field(default_factory=list)
-    keys: list[bytes] = field(default_factory=list)  # to write, in order
+    keys: list[bytes] = field(default_factory=list)  # the keys to write, in order
     conflicts: list[bytes] = field(default_factory=list)
-    counters: list[bytes] = field(default_factory=list)  # conflicts between two counts
+    counters: list[bytes] = field(default_factory=list)  # conflicts where both values are integers
     renamed: dict[bytes, bytes] = field(default_factory=dict)
     kept: list[bytes] = field(default_factory=list)  # the conflicts that are not written
     equal: int = 0
     expired: int = 0
-    existing: int = 0  # all keys of the target
+    existing: int = 0  # the number of keys in the target database
     replaced_bytes: int = 0
 
     def name(self, key: bytes) -> bytes:
@@ -90,7 +96,7 @@ def read_counters(
     """Return a `Renumbering` for each ID counter that --renumber names and the backup contains.
 
     With `advance`, also increase each counter in the server's database `target`, to reserve new IDs
-    for the backup's keys. Repeating that is safe.
+    for the backup's keys. Advancing a counter twice is harmless.
     """
     client.call("SELECT", str(target))
     found = []
@@ -107,9 +113,10 @@ def read_counters(
 
 
 def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
-    """Compare the backup's keys with the server's, and record the result in a new transfer.
+    """Compare the backup's keys with the server's, and record the result in `transfer`.
 
-    O(keys of the backup, plus the size of those on both sides)
+    `transfer` must not have been compared before. O(keys in the backup, plus the size of the values
+    that exist on both sides)
     """
     values = transfer.values
     client.call("SELECT", str(transfer.target))
@@ -155,7 +162,7 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:
     """Return the conflicting keys that hold an integer counter in both the backup and the server.
 
-    Only the first batch of candidates is checked.
+    At most BATCH_KEYS_MAX keys are checked on the server.
     """
     candidates = (key for key in transfer.conflicts if counter_value(transfer.values, key))
     keys = next(batched(candidates), [])
@@ -176,7 +183,8 @@ def _existing(
 ) -> Iterator[tuple[bytes, int, bool]]:
     """Yield (key, size on the server, is_equal) for each of `keys` that exists on the server.
 
-    `is_equal` says whether the key is known to match the backup's.
+    `is_equal` is True if the value is known to match the backup's. It is False for a value that is
+    too large to compare.
     """
     values = transfer.values
     for batch in batched(keys):

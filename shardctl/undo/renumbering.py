@@ -17,7 +17,10 @@ MEMBERS: Final = {b"RPUSH": slice(2, None), b"SADD": slice(2, None), b"ZADD": sl
 
 
 def counter_value(values: Values, key: bytes) -> int | None:
-    """Return a key's value if it is a non-negative integer and the key has a prefix, else None."""
+    """Return the value of a key in the backup that looks like an ID counter, or None.
+
+    A counter holds a non-negative integer, and its name has a prefix, as in `jobs:id`.
+    """
     if values.type(key) != b"string" or not prefix_of(key):
         return None
     found = COUNT.fullmatch(values.context.read_string(key) or b"")
@@ -25,15 +28,20 @@ def counter_value(values: Values, key: bytes) -> int | None:
 
 
 def prefix_of(counter: bytes) -> bytes:
-    """Return a key's prefix: up to the last colon or, without one, the last other separator."""
+    """Return the prefix of a counter's name, such as `jobs:` for `jobs:id`, or b"" if it has none.
+
+    The prefix ends with the last colon or, without one, the last non-alphanumeric character.
+    """
     found = re.match(rb"(?s).*:|.*[^0-9A-Za-z]", counter)
     return found[0] if found else b""
 
 
 class Renumbering:
-    """Assigns new IDs to the keys of one counter.
+    """Assigns new IDs to the backup's keys that were numbered by the key `counter`.
 
-    `issued` is the counter's value on the server, which must then skip `count` IDs.
+    `issued` is the counter's value on the server, and `self.count` its value in the backup. IDs 1
+    to `self.last` were issued by both, so `self.offset` is added to them. The caller must increase
+    the server's counter by `self.count` to reserve the new IDs.
     """
 
     def __init__(self, values: Values, counter: bytes, issued: int) -> None:

@@ -32,17 +32,21 @@ from shardctl.undo.values import Values
 
 MARKER: Final = "shardctl:undo:staging"
 DELETED: Final = "the staged keys were deleted"
-"""Also the error of commit.lua, which has then changed nothing."""
+"""Must match the error in commit.lua, which the script returns before it changes anything."""
 IN_USE: Final = "is now in use"
-"""Likewise."""
+"""Must match the error that commit.lua returns for a staging database with application keys."""
 FINGERPRINT_BYTES: Final = 8
 FINGERPRINTS_PER_FIELD: Final = 10_000
 DATABASES_MAX: Final = 1024
-"""Staging uses none with a higher number."""
+"""Only databases with a lower number are used for staging."""
 COMMIT_MOVES_MAX: Final = 50_000
-"""About half a second, well below the time after which a group fences or replaces a primary."""
+"""The most keys that one commit may move.
+
+That blocks the server for about half a second, well below the time after which a Sentinel group
+stops writes to a primary or fails over.
+"""
 SWAP_ABOVE_KEYS: Final = 5000
-"""Fewer keys are moved, because SWAPDB makes the server rebuild its search indexes."""
+"""Up to this many keys are committed with MOVE, because SWAPDB rebuilds the search indexes."""
 MERGED_ELEMENTS_MAX: Final = 200_000
 MERGED_BYTES_MAX: Final = 64 << 20
 CONFLICT_COST_IN_MOVES: Final = {"keep": 10, "overwrite": 10, "merge": 100}
@@ -60,12 +64,12 @@ end
 
 class Committed(NamedTuple):
     merged: int
-    copied: int  # merged, with a copy of the backup's value under another name
+    copied: int  # merged keys whose backup value was also saved under another name
     unmerged: int
-    set_aside: int  # unmerged, with the backup's value under another name
+    set_aside: int  # unmerged keys whose backup value was saved under another name
     dropped: list[tuple[int, str]]  # the keys that lack some or all of the backup's value
-    raised: list[tuple[str, str, str]]  # merged integers: the key, its lost value and the backup's
-    excerpts: list[str]  # those copies that have only the differing fields
+    raised: list[tuple[str, str, str]]  # (key, server's integer, backup's larger integer)
+    excerpts: list[str]  # the saved copies that have only the differing fields
 
 
 def has_database(client: Client, database: int) -> bool:
@@ -99,7 +103,7 @@ def _split_fingerprints(chunk: bytes) -> Iterator[bytes]:
 
 
 def read_fingerprints(client: Client, database: int) -> set[bytes]:
-    """Return the fingerprints of the key names that an interrupted undo was staging."""
+    """Return the hashes of the key names that an interrupted undo was staging in `database`."""
     client.call("SELECT", str(database))
     chunks = (client.call("HGET", MARKER, f"keys:{at}") for at in itertools.count())
     found = map(bytes_of, itertools.takewhile(bool, chunks))
@@ -129,9 +133,10 @@ def _in_use(database: int) -> UndoError:
 
 
 def leftovers(client: Client) -> dict[int, dict[str, str]]:
-    """Map each database that an interrupted undo has left behind to the fields of its MARKER hash.
+    """Find the staging databases that interrupted undos have left behind.
 
-    Raises UndoError if another undo is still running.
+    Map each database number to the fields of its MARKER hash. Raises UndoError if another undo is
+    still running.
     """
     markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
     found = {one: marker for one, marker in markers.items() if "owner" in marker}
@@ -146,9 +151,10 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
 
 
 def revoke(client: Client, database: int) -> dict[str, str]:
-    """Prevent an interrupted undo's in-flight commit by deleting the token from its MARKER hash.
+    """Delete the token from the MARKER hash in `database`, so that an in-flight commit fails.
 
-    Return the hash's remaining fields, which show whether the commit had already run.
+    Return the hash's `owner`, `done` and `left` fields, which show whether the commit had already
+    run.
     """
     client.call("SELECT", str(database))
     client.call("HDEL", MARKER, "token")
@@ -156,7 +162,10 @@ def revoke(client: Client, database: int) -> dict[str, str]:
 
 
 def clear(client: Client, database: int, staged: set[bytes]) -> None:
-    """Delete the staged keys, given as fingerprints of their names, and then the MARKER key."""
+    """Delete an undo's temporary keys from `database`, and then the MARKER key.
+
+    `staged` holds the fingerprints (hashes) of their names. Other keys are left alone.
+    """
     client.call("SELECT", str(database))
     for names in scan(client):
         if names := [name for name in names if fingerprint(name) in staged]:
@@ -175,9 +184,10 @@ def fits_one_commit(transfers: list[Transfer], policy: Policy) -> bool:
 
 
 class Staging:
-    """Stages an undo's keys in unused databases, and commits them.
+    """Stages an undo's keys in unused databases, then moves them into their target databases.
 
-    Every method raises OSError, ServerError or UndoError.
+    `pairs` gives the staging database for each transfer. Every method raises OSError, ServerError
+    or UndoError.
     """
 
     def __init__(self, client: Client, pairs: list[tuple[int, Transfer]], policy: Policy) -> None:
@@ -218,9 +228,12 @@ class Staging:
     def commit(self, request: str, left: int) -> Iterator[Committed]:
         """Move the staged keys into their target databases, and yield the result of each step.
 
-        All keys move in one step, unless that would block the server for too long. In that case
-        plain values move in batches, and then the collections: together if possible, otherwise in
-        batches. `request` and `left` (the count of unrestored keys) are recorded in the marker.
+        All keys move in one atomic step, unless that would block the server for too long. In that
+        case, the keys that cannot be queues move first, in batches. Sets, sorted sets, streams and
+        lists follow, in one step if possible and otherwise in batches.
+
+        `request` identifies the undo, and `left` counts the keys already known not to be restored.
+        The atomic step records both in the MARKER hash.
         """
         for is_queue in (False, True):
             sizes = [self._checked_size(database) for database, _ in self._pairs]
@@ -231,7 +244,8 @@ class Staging:
                 if IN_USE in str(error):
                     self._is_committing = False
                     raise _in_use(int(str(error).split()[2])) from None
-                self._is_committing = DELETED not in str(error)  # keys may have followed the flush
+                # After a flush nothing was committed, but keys staged since then need cleaning up.
+                self._is_committing = DELETED not in str(error)
                 raise
             if reply is not None:
                 for staged in self._staged.values():
@@ -276,10 +290,14 @@ class Staging:
                 clear(self._client, database, self._staged[database])
 
     def abandon(self) -> None:
-        """Delete the staged keys after a failure, but keep a commit's record for the next undo."""
+        """Delete the staged keys after a failure, using a new connection.
+
+        If the commit has already run, the MARKER hash is kept as a record for the next undo.
+        """
         with Client(self._client.target, exact=True) as client:
             for database in self._claimed:
-                # A flush removes the marker. So does a commit, which may put other keys there.
+                # A missing marker means a flush or a commit. A commit may have swapped the
+                # application's keys into this database, and those must not be deleted.
                 owner = _marker(client, database).get("owner")
                 if owner == self._token or (owner is None and not self._is_committing):
                     if "done" in revoke(client, database):

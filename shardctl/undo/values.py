@@ -21,11 +21,14 @@ PIECE_BYTES: Final = 512 << 10
 STREAM_PIECE_ENTRIES: Final = 64
 SPLIT_BYTES: Final = 1 << 20
 SPLIT_STREAM_BYTES: Final = 32 << 20
-"""Higher, because a stream decodes quickly, and only RESTORE keeps its consumers' idle times."""
+"""The size from which a stream is written by several commands instead of one RESTORE.
+
+It exceeds SPLIT_BYTES because a stream decodes quickly, and only RESTORE keeps consumer idle times.
+"""
 
 
 class Values:
-    """One database of the backup."""
+    """Reads the keys of one database of a loaded backup, and builds commands to recreate them."""
 
     def __init__(self, context: Context, database: int) -> None:
         self.database, self.keyspace, self._context = database, context.keyspace, context
@@ -48,7 +51,10 @@ class Values:
         return max(self.keyspace.expire_ms(self.database, key) or 0, 0)
 
     def equals(self, key: bytes, payload: bytes) -> bool:
-        """Whether a DUMP has the key's value, in any encoding and order. O(size)"""
+        """Return whether the DUMP `payload` holds the same value as the backup's `key`. O(size)
+
+        Differences in encoding, or in the order of an unordered type's elements, are ignored.
+        """
         if payload == dump(self.context, key):
             return True
         other = restore(self._scratch, key, payload) if is_intact(payload) else None
@@ -77,7 +83,7 @@ class Values:
         kind = self.type(key)
         if kind == b"string":
             value = self.context.read_string(key) or b""
-            for at in reversed(range(0, len(value), PIECE_BYTES)):  # allocates only once
+            for at in reversed(range(0, len(value), PIECE_BYTES)):  # backwards: one allocation
                 yield b"SETRANGE", name, b"%d" % at, value[at : at + PIECE_BYTES]
         elif kind == b"stream":
             yield from self._stream_pieces(key, name)
@@ -114,7 +120,7 @@ class Values:
 
 
 def _split(verb: bytes, name: bytes, items: list[bytes]) -> Iterator[Command]:
-    """Yield one command for all items, or one per element if the items are large."""
+    """Yield the command `verb name items`, split into one command per element if it is large."""
     if verb == b"HPEXPIREAT" or sum(map(len, items)) <= PIECE_BYTES:
         yield verb, name, *items
     else:

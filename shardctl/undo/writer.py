@@ -1,4 +1,4 @@
-"""Writes the keys that `shardctl undo` restores in batches, no faster than replicas apply them."""
+"""Writes the keys that `shardctl undo` restores, in batches that the replicas can keep up with."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def raise_if_server_wide(error: ServerError) -> None:
 
 
 class Writer:
-    """Writes restored keys in paced batches.
+    """Writes restored keys in batches, checking memory before each and waiting for replicas after.
 
     Every method raises OSError, ServerError or UndoError.
     """
@@ -90,9 +90,10 @@ class Writer:
             raise UndoError(f"the server has reached {room.limit}")
 
     def await_replicas(self, client: Client | None = None) -> None:
-        """Wait for the replicas to catch up, as one that falls far behind is disconnected.
+        """Wait for the replicas to catch up, since the server disconnects any that lag too far.
 
-        A replica that has stalled is not waited for again.
+        `client` is the connection that made the writes, if it is not `self.client`. A replica that
+        has stalled is not waited for again.
         """
         if self._replicas:
             wait = "WAIT", str(self._replicas), str(REPLICA_WAIT_MS)
