@@ -1,1 +1,1 @@
-"""The connection, options, parsers and output that the subcommands share."""
+"""Client, command-line options, parsers and output code shared by shardctl's subcommands."""

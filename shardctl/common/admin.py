@@ -11,7 +11,8 @@ from shardctl.common.client import Client, ServerError
 def call_admin(client: Client, subcommand: str, *args: str, patiently: bool = False) -> Any:
     """Run `SHARDIS subcommand args` and return the reply. `patiently` disables the timeout.
 
-    Raises ServerError, ProtocolError, OSError.
+    If the server does not know SHARDIS, send the subcommand's older spelling instead. Raises
+    ServerError, ProtocolError, OSError.
     """
     call = client.call_patiently if patiently else client.call
     try:

@@ -16,7 +16,7 @@ RECEIVE_BYTES: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 4 << 30
 DEPTH_MAX: Final = 32
 TIMEOUT_SECONDS: Final = 10.0
-"""Exceeds the time that INFO waits for a busy process, so that the others are still reported."""
+"""Longer than INFO waits for a busy server process, so that its partial reply arrives in time."""
 
 
 class ServerError(Exception):
@@ -45,7 +45,7 @@ class Target:
     key_file: str = ""
     verify: bool = True
     timeout_seconds: float = TIMEOUT_SECONDS
-    tls_name: str = ""  # what the certificate must name; empty: the host
+    tls_name: str = ""  # the name expected in the server's certificate; empty: use `host`
     node_id: str = ""  # the ID of the cluster node expected at this address
 
     def __str__(self) -> str:
@@ -53,14 +53,14 @@ class Target:
 
     @property
     def login(self) -> list[str]:
-        """The AUTH command, or [] without credentials."""
+        """The arguments of the AUTH command to send, or [] if there are no credentials."""
         user = [self.user] if self.user else []
         return ["AUTH", *user, self.password] if user or self.password else []
 
     def context(self) -> ssl.SSLContext:
         """Build the TLS context. Raises OSError if a file cannot be read."""
         context = ssl.create_default_context(cafile=self.ca_file or None)
-        # Python 3.13 made this the default. It rejects a CA from a plain `openssl req -x509`.
+        # Strict mode, the default in Python 3.13, rejects a CA made by a plain `openssl req -x509`.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.check_hostname = self.verify
         if not self.verify:
@@ -74,9 +74,10 @@ class Client:
     """A connection to a server; a context manager."""
 
     def __init__(self, target: Target, *, exact: bool = False) -> None:
-        """Connect, and authenticate if there is a password. Raises OSError, ServerError.
+        """Connect, and authenticate if `target` has credentials. Raises OSError, ServerError.
 
-        With `exact`, invalid UTF-8 in replies round-trips, but must be escaped before printing.
+        Replies are decoded as UTF-8, and invalid bytes are replaced. With `exact`, they become
+        surrogates instead, so a reply can be sent back unchanged but must be escaped for printing.
         """
         self.target = target
         errors = "surrogateescape" if exact else "replace"
@@ -87,7 +88,7 @@ class Client:
             DEPTH_MAX,
         )
         self._unread: list[Any] = []
-        self._pending = 0  # replies, including those to calls that timed out or were interrupted
+        self._pending = 0  # replies due, including for calls that timed out or were interrupted
         self._has_replied = False
         self._socket = connect(target)
         if target.login:
@@ -179,7 +180,10 @@ class Client:
 
 
 def checked(replies: list[Any], *tolerated: str) -> list[Any]:
-    """Return a pipeline's replies, or raise the first error without a `tolerated` prefix."""
+    """Return a pipeline's `replies`, or raise the first error among them.
+
+    An error that starts with one of the `tolerated` prefixes is left in the list instead.
+    """
     for reply in replies:
         if isinstance(reply, ServerError) and not str(reply).startswith(tolerated):
             raise reply
@@ -187,14 +191,17 @@ def checked(replies: list[Any], *tolerated: str) -> list[Any]:
 
 
 def as_dict(reply: Any, problem: str = "unexpected reply: expected a map") -> dict[str, Any]:
-    """Convert a RESP2 flat map to a dict. Raises ProtocolError with the text `problem`."""
+    """Convert a reply of alternating names and values to a dict.
+
+    Raises ProtocolError with the message `problem` if the reply has another shape.
+    """
     if not isinstance(reply, list) or len(reply) % 2:
         raise ProtocolError(problem)
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def config_of(client: Client, *patterns: str) -> dict[str, str]:
-    """Return the directives that match. Raises ServerError, ProtocolError, OSError."""
+    """Return the CONFIG GET reply as a dict. Raises ServerError, ProtocolError, OSError."""
     return as_dict(client.call("CONFIG", "GET", *patterns), "unexpected reply to CONFIG GET")
 
 

@@ -30,7 +30,7 @@ def completion(shell: str) -> None:
 def directives(
     context: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Complete a directive name."""
+    """Return the shell completions for a partly typed configuration directive name."""
     from router.config import DIRECTIVES
 
     return [CompletionItem(one.name) for one in DIRECTIVES if one.name.startswith(incomplete)]

@@ -7,7 +7,8 @@ def printable(text: str | bytes) -> str:
     r"""Replace each byte that is not part of a printable UTF-8 character with \xHH. O(length)
 
     This covers terminal controls, line separators, and bidirectional and zero-width formatting.
-    Backslashes are kept, so escaping twice is harmless, but two names may give the same result.
+    Backslashes are not escaped, so escaping twice is harmless, but two different inputs may give
+    the same result.
     """
     if isinstance(text, bytes):
         text = text.decode("utf-8", "surrogateescape")

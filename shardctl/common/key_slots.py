@@ -19,13 +19,19 @@ _crc16 = mkPredefinedCrcFun("xmodem")
 
 
 def key_slot(key: bytes, groups: KeyGroups = NO_GROUPS) -> int:
-    """The slot of a key on a server with these key groups. O(length)."""
+    """Return the hash slot of `key`. O(length)
+
+    `groups` are the server's key group rules, which keep keys with a common prefix in one slot.
+    """
     slot: int = _crc16(groups.hashed_part(key)) % SLOTS
     return slot
 
 
 def groups_in(info: Mapping[str, str]) -> KeyGroups:
-    """Parse the key group rules from the fields of INFO server. Raises ProtocolError."""
+    """Parse the key group rules in the fields of INFO server. Raises ProtocolError.
+
+    These rules keep keys with a common prefix in one slot.
+    """
     try:
         return KeyGroups.decode(info.get("shardis_key_groups", NONE))
     except RuleError as error:

@@ -13,9 +13,9 @@ KEYS_SHOWN_MAX: Final = 100
 @dataclass(slots=True)
 class LeftOut:
     counts: Counter[str] = field(default_factory=Counter)
-    """By what the keys hold."""
+    """The number of skipped keys for each description of their type."""
     keys: list[tuple[int, str, str]] = field(default_factory=list)
-    """The database, name and contents of the first ones."""
+    """The database, name and type description of the first KEYS_SHOWN_MAX skipped keys."""
 
     def add(self, database: int, key: str, what: str) -> None:
         self.counts[what] += 1

@@ -1,4 +1,7 @@
-"""A path argument that rejects URLs, which would otherwise name a folder such as `s3:`."""
+"""Click types for path arguments.
+
+They reject unsupported URLs, which would otherwise be taken for a local folder such as `s3:`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from typing import Any, Final
 import click
 
 REMOTE: Final = re.compile(r"[A-Za-z][\w+.-]*:/|[\w.-]+@[\w.-]+:")
-"""s3://bucket/key, host:/path and user@host:path."""
+"""Matches remote locations such as s3://bucket/key, host:/path and user@host:path."""
 
 
 class LocalPath(click.Path):
@@ -40,6 +43,6 @@ class LocalPath(click.Path):
 
 
 class Location(LocalPath):
-    """A local path as a Path, or an s3:// URL as a string."""
+    """An argument type that converts a local path to a Path, and keeps an s3:// URL a string."""
 
     accepts_s3 = True

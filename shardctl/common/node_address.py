@@ -1,7 +1,7 @@
-"""Finds an address that leads to one particular cluster node.
+"""Connects to one particular node of a cluster, and verifies that it reached that node.
 
-The name that the operator gave may resolve to a different node on every connection, so it never
-identifies one. Node IDs do.
+The hostname that the user gave may resolve to a different node on every connection, so nodes are
+identified by their node IDs.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from shardctl.common.nodes import ClusterStatus, Node, take_cluster
 
 
 def connect_to_node(node: Node, cluster: ClusterStatus, seed: Target) -> Client:
-    """Connect to a node by its first working address.
+    """Connect to `node`, trying its possible addresses until one answers with its node ID.
 
-    Raises OSError, ProtocolError, ServerError.
+    `seed` is the address that reported `cluster`, and supplies the credentials and TLS options. If
+    all addresses fail, the first error is raised: OSError, ProtocolError or ServerError.
     """
     errors = []
     for address in dict.fromkeys(_addresses(node, cluster, seed)):
@@ -33,7 +34,7 @@ def connect_to_node(node: Node, cluster: ClusterStatus, seed: Target) -> Client:
 
 
 def require_identity(client: Client) -> None:
-    """Raise ProtocolError if the connection has reached a different node than expected."""
+    """Raise ProtocolError if `client.target.node_id` is set and the server has another node ID."""
     if expected := client.target.node_id:
         found = next((node.id for node in take_cluster(client).nodes if node.myself), "none")
         if found != expected:
@@ -50,5 +51,5 @@ def _addresses(node: Node, cluster: ClusterStatus, seed: Target) -> Iterator[Tar
     if seed.tls:  # certificates rarely list node addresses
         yield replace(base, tls_name=seed.host)
     yield base
-    if node.myself:  # behind a tunnel or NAT
+    if node.myself:  # the node may be reachable only through a tunnel or NAT
         yield seed

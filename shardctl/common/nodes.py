@@ -129,7 +129,11 @@ def take_cluster(client: Client) -> ClusterStatus:
 
 
 def visible_cluster(client: Client) -> ClusterStatus | None:
-    """Fetch the cluster's status; None if not a cluster node, loading, or denied by ACLs."""
+    """Fetch the cluster's status, or return None if it is not available.
+
+    That is the case if the server is not a cluster node, or replies with an error, as it does while
+    loading or when ACLs deny the commands.
+    """
     try:
         return take_cluster(client) if is_node(client) else None
     except ServerError:

@@ -3,7 +3,7 @@
 The exit codes are:
 
 0  success, and everything is up
-1  a negative result: a process is down, no directive matches, or a slot is unassigned
+1  a failure or negative result, such as a process that is down or a slot that is unassigned
 2  invalid command line
 3  the server is unreachable, or is not shardis
 4  the server refused: wrong password, no permission, or an invalid value
@@ -48,7 +48,7 @@ def parsed_by(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Par
 
 
 def count_option(default: int, allowed: click.IntRange, text: str) -> Callable[[Command], Command]:
-    """Return the -n option, with `text` as its help."""
+    """Return a decorator that adds the -n/--count option, with `text` as its help."""
     shown = default != 0
     return click.option(
         "-n", "--count", default=default, show_default=shown, type=allowed, help=text
@@ -56,7 +56,10 @@ def count_option(default: int, allowed: click.IntRange, text: str) -> Callable[[
 
 
 def _url_fields(text: str) -> dict[str, Any]:
-    """Parse a URL option into `Target` fields. Its database is ignored: commands cover all."""
+    """Parse the --url option into `Target` fields.
+
+    A database number in the URL is ignored, because subcommands work on all databases.
+    """
     return parse_url(text)[0] if text else {}
 
 
@@ -125,11 +128,14 @@ CONNECTION: Final = (
 
 
 def server_command(function: Command) -> Command:
-    """Add the connection options to a subcommand, which receives `target` and `as_json`."""
+    """Decorate a subcommand to add the connection options, and to exit on connection errors.
+
+    The function receives these options as the arguments `target` (a `Target`) and `as_json`.
+    """
 
     @functools.wraps(function)
     def with_target(*args: Any, **options: Any) -> Any:
-        # Options may precede the subcommand, as in redis-cli. Those that follow it win.
+        # Options may precede the subcommand, as in redis-cli. Those after it take precedence.
         options |= (click.get_current_context().find_root().obj or {}) | _given(options)
         del options["url"]
         insecure, as_json = options.pop("insecure"), options.pop("as_json")
@@ -149,7 +155,10 @@ def server_command(function: Command) -> Command:
 
 @contextlib.contextmanager
 def exiting_on_errors(target: Target, as_json: bool) -> Iterator[None]:
-    """Report an error of the connection to `target`, and exit with its code."""
+    """Catch a connection error or error reply in the block, print it, and exit.
+
+    The exit code is EXIT_REFUSED for an error reply, and EXIT_UNREACHABLE otherwise.
+    """
     try:
         yield
     except (OSError, ProtocolError) as error:
@@ -159,7 +168,7 @@ def exiting_on_errors(target: Target, as_json: bool) -> Iterator[None]:
 
 
 def with_connection(function: Command) -> Command:
-    """Add the connection options to a group. Its subcommands inherit them."""
+    """Add the connection options to a click group, whose subcommands then inherit them."""
 
     @functools.wraps(function)
     def remember(**options: Any) -> Any:
@@ -209,7 +218,10 @@ def print_result(as_json: bool, value: Any, text: str) -> None:
 
 
 def refuse(reason: str, as_json: bool = False, **fields: Any) -> NoReturn:
-    """Print the reason to stderr, or as JSON after `fields`, and exit with EXIT_NO."""
+    """Print the error message `reason` to stderr, and exit with EXIT_NO.
+
+    With `as_json`, print a JSON object with the error and the extra `fields` to stdout instead.
+    """
     if as_json:
         print_json({**fields, "error": reason, "exit_code": EXIT_NO})
     else:

@@ -40,7 +40,7 @@ TIME_EXAMPLES: Final = "'2026-01-31 17:30', '2026-01-31 17:30:00 UTC' or '10 min
 
 
 def parse_duration(text: str) -> float:
-    """Seconds in a text such as `7d`, `1h30m` or `2 weeks`. Raises ValueError."""
+    """Convert a duration such as `7d`, `1h30m` or `2 weeks` to seconds. Raises ValueError."""
     total, previous, position = Decimal(0), math.inf, 0
     while found := TERM.match(text, position):
         count, unit = found.groups()
@@ -116,7 +116,7 @@ def _zone(offset: str | None, name: str | None) -> tzinfo | None:
         return None
     if name.upper() in ("Z", "UTC", "GMT"):
         return UTC
-    if "/" in name:  # abbreviations such as IST are not unique, and POSIX inverts UTC+2
+    if "/" in name:  # refuse ambiguous names: IST is not unique, and POSIX inverts UTC+2
         with contextlib.suppress(KeyError, ValueError, OSError):
             return ZoneInfo(name)
     raise ValueError("give the zone as UTC, an offset such as +01:00, or a name such as Asia/Tokyo")
@@ -137,10 +137,11 @@ def _resolve(wall: datetime, zone: tzinfo | None) -> int:
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
-    """An option type that converts a duration to a number of `unit`.
+    """An option type that converts a duration such as `1h30m` to a number, measured in `unit`.
 
-    With `bare`, a number without a unit is taken to be in `unit`. With `whole`, the result is an
-    int. With `echo`, the option prints how it understood a value from the command line.
+    `minimum` and `maximum` are in `unit` too. With `bare`, a plain number is accepted and taken to
+    be in `unit`. With `whole`, fractions are rejected and the result is an int. With `echo`, a
+    value that the user gave is printed to stderr in words, to show how it was understood.
     """
 
     name = "duration"
@@ -191,7 +192,8 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
 class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
     """An option type that converts a point in time to Unix seconds.
 
-    It prints how it understood the value, unless that is a Unix timestamp in the past.
+    It prints the local time that the value stands for to stderr, unless the value is a Unix
+    timestamp in the past.
     """
 
     name = "time"

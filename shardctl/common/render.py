@@ -1,4 +1,4 @@
-"""Prints tables of processes, commands and slots. The `rich` library is imported lazily."""
+"""Formats numbers, tables and the server status for the terminal. `rich` is imported lazily."""
 
 from __future__ import annotations
 
@@ -110,7 +110,11 @@ def mark_unhealthy(made: Table, is_healthy: Sequence[bool]) -> Table:
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, wraps: bool = True) -> Table:
-    """Build a table. A heading that ends in " >" is right-aligned; only the last column wraps."""
+    """Build a table with the headings `columns`.
+
+    A column whose heading ends in " >" is right-aligned. Only the last column wraps long text, and
+    only if `wraps` is set.
+    """
     from rich.table import Table
     from rich.text import Text
 
@@ -215,7 +219,7 @@ def replication_section(replication: Replication) -> list[RenderableType]:
 
 
 def shape_summary(status: Status) -> str:
-    """Return a line with the shard count, the reason for that count, and what would change it."""
+    """Return a line with the shard count, why it was chosen, and what would change it."""
     shape, count = status.shape, len(status.shards)
     text = f"{count} shard{'s' * (count != 1)} ({shape['mode']}): {shape['reason']}."
     return f"{text} {shape['outlook'].rstrip('.')}."
@@ -239,7 +243,7 @@ def screen(
 
 
 def show(*parts: RenderableType) -> None:
-    """Print to a terminal or a pipe. Columns are never truncated in a pipe."""
+    """Print `parts` to stdout. A pipe gets PIPE_COLUMNS columns, so that tables are not cut off."""
     from rich.console import Console
 
     console = Console(highlight=False, emoji=False)

@@ -10,7 +10,7 @@ LAG_SECONDS_HIGH: Final = 10
 LAG_BYTES_HIGH: Final = 16 << 20
 
 STUCK: Final = "STUCK "
-"""Begins the error that even INFO gets while the router is stuck."""
+"""The prefix of the error reply that even INFO gets while the router is unresponsive."""
 
 LinkState = Literal["up", "syncing", "down", "stopped"]
 
@@ -21,13 +21,13 @@ class Link:
 
     host: str
     port: int
-    state: LinkState  # "stopped" is not retried
+    state: LinkState  # "stopped": the replica has given up reconnecting
     error: str
     lag_bytes: int | None  # received but not yet applied
     last_io_seconds: int | None
     down_seconds: int | None
     sync_read_bytes: int | None
-    sync_total_bytes: int | None  # a diskless sync does not announce its size
+    sync_total_bytes: int | None  # None in a diskless sync, which does not announce its size
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,14 +50,14 @@ class Replication:
     link: Link | None = None
     replicas: list[Replica] = field(default_factory=list)
     damaged: str = ""  # why the server refuses to serve its data
-    stuck: str = ""  # why it refuses PING and writes for now
-    stalled: str = ""  # why the stream is not advancing
+    stuck: str = ""  # why the server temporarily refuses PING and writes
+    stalled: str = ""  # why the replication stream is not advancing
     stalled_seconds: int = 0
-    backup_age_seconds: int | None = None  # None: no backup follower has been seen
+    backup_age_seconds: int | None = None  # None if the server knows of no continuous backup
 
     @property
     def lag_bytes(self) -> int | None:
-        """The largest lag of any link."""
+        """The largest lag of the server's link to its primary and of its replicas, or None."""
         lags = [one.lag_bytes for one in (self.link, *self.replicas) if one is not None]
         return max((lag for lag in lags if lag is not None), default=None)
 
@@ -125,6 +125,6 @@ def _replica(line: str, primary_offset: int) -> Replica:
 
 
 def _count(fields: Mapping[str, str], name: str) -> int | None:
-    """Return a field as an integer, or None if it is missing or -1."""
+    """Return a field as an integer, or None if it is missing or negative."""
     text = fields.get(name, "")
     return int(text) if text.isdecimal() else None

@@ -30,7 +30,10 @@ class ReplicationClient:
         self.socket.close()
 
     def interrupt(self) -> None:
-        """Make a read in another thread fail. SSLSocket's own shutdown is not thread-safe."""
+        """Shut the socket down, so that a read that is blocked in another thread fails.
+
+        This bypasses SSLSocket's own shutdown method, which is not thread-safe.
+        """
         with contextlib.suppress(OSError):
             socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
 
@@ -77,7 +80,7 @@ class ReplicationClient:
 def _as_connection_error() -> Iterator[None]:
     """Turn an OSError other than a timeout into ConnectionError.
 
-    Callers can then tell a routing or TLS failure from an error of their own disk.
+    Callers can then distinguish a network or TLS failure from a local disk error.
     """
     try:
         yield

@@ -9,9 +9,9 @@ from shardctl.common.client import Client, ServerError
 
 POLL_SECONDS: Final = 0.05
 FAILED: Final = "ERR"
-"""Redis's whole reply to a failed SAVE."""
+"""The entire error message of a failed SAVE, as in Redis."""
 NOT_MERGED: Final = "ERR The shards saved the DB"
-"""Only the merged copy failed. The shards' files hold all the data."""
+"""Starts the error for a SAVE that wrote every shard's file, but not the merged RDB file."""
 
 
 def save_snapshot(client: Client) -> None:

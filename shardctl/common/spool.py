@@ -1,7 +1,8 @@
-"""Holds replicated data in bounded disk space, so a slow consumer never stalls the server.
+"""Buffers replicated data on disk, up to a limit, so that a slow consumer never stalls the server.
 
-A backup spools one file per object, and a migration one file for its whole stream. Nothing is
-fsynced here: a caller whose files must survive a crash syncs them once they are complete.
+The directory of buffer files is called a spool. A continuous backup uses one file for each object
+to upload, and a migration uses one file for its whole replication stream. Nothing is fsynced here:
+a caller whose files must survive a crash syncs them once they are complete.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ READ_BYTES: Final = 1 << 20
 
 
 class Spool:
-    """A thread-safe directory of files that share a size limit.
+    """A directory of buffer files whose total size is limited to `bytes_max`. Thread-safe.
 
-    `overflow` returns the exception for a write that would exceed the limit.
+    `overflow` is called to create the exception for a write that would exceed the limit.
     """
 
     def __init__(self, path: Path, bytes_max: int, overflow: Callable[[], Exception]) -> None:
@@ -27,7 +28,10 @@ class Spool:
         self._lock = threading.Lock()
 
     def reserve(self, size: int, share: float) -> None:
-        """Count `size` more bytes, unless the total would exceed this share of the limit."""
+        """Add `size` bytes to the space in use.
+
+        Raises the overflow exception if the total would exceed the fraction `share` of the limit.
+        """
         with self._lock:
             if self._bytes + size > share * self._bytes_max:
                 raise self._overflow()
@@ -39,9 +43,10 @@ class Spool:
 
 
 class SpoolFile:
-    """A new file in a spool. Any thread may append; one reads. Every method raises OSError.
+    """A new buffer file in the directory `spool`. Every method raises OSError.
 
-    It may grow until the spool has reached the fraction `share` of its limit.
+    Any thread may append, but only one may read. An append fails if it would fill the spool beyond
+    the fraction `share` of its size limit.
     """
 
     def __init__(self, spool: Spool, name: str, share: float = 1.0) -> None:
@@ -49,7 +54,7 @@ class SpoolFile:
         self._file = self.path.open("w+b")
         self._changed = threading.Condition()
         self._size = self._read = 0
-        self.offset = 0  # all bytes ever appended
+        self.offset = 0  # the total number of bytes ever appended
 
     def append(self, data: bytes) -> None:
         with self._changed:
@@ -65,7 +70,10 @@ class SpoolFile:
             self._changed.notify()
 
     def take(self, timeout_seconds: float) -> bytes:
-        """Return the next unread bytes, or b"" after the timeout. Empty the file at its end."""
+        """Return the next unread bytes, or b"" if none arrive within `timeout_seconds`.
+
+        Once all its data has been read, the file is truncated to free the space.
+        """
         with self._changed:
             if not self._size:
                 self._changed.wait(timeout_seconds)
@@ -79,7 +87,7 @@ class SpoolFile:
             return data
 
     def wake(self) -> None:
-        """End the reader's wait early."""
+        """Make a `take` call that is waiting for data return early."""
         with self._changed:
             self._changed.notify()
 

@@ -15,8 +15,8 @@ from shardctl.common.replication import Replication, replication_from
 Process = dict[str, Any]
 """A process's INFO fields, its kind and index, and two rates.
 
-`cpu_percent` (of one core, less busy-polling) and `ops_per_second` are None without an earlier
-sample.
+The rates are `ops_per_second` and `cpu_percent` (of one core, excluding busy-polling). They are
+None until `add_rates` computes them from an earlier sample.
 """
 
 
@@ -41,10 +41,11 @@ class Status:
     router: Process
     workers: list[Process]
     shards: list[Process]
-    slots: list[dict[str, int]]  # ranges: first, last, shard
+    slots: list[dict[str, int]]  # slot ranges, with the keys "first", "last" and "shard"
     replication: Replication = field(default_factory=Replication)
-    replicator: Process | None = None  # started on first use
-    shape: dict[str, Any] = field(default_factory=dict)  # INFO's shape_* fields; 0.3.0 has none
+    replicator: Process | None = None  # None until replication is first used
+    # INFO's shape_* fields, which explain the shard count. Version 0.3.0 has none.
+    shape: dict[str, Any] = field(default_factory=dict)
     commands: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
     taken: float = field(default_factory=time.monotonic, repr=False)
 
@@ -79,7 +80,7 @@ def parse_fields(value: str) -> dict[str, Any]:
 
 
 def with_prefix(info: Mapping[str, str], prefix: str) -> dict[str, str]:
-    """Return the INFO fields whose names start with `prefix`, by the rest of the name."""
+    """Return the INFO fields whose names start with `prefix`, with that prefix removed."""
     return {name.removeprefix(prefix): info[name] for name in info if name.startswith(prefix)}
 
 
@@ -99,7 +100,7 @@ def take_keyspace(client: Client) -> dict[int, dict[str, Any]]:
 
 
 def parse_indexes(info: dict[str, str]) -> list[dict[str, Any]]:
-    """The search indexes in INFO, with printable names."""
+    """Return the stats of each search index in INFO, with its name escaped for display."""
     indexes = []
     for line in with_prefix(info, "search_index_").values():
         name, _, figures = line.removeprefix("name=").partition(",")
@@ -115,7 +116,7 @@ def parse_skipped_indexes(info: dict[str, str]) -> Iterator[tuple[str, str]]:
 
 
 def parse_clients(text: str) -> list[dict[str, str]]:
-    """The fields of each line of CLIENT LIST."""
+    """Parse the reply to CLIENT LIST into one dict of fields per client."""
     lines = filter(None, text.split("\n"))
     return [dict(field.partition("=")[::2] for field in line.split(" ")) for line in lines]
 
@@ -132,7 +133,8 @@ def _number(text: str) -> Any:
 def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> Status:
     """Parse the reply to INFO everything. Raises ProtocolError if the server is not shardis.
 
-    `tls_port` is the port that was queried, if it uses TLS.
+    `now` is the monotonic time of the sample, by default the present. `tls_port` is the port that
+    was queried if it uses TLS, and 0 otherwise; it only appears in an error message.
     """
     info = parse_info(text)
     if info.get("redis_mode") == "sentinel":
@@ -171,9 +173,10 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
 
 
 def _require_main_port(info: dict[str, str], tls_port: int) -> None:
-    """Raise ProtocolError if INFO came from a shard port instead of the main port.
+    """Raise ProtocolError if INFO came from a single shard's port instead of the main port.
 
-    A shard port lists only its own shard, and none of the workers that it counts.
+    In cluster mode each shard has its own port. INFO there has a line for that shard only, and none
+    for the workers.
     """
     listed = [index for index in range(int(info["shards"])) if f"shard{index}" in info]
     if info.get("redis_mode") == "cluster" and len(listed) == 1 and "worker0" not in info:
@@ -222,9 +225,9 @@ def take_status(client: Client) -> Status:
 
 
 def add_rates(status: Status, earlier: Status) -> None:
-    """Set each process's rates from an earlier status.
+    """Set `cpu_percent` and `ops_per_second` for each process in `status`, relative to `earlier`.
 
-    A process gets no rates if it has restarted or its stats were reset in between.
+    A rate stays None if the process is not serving, has restarted, or had its stats reset.
     """
     seconds = status.taken - earlier.taken
     if seconds <= 0:
@@ -246,9 +249,10 @@ def add_rates(status: Status, earlier: Status) -> None:
 def busiest_commands(
     status: Status, earlier: Status, count: int, excluded: Mapping[str, int] | None = None
 ) -> list[dict[str, Any]]:
-    """Return the most frequent commands since an earlier status, with rate and mean time.
+    """Return the `count` most called commands since `earlier`, with their rates and mean times.
 
-    `excluded` calls, by command, do not count towards the rate.
+    `excluded` maps a command name to a number of calls to leave out of its rate, such as the
+    caller's own polling.
     """
     seconds = status.taken - earlier.taken
     found = []

@@ -1,4 +1,4 @@
-"""Removes unsupported types from a snapshot, and from the commands that follow it.
+"""Removes keys of unsupported data types from an RDB snapshot and the commands that follow it.
 
 This module needs the compiled extensions.
 """
@@ -24,7 +24,9 @@ CHECKSUM_VERSION: Final = 5
 class TypeFilter:
     """Removes keys of unsupported types from one server's snapshot and the commands after it.
 
-    The data must be passed in order. Each combination of database, key and type is reported once.
+    The data must be passed in order. `report(database, key, description)` is called for each key
+    removed from the snapshot, and for a command on a key name that was not removed before.
+    `module_commands` are the lower-case names of the source server's module commands.
     """
 
     def __init__(
@@ -37,7 +39,7 @@ class TypeFilter:
         self._table = full_table()
         self._database = 0
         self.names: set[bytes] = set()
-        """Every name that may hold, or has held, an unsupported value in some database."""
+        """Every key name that may hold, or has held, an unsupported value in some database."""
 
     def copy_snapshot(self, data: bytes | mmap, output: BinaryIO) -> int:
         """Copy the RDB file at the start of `data` to `output`, leaving out unsupported types.
@@ -70,7 +72,7 @@ class TypeFilter:
             output.write(pack("<Q", crc) * has_checksum)
             return records.position
         finally:
-            del records  # it pins the mapping
+            del records  # it would keep the caller from closing the mmap
 
     def translate(self, words: list[bytes]) -> list[list[bytes]]:
         """Return the commands to run in place of `words`, given that unsupported keys are left out.
@@ -85,7 +87,8 @@ class TypeFilter:
             ) and what != METADATA:
                 self._leave_out(key, what)
                 return [[b"DEL", key]]
-            # The source may be missing here, or its name reused. These work in both cases.
+            # The source key may have been left out, or its name reused for a supported type.
+            # The replacement commands work in both cases.
             case [b"RENAME" | b"RENAMENX", source, key] if source in self.names and source != key:
                 self.names.add(key)
                 return [[b"DEL", key], [b"COPY", source, key], [b"DEL", source]]
@@ -98,7 +101,8 @@ class TypeFilter:
                 if what := data_type(text):
                     self._leave_out(key, what)
                     return []
-                # Any other may be a newer command for a supported type, which must not be lost.
+                # Any other unknown command may be a newer one for a supported type, and must not be
+                # lost. Drop it only if its key was left out or it is a known module command.
                 if "." not in text and (key in self.names or text.lower() in self._module_commands):
                     self._leave_out(key, f"data of the command {text!r}")
                     return []
