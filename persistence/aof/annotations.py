@@ -1,8 +1,8 @@
 """Builds and decodes the infrequent comment lines of AOF format 4 (docs/formats.md).
 
-There are two kinds. A generation header starts a new period of writes in every shard's AOF. A debt
-records one shard's part of a cross-shard transaction, which that shard may have to redo. The
-frequent comment lines are written by persistence/aof/log and read by persistence/aof/scanner.
+There are two kinds. A generation header starts a new period of writes in every shard's AOF. A redo
+record (a "debt") holds one shard's part of a cross-shard transaction, in case that shard missed it.
+The frequent comment lines are written by persistence/aof/log and read by persistence/aof/scanner.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from typing import Any, Final, NamedTuple
 from persistence.commit.debts import Debt
 
 FORMAT_GUARD: Final = b"#ERA format 4 needs a newer version of shardis"
-"""Older versions skip unknown comments, but refuse an #ERA line that they cannot parse."""
+"""Makes older versions refuse the AOF. They skip unknown comments, but not an invalid #ERA line."""
 UNSEQUENCED: Final = b"#ERA 0 - -"
 """Ends format 4 in the AOF of a server that is down to one shard."""
 DATA_BYTES_MAX: Final = 720
-"""Per #DATA line, so that it stays under 1,024 bytes in base64."""
+"""The most bytes encoded in one #DATA line, so that the line stays under 1,024 bytes in base64."""
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 HEAD_BYTES: Final = 64
 PARTICIPANT_BITS: Final = 12
@@ -31,7 +31,7 @@ FIRST_RANDOM_ID: Final = 1 << 62
 class Position(NamedTuple):
     """A position in one shard's AOF."""
 
-    generation: int  # its id; 0: none. The released formats use the generation's number.
+    generation: int  # the generation's ID, or 0 for none; its number in formats before 4
     sequence: int
 
     @property
@@ -47,16 +47,18 @@ class Generation(NamedTuple):
 
     number: int
     id: int
-    is_start: bool  # a server start; otherwise the shards were running
-    checkpoint: tuple[Position, ...]  # by shard; empty if a tool vouches for all that precedes
+    is_start: bool  # True if a server start began it, False if the shards were already running
+    # How far each shard's AOF was durable. Empty if shardctl accepted earlier writes unchecked.
+    checkpoint: tuple[Position, ...]
 
     @classmethod
     def after(
         cls, number: int, positions: Iterable[Sequence[int] | None], *, is_start: bool
     ) -> Generation:
-        """Create the generation that follows `number`, from each shard's AOF position.
+        """Create the generation that follows generation `number`.
 
-        A position is None if that shard's AOF begins with the new generation.
+        `positions` has each shard's current (generation ID, sequence number), or None for a shard
+        whose AOF begins with the new generation.
         """
         id = FIRST_RANDOM_ID | int.from_bytes(os.urandom(7))
         checkpoint = (
@@ -66,7 +68,7 @@ class Generation(NamedTuple):
 
     @classmethod
     def decode(cls, fields: Sequence[Any] | None) -> Generation | None:
-        """Decode a generation from the fields of a control message. Return None for None."""
+        """Decode a generation from the fields of a control message; None if `fields` is None."""
         if fields is None:
             return None
         number, id, is_start, checkpoint = fields
@@ -75,8 +77,8 @@ class Generation(NamedTuple):
     def header(self, sequence: int, stamps: tuple[int, int]) -> Iterator[bytes]:
         """Yield the AOF header lines that start or resume this generation.
 
-        `sequence` is the AOF's current sequence number. `stamps` identify the slot map in force and
-        the proposed one.
+        `sequence` is the AOF's current sequence number. `stamps` holds the IDs (version and
+        checksum) of the current slot map and of the proposed one, with 0 for none.
         """
         for shard, position in enumerate(self.checkpoint):
             yield b"#CHECKPOINT %d %d %d" % (shard, *position)
@@ -94,8 +96,8 @@ def has_header(path: Path) -> bool:
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
     """Yield the AOF comment lines that record `debt`, a transaction part to be redone.
 
-    `tag` is b"#OWE" or b"#REDO". `assigned` is the last sequence number of the shard that must redo
-    the part.
+    `tag` is b"#OWE" in a surviving shard's AOF, and b"#REDO" in the AOF of the shard that must redo
+    the part. `assigned` is the latter shard's last sequence number.
     """
     size = 0
     for at in range(0, len(debt.commands), DATA_BYTES_MAX):
@@ -117,7 +119,7 @@ def joined(lines: Iterable[bytes]) -> bytes:
 
 
 def standalone(number: int) -> int:
-    """Return transaction number `number` with its participant count set to 1.
+    """Return transaction number `number` with its participant count (the low bits) set to 1.
 
     Use it to redo one shard's part of a transaction when the other shards logged theirs in an
     earlier AOF generation.

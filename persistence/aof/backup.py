@@ -4,8 +4,8 @@
     cut_at(directory, second)   discard everything logged after that second
 
 A backup has the same layout as `dir` (persistence/aof/log_layout), so a server can start from a
-copy of it. Its files never change, because the server switched to new AOF files when the backup was
-taken.
+copy of it. The server switches to new AOF files when it takes a backup, so it never writes to the
+backup's files again.
 """
 
 from __future__ import annotations
@@ -60,10 +60,10 @@ from persistence.files.slot_files import (
 from persistence.rdb.merging import MergeError, verify
 
 TIME_FILE = "backup-time"
-"""The Unix time at which a backup was taken."""
+"""The file that holds the Unix time at which a backup was taken."""
 SLOT_FILES = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, GROUP_FILE, MODE_FILE)
 STATE_FILES = (*SLOT_FILES, BEGINS, BEGUN, ENDED, ELSEWHERE, COUNTS)
-"""These describe the current AOF, and would be wrong for a restored one."""
+"""The files that describe the current AOF, and would be wrong for a restored one."""
 
 
 class BackupError(Exception):
@@ -86,7 +86,7 @@ def logs_in(directory: Path) -> list[tuple[Path, Manifest]]:
             raise BackupError(f"{directory} does not contain the AOF files of all shards")
         for index, (log, manifest) in enumerate(found):
             groups = groups_of(manifest if began != len(logs) else found[0][1])
-            # A start that was interrupted has relabelled only some of a resized server's logs.
+            # After a resize, an interrupted start may have updated only some of the manifests.
             owners = (owner_of(index, count, groups) for count in (began, len(logs)))
             if not manifest.parts or manifest.owner not in owners:
                 raise BackupError(
@@ -138,8 +138,8 @@ def _rename_part(log: Path, part: Part, old: str, new: str) -> Part:
 def zero_tails(directory: Path) -> dict[Path, int]:
     """Return {path: size without trailing zeros} for the incr files that end with zeros.
 
-    Return {} for a backup: it was fsynced, so any zeros in it have replaced data. Raises
-    BackupError, OSError.
+    A power failure can leave such zeros. Return {} if `directory` is a backup, because a backup was
+    fsynced and zeros in it are corruption. Raises BackupError, OSError.
     """
     found: dict[Path, int] = {}
     for log, manifest in () if (directory / TIME_FILE).exists() else logs_in(directory):
@@ -150,9 +150,9 @@ def zero_tails(directory: Path) -> dict[Path, int]:
 
 
 def drop_zero_tails(directory: Path) -> None:
-    """Truncate each zero-padded file of a verified copy after its last whole command.
+    """Remove the trailing zeros from the incr files, along with any torn command before them.
 
-    Raises BackupError, OSError.
+    `directory` must be a copy that has already been verified. Raises BackupError, OSError.
     """
     for path, size in zero_tails(directory).items():
         truncate_to(path, size)
@@ -193,7 +193,8 @@ def _check(path: Path, part: Part, data: mmap.mmap | bytes) -> None:
 def copy(source: Path, target: Path) -> None:
     """Copy the files that make up a backup, and nothing else. Raises BackupError, OSError.
 
-    A manifest comes last, so an interrupted copy is never mistaken for a complete one.
+    Each manifest is copied after the files that it lists, so an interrupted copy is never mistaken
+    for a complete one.
     """
     paths = [source / name for name in SLOT_FILES if (source / name).exists()]
     for log, manifest in logs_in(source):
@@ -210,8 +211,8 @@ def copy(source: Path, target: Path) -> None:
 def end_of(directory: Path) -> tuple[int, bool]:
     """Return the Unix time at which a backup ends, and whether that time is exact.
 
-    Without a TIME_FILE it is not exact, but the time of the last write. Raises BackupError,
-    OSError.
+    The time is exact if the backup has a TIME_FILE. Otherwise it is the latest timestamp in the AOF
+    files, or 0 if they have none. Raises BackupError, OSError.
     """
     path = directory / TIME_FILE
     taken = path.read_text("ascii", "replace").strip() if path.exists() else ""
@@ -237,7 +238,7 @@ def files_of_logs(directory: Path, folder: str, name: str) -> list[Path]:
 
 
 def cut_at(directory: Path, second: int) -> None:
-    """Discard everything logged after `second` (Unix time), in all shards.
+    """Truncate every shard's AOF to discard the writes logged after `second` (Unix time).
 
     The slot map is rolled back too, and cross-shard transactions stay atomic. Raises BackupError,
     OSError.
@@ -251,7 +252,7 @@ def cut_at(directory: Path, second: int) -> None:
             _cut(log, manifest, second)
         if len(logs) > 1:
             _make_consistent(directory, logs)
-        elif plan_sole(directory, *logs[0]).conflicts:  # the slot history may be gone
+        elif plan_sole(directory, *logs[0]).conflicts:  # in case the slot history was lost
             raise LayoutError("some slots belonged to a shard that has been removed")
     except LogError as error:
         raise BackupError(f"The backup is corrupt: {error}") from None
@@ -277,8 +278,8 @@ def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
 def _require_covered(directory: Path, second: int) -> None:
     """Raise BackupError if the backup cannot restore the data as of Unix time `second`.
 
-    Its coverage can have gaps: removing a shard deletes that shard's AOF, even if a shard with the
-    same number is added later.
+    A backup's coverage can have gaps: removing a shard deletes that shard's AOF, even if a shard
+    with the same number is added later.
     """
     begun = [_begun(*log) for log in logs_in(directory)]
     periods = covered_periods(shard_counts(directory), begun)
@@ -303,9 +304,10 @@ def _local_time(second: int) -> str:
 
 
 def _drop_later_shards(directory: Path, second: int) -> None:
-    """Delete the AOFs of the last shards if they began at or after `second` and own no slots.
+    """Delete the AOFs of the highest-numbered shards if they held no data yet at `second`.
 
-    The slot map must already have been rolled back to `second`.
+    These are the shards that own no slots and whose AOF began at or after that Unix time. The slot
+    map must already have been rolled back to `second`.
     """
     logs, slots = logs_in(directory), read_slot_map(directory) or ()
     count = len(slots)
@@ -333,7 +335,8 @@ def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None
     if plan is None:
         raise BackupError("The backup does not go back that far. Use an older backup")
     if any(position.is_sequenced for position in plan.positions):
-        append_unchecked_generation(plan.repairs)  # the slot map goes back by its own history
+        # The slot map was rolled back from its own history, so it may not match the AOFs' record.
+        append_unchecked_generation(plan.repairs)
     apply_repairs(directory, plan.repairs, is_copy=True)
 
 
@@ -363,7 +366,7 @@ def _cut(log: Path, manifest: Manifest, second: int) -> None:
 
 
 def has_no_commands(path: Path) -> bool:
-    """Whether an AOF file holds only annotations. Raises OSError."""
+    """Return whether an AOF file has only comment lines and trailing zeros. Raises OSError."""
     with path.open("rb") as file:
         return all(line.startswith(b"#") or not line.strip(b"\0") for line in file)
 

@@ -1,6 +1,6 @@
 """Plans and applies the repairs that an operator can choose when startup rejects the AOFs.
 
-`shardctl recover` and `shardctl restore --at` use them.
+`shardctl recover` and `shardctl restore --at` use these repairs.
 """
 
 from __future__ import annotations
@@ -28,13 +28,14 @@ Slots = list[tuple[int, int, int]]
 @dataclass(slots=True)
 class Choice:
     repairs: list[Repair]
-    slots: Slots | None = None  # replaces the stored slot map
-    has_map: bool = True  # False: none fits, so keys in the wrong shard will be dropped
+    slots: Slots | None = None  # the slot map to store, or None to keep the current one
+    has_map: bool = True  # False if no slot map fits, so keys on the wrong shard will be dropped
 
     def apply(self, root: Path) -> Path | None:
-        """Apply the repairs. Return the folder that keeps the discarded data, or None if none.
+        """Apply the repairs to the AOFs in `root`, and replace the slot map if necessary.
 
-        Raises LogError, OSError.
+        Return the folder in which the discarded data was saved, or None if nothing changed. Raises
+        LogError, OSError.
         """
         folder = apply_repairs(root, self.repairs)
         if self.slots is not None:
@@ -74,9 +75,10 @@ def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
 
 
 def append_unchecked_generation(repairs: Sequence[Repair]) -> None:
-    """Make each repair append an AOF header that has neither a checkpoint nor a slot map.
+    """Make each repair append an AOF header that turns off startup's checks of earlier writes.
 
-    Startup then skips its checks of both.
+    The header has no checkpoint, so the AOFs are not compared with each other. It names no slot
+    map, so they are not compared with the stored map either.
     """
     newest = newest_generation([repair.log for repair in repairs])
     generation = Generation.after(newest.number, (), is_start=True)
@@ -90,7 +92,8 @@ def _with_map(root: Path, repairs: list[Repair], stamps: Sequence[int]) -> Choic
     if not wanted or stored_slot_map(root, len(repairs)).checksum in wanted:
         return Choice(repairs)
     slots = find_map(root, len(repairs), wanted)
-    if slots is None or any(shard >= len(repairs) for _, _, shard in slots):  # before a merge
+    # A map from before the server shrank is unusable, because it names removed shards.
+    if slots is None or any(shard >= len(repairs) for _, _, shard in slots):
         return Choice(repairs, has_map=False)
     return Choice(repairs, slots)
 
@@ -105,7 +108,7 @@ def find_map(root: Path, shards: int, checksums: Container[int]) -> Slots | None
 
 
 def _earlier_maps(root: Path, shards: int) -> Iterator[Slots]:
-    """Yield the default slot map, and the earlier maps from the slot history."""
+    """Yield candidate slot maps: the default, the stored one, then earlier ones, newest first."""
     yield even_slots(shards)
     owners = [0] * SLOTS
     logged = root / slot_files.LOGGED_MAP

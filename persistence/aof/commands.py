@@ -26,11 +26,15 @@ PIECE_WORDS: Final = 256
 PIECE_BYTES: Final = 256 << 10
 MODULE_TYPE: Final = b"\x07"
 FOOTER_BYTES: Final = 10
-"""Of a DUMP payload: its RDB version and checksum."""
+"""The size of the RDB version and checksum at the end of a DUMP payload."""
 
 
 def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
-    """Yield commands that recreate an RDB file's data, in small chunks. Raises RdbError."""
+    """Yield RESP commands that recreate the RDB file `data`, in small chunks. Raises RdbError.
+
+    `databases` is the number of databases. While a large value is being decoded, the chunks are
+    empty, so that the caller can do other work.
+    """
     keyspace = Keyspace(databases, bytes(16), 1)
     context = Context(keyspace, Settings({}), None, databases)  # type: ignore[arg-type]
     loader = RdbLoader(keyspace, data, preamble=True, checked=False)
@@ -68,7 +72,8 @@ def restoring(
 ) -> Iterator[bytes]:
     """Yield, in chunks, a RESTORE command for a large module value in an RDB file.
 
-    The value is copied straight from `data`, between the two offsets in `span`.
+    The value is copied straight from `data`, between the two offsets in `span`. `expire_ms` is the
+    key's expiry in Unix milliseconds, or 0 for none. `version` is the file's RDB version.
     """
     start, end = span
     head = [b"RESTORE", key, b"%d" % expire_ms]

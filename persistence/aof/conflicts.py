@@ -19,7 +19,10 @@ from persistence.aof.scanned import Header, ScannedLog
 class Conflict(NamedTuple):
     text: str
     limits: Mapping[int, int]
-    """By shard, where to truncate its AOF to avoid the conflict. Empty if the cut already does."""
+    """{shard: offset at which to truncate its AOF to avoid the conflict}.
+
+    Empty if the truncation that recovery plans anyway is enough.
+    """
 
 
 class SlotMapFile(NamedTuple):
@@ -54,9 +57,10 @@ def log_conflicts(logs: Sequence[ScannedLog]) -> Iterator[Conflict]:
 
 
 def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
-    """Whether a shard's AOF has no gaps, and is in `generation` or reaches its checkpoint.
+    """Return whether a restarting shard's AOF is consistent with the running shards' `generation`.
 
-    This check is for a shard that restarts while the others keep running.
+    The AOF must have no gaps. It must also be in that generation, or reach the position that the
+    generation's checkpoint records for `shard`.
     """
     is_member = log.generation.id == generation.id
     return (is_member or not _checkpoint_problem(shard, log, generation)) and not any(
@@ -67,7 +71,8 @@ def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
     """Return the last sequence number in a shard's AOF.
 
-    If the AOF has no sequence numbers, use the shard's entry in the checkpoint of `newest`.
+    If the AOF has no sequence numbers, return the one that the checkpoint of the `newest`
+    generation records for `shard`.
     """
     if log.position.is_sequenced or shard >= len(newest.checkpoint):
         return log.position.sequence
@@ -75,9 +80,10 @@ def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
 
 
 def _checkpoint_problem(shard: int, log: ScannedLog, newest: Generation) -> str:
-    """Describe how a shard's AOF contradicts the checkpoint of `newest`, or return "".
+    """Describe how a shard's AOF contradicts the checkpoint of generation `newest`, or return "".
 
-    A crash may lose the header of that generation, but the AOF must then end at the checkpoint.
+    A crash may lose the header of that generation, but the AOF must still reach the checkpoint. If
+    a server start began the generation, the AOF must end exactly there.
     """
     if shard >= len(newest.checkpoint) or newest.checkpoint[shard].generation != log.generation.id:
         return "is from an earlier time or another history than"
@@ -110,11 +116,12 @@ def _follows_gap(shard: int, header: Header) -> bool:
 
 
 def fitting_maps(logs: Sequence[ScannedLog], ends: Sequence[int]) -> list[int]:
-    """Return the stamps (IDs) of the slot maps that fit the AOFs if truncated at `ends`.
+    """Return the stamps (IDs) of the slot maps that fit the AOFs if truncated at offsets `ends`.
 
-    The first stamp is the map in force. The list is empty if the AOFs record no map. A proposed map
-    fits too once every AOF has recorded it: the router commits a map only then, and nothing uses
-    its slots until a later stamp is in force.
+    The first stamp is that of the map in force. The list is empty if the AOFs record no map.
+
+    A proposed map fits too if every AOF has recorded it. The router commits a map only after that,
+    and no command uses the moved slots until a later stamp is in force.
     """
     newest = newest_generation(logs)
     in_force, proposals = 0, set()

@@ -14,16 +14,16 @@ class Log:
 
     always: bool  # appendfsync always
     timestamps: bool  # aof-timestamp-enabled
-    pause_us: int  # before each write (DEBUG AOF-FLUSH-SLEEP)
-    slow_ns: int  # 0 disables the reports of slow writes
+    pause_us: int  # sleep this long before each write (DEBUG AOF-FLUSH-SLEEP)
+    slow_ns: int  # report a write or fsync that takes this long to `on_slow`; 0 disables that
     on_slow: Callable[[str, int], object]
     on_synced: Callable[[], object]
-    # Called with errno when the disk is full, and 0 once it is not.
+    # Called with an errno when the disk is full, and with 0 once there is space again.
     on_room: Callable[[int], object]
     on_problem: Callable[[int], object]  # called with a write's errno, and 0 once writes succeed
     on_sync_problem: Callable[[int], object]
     def __init__(self, keyspace: Keyspace, disk: Disk) -> None: ...
-    # Positions count the bytes logged by this incarnation of the shard, across all its files.
+    # These three positions count the bytes logged by this shard process, across all its files.
     @property
     def logged(self) -> int: ...
     @property

@@ -9,7 +9,7 @@ otherwise they would delete the keys that seem to belong to another shard.
 
 AOFs for a new shard count or new key groups are built beside the old ones
 (shards/durability/resharding), and committed atomically. Each step is a single rename, and `settle`
-resumes after a crash at any of them:
+resumes after a crash at any step:
 
     dir/resharding/new      being built. Once it is complete and fsynced, it is renamed to
     dir/resharded/new       committed. The old AOFs move to resharded/old, and `new` becomes
@@ -70,12 +70,12 @@ BEGUN: Final = "log-begun"
 ELSEWHERE: Final = "log-elsewhere"
 NESTED: Final = "shards"
 OWN_NOTE: Final = "."
-"""The origin of a pointer file that only leads earlier releases to the nested root."""
+"""The first field of a pointer file that only leads earlier releases to appendonlydir/shards."""
 OWNER: Final = re.compile(r"shard \d+ of (\d+)(?: key-groups (\S+))?")
 
 
 def log_directory(directory: Path, folder: str, index: int, shards: int) -> Path:
-    """Return a shard's AOF directory. `folder` is appenddirname."""
+    """Return the AOF directory of shard `index` out of `shards`. `folder` is appenddirname."""
     return shard_directory(directory, index, shards) / folder
 
 
@@ -98,9 +98,10 @@ def groups_of(manifest: Manifest) -> KeyGroups:
 def groups_of_logs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> KeyGroups:
-    """Return the key groups with which the shards' AOFs were written.
+    """Return the key groups (implied hash tag rules) with which the shards' AOFs were written.
 
-    Raises LayoutError if the AOFs disagree, and whatever `read` raises.
+    `folder` is appenddirname, and `read` returns the manifest of an AOF directory. Raises
+    LayoutError if the AOFs disagree, and whatever `read` raises.
     """
     manifests = (read(log_directory(directory, folder, index, shards)) for index in range(shards))
     found = {groups_of(manifest) for manifest in manifests if manifest.parts}
@@ -121,10 +122,10 @@ def has_shard_logs(directory: Path, folder: str) -> bool:
 
 
 def root_in(directory: Path, folder: str = "") -> Path:
-    """Return the root of the AOF layout: `directory`, or its nested `folder`/shards.
+    """Return the root of the AOF layout: `directory` itself, or `directory`/`folder`/shards.
 
-    The nested root is chosen if it exists and `directory` has no other AOF. `folder` is
-    appenddirname. Tools do not know it, and leave it empty.
+    The latter, nested root is chosen if it exists and `directory` has no other AOF. `folder` is
+    appenddirname. Tools that do not know that name pass "", and all subdirectories are searched.
     """
     for root in [nested_root(directory, folder)] if folder else directory.glob(f"*/{NESTED}"):
         manifests = list(root.parent.glob("*.manifest")) if root.is_dir() else []
@@ -135,14 +136,17 @@ def root_in(directory: Path, folder: str = "") -> Path:
 
 
 def place_of(directory: Path) -> Path:
-    """Return where the AOFs are for a server with this `dir`. Raises LayoutError, OSError."""
+    """Return the root of the AOF layout for a server whose `dir` is `directory`.
+
+    Follows pointer files, and looks for a nested root. Raises LayoutError, OSError.
+    """
     return root_in(base_of(directory))
 
 
 def base_of(directory: Path) -> Path:
-    """Return the directory that log-elsewhere pointer files lead to from `directory`.
+    """Follow the log-elsewhere pointer files from `directory`, and return where they lead.
 
-    Without a pointer, return `directory` itself. Raises LayoutError, OSError.
+    Without a pointer file, return `directory` itself. Raises LayoutError, OSError.
     """
     note = directory / ELSEWHERE
     try:
@@ -164,9 +168,10 @@ def base_of(directory: Path) -> Path:
 
 
 def _is_copy(directory: Path, origin: str) -> bool:
-    """Return whether the pointer file was written for another directory, and copied here.
+    """Return whether the pointer file in `directory` was copied there from another directory.
 
-    Another name for the same directory does not count.
+    `origin` is the URL-quoted path of the directory that the file was written for. A directory that
+    was only renamed, or is reached through a symlink, is not a copy.
     """
     if origin.isdecimal():  # earlier releases recorded nothing but the inode
         return origin != str(directory.stat().st_ino)
@@ -181,9 +186,10 @@ def write_pointer(directory: Path, place: Path) -> None:
 
 
 def write_nested_pointer(directory: Path, folder: str) -> None:
-    """Write a log-elsewhere file that points to `folder`/shards, unless one exists.
+    """Write a log-elsewhere file that points to `folder`/shards, unless such a file exists.
 
-    Without it, earlier releases would miss the AOF there and start empty. Raises OSError.
+    `folder` is appenddirname. Without the pointer, earlier releases would miss the AOF there and
+    start empty. Raises OSError.
     """
     note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
     if not (directory / ELSEWHERE).exists():
@@ -191,7 +197,7 @@ def write_nested_pointer(directory: Path, folder: str) -> None:
 
 
 def remove_pointer(directory: Path) -> None:
-    """Remove the pointer file, so that the AOFs are sought in `directory`. Raises OSError."""
+    """Delete the log-elsewhere file, so that startup uses `directory`'s AOFs. Raises OSError."""
     if (directory / ELSEWHERE).exists():
         (directory / ELSEWHERE).unlink()
         with contextlib.suppress(OSError):  # the file is removed either way
@@ -203,8 +209,9 @@ def shards_of_logs(
 ) -> int:
     """Return the shard count that the stored AOFs were written with, or 0 if there are none.
 
-    `shards` is the server's own count: with 1, an unsharded AOF takes precedence. `read` returns
-    the manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
+    `folder` is appenddirname. `shards` is the server's own count: if it is 1, an unsharded AOF
+    takes precedence. `read` returns the manifest of an AOF directory. Raises LayoutError, and
+    whatever `read` raises.
     """
     if shards == 1 and read(directory / folder).parts:
         return 1
@@ -232,8 +239,9 @@ def active_aofs(
 ) -> tuple[list[Path], int]:
     """Return the AOF directories that startup loads, and the shard count they are named for.
 
-    `shards` is the server's shard count, or 0 if unknown. Raises LayoutError, and whatever `read`
-    raises.
+    After an online resize, that count differs from the number of directories. `folder` is
+    appenddirname, `shards` is the server's shard count (0 if unknown), and `read` returns the
+    manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
     """
     slots = LOGGED_MAP if (directory / LOGGED_MAP).exists() else SLOT_MAP
     if began := read_began(directory, slots):  # resized online, and not restarted since
@@ -256,9 +264,9 @@ def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
 def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> None:
     """Atomically commit an AOF rewrite made with `appendonly no`, together with its slot map.
 
-    `slots` is the text of that map. The old AOF may have another map, and loading a base file with
-    the wrong one deletes keys. `install_first_rewrite` then puts the files in place. Raises
-    OSError.
+    `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. The
+    old AOF may have a different map, and loading a base file with the wrong map deletes keys. Call
+    `install_first_rewrite` afterwards to put the files in place. Raises OSError.
     """
     replace_file(next_of(directory / LOGGED_MAP), slots)
     replace_file(directory / BEGUN, _listing(directory, manifests))
@@ -267,7 +275,8 @@ def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> N
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
     """Return the text for log-begins or log-begun: the manifests' paths and one nonexistent path.
 
-    Earlier releases consider the AOF unfinished while any file listed with "0 0" is absent.
+    The extra path is for earlier releases, which consider the AOF unfinished while any file listed
+    with "0 0" is missing.
     """
     names = [str(path.relative_to(directory)) for path in manifests]
     return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
@@ -334,18 +343,22 @@ def next_of(manifest: Path) -> Path:
 
 
 def strays(log: Path, manifest: Manifest) -> list[Path]:
-    """Return the targets of those files of the AOF in `log` that are symlinks.
+    """Return the symlink targets of any files that `manifest` lists in the AOF directory `log`.
 
-    A failed rewrite leaves such links to files in another directory.
+    A rewrite that fails to move the AOF to another directory leaves such symlinks.
     """
     paths = [log / part.name for part in manifest.parts]
     return [path.readlink() for path in paths if path.is_symlink()]
 
 
 def retire(directory: Path, log: Path) -> None:
-    """Move an obsolete AOF aside. It is kept in case the slot map turns out to be wrong."""
+    """Move the obsolete AOF directory `log` into `directory`/before-resharding.
+
+    The AOF is kept in case the slot map turns out to be wrong. If `log` has only placeholder
+    manifests, it is deleted instead.
+    """
     kept = directory / BEFORE / log.relative_to(directory)
-    if has_only_signposts(log):  # it must not replace the AOF that it stands for
+    if has_only_signposts(log):  # moving it would overwrite the real AOF in `kept`
         shutil.rmtree(log)
     elif log.is_dir():
         shutil.rmtree(kept, ignore_errors=True)
@@ -356,16 +369,18 @@ def retire(directory: Path, log: Path) -> None:
 
 
 def rename_to_shard_count(directory: Path, folder: str, read: Callable[[Path], Manifest]) -> None:
-    """Rename the AOFs to match the slot map's shard count, if it has changed.
+    """After an online resize, update the AOFs' directories and manifests to the new shard count.
 
-    Every step is idempotent. Raises LayoutError, OSError, and whatever `read` raises.
+    The AOFs of removed shards are moved aside. Every step is idempotent. `folder` is appenddirname,
+    and `read` returns the manifest of an AOF directory. Raises LayoutError, OSError, and whatever
+    `read` raises.
     """
     slots, began = read_slot_map(directory), read_began(directory)
     if slots is None or not began:
         return
     shards = len(slots)
     source, target = (log_directory(directory, folder, 0, count) for count in (began, shards))
-    # The saved map of a disabled AOF still has `began` after an earlier start has renamed it.
+    # An earlier start may have moved `source` already, as a disabled AOF's map keeps its `began`.
     if source != target and source.is_dir() and not has_only_signposts(source):
         retire(directory, target)  # left over from an earlier server
         _move(source, target)
@@ -432,7 +447,7 @@ def _logs(directory: Path) -> Iterator[Path]:
 
 
 def _move(source: Path, target: Path) -> None:
-    """Move a folder, durably."""
+    """Move a directory durably, creating the parents of `target` if necessary."""
     for parent in reversed(target.parents):
         make_directory(parent)
     rename_file(source, target)

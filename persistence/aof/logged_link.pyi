@@ -6,15 +6,19 @@ from shards.keyspace.census import Census
 
 @final
 class LoggedLink(Link):
-    """Wraps a link, and delays its outgoing messages until the AOF has caught up."""
+    """Wraps a shard's connection to a worker, delaying messages until the AOF has their writes."""
 
     inner: Link
     def __init__(self, inner: Link, log: Log, census: Census | None = None) -> None: ...
     def release(self) -> bool:
-        """Send the messages that are now ready. If any, return True: the link needs polling."""
+        """Send the queued messages whose writes have been fsynced.
+
+        Return True if the caller must poll the connection, because sending may have consumed its
+        wake-up event.
+        """
     def hold(self) -> None:
         """Pause sending until a matching `let_go`. Calls nest."""
     def let_go(self) -> bool:
-        """Undo one `hold`. Return True if messages were sent, so the link needs polling."""
+        """Undo one `hold`, then call `release` and return its result."""
     def fileno(self) -> int: ...
     def close(self) -> None: ...

@@ -29,7 +29,7 @@ PLAIN: Final = re.compile(r"[!#-&(-\[\]-~]+")
 
 
 class ManifestError(ValueError):
-    """The manifest is invalid. The message matches redis-server's log."""
+    """The manifest is invalid. Where redis-server has the same check, the message matches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class Manifest:
     base_sequence: int = 0
     increment_sequence: int = 0
     owner: str = ""  # "shard 1 of 3", or "" for a single shard
-    dataset: str = field(default="", compare=False)  # as read; a server writes its own
+    dataset: str = field(default="", compare=False)  # the ID read; a server writes its own ID
 
     @property
     def parts(self) -> list[Part]:
@@ -83,7 +83,7 @@ class Manifest:
         return part
 
     def new_base(self, is_rdb: bool) -> Part:
-        """Add the next base file and return it. The current one becomes history."""
+        """Add the next base file and return it. Any previous base becomes a history file."""
         self.base_sequence += 1
         ending = "rdb" if is_rdb else "aof"
         if self.base is not None:
@@ -109,7 +109,10 @@ class Manifest:
         self.increment_sequence = max(self.increment_sequence, other.increment_sequence)
 
     def retire(self, other: Manifest) -> None:
-        """Mark the files of another manifest in the same directory for deletion."""
+        """Add the files of `other`, a manifest in the same directory, as history to be deleted.
+
+        Files that this manifest already lists are left alone.
+        """
         known = {part.name for part in (*self.parts, *self.history)}
         others = [part for part in (*other.parts, *other.history) if part.name not in known]
         self.history += [replace(part, kind=HISTORY) for part in others]
@@ -121,7 +124,7 @@ def quoted(name: str) -> str:
 
 
 def parse(name: str, text: str) -> Manifest:
-    """Parse a manifest. Raises ManifestError with redis-server's message."""
+    """Parse the text of a manifest. `name` is appendfilename. Raises ManifestError."""
     manifest = Manifest(name)
     if not text:
         raise ManifestError("Found an empty AOF manifest")
@@ -170,7 +173,7 @@ def _add(manifest: Manifest, fields: list[str]) -> None:
 
 
 def path_of(directory: Path, name: str) -> Path:
-    """Return the path of an AOF's manifest."""
+    """Return the path of the manifest in an AOF directory. `name` is appendfilename."""
     return directory / f"{name}.manifest"
 
 

@@ -1,12 +1,12 @@
 """Keeps all AOF files inside dir/appendonlydir when a server grows from one shard to several.
 
 A backup job that copies that directory cannot know about the new shards. So before the first shard
-is added, the root of the AOF layout moves from `dir` to dir/appendonlydir/shards, with the slot
-map. A start with one shard moves the AOF back, so that Redis can load it again.
+is added, the AOF and the slot map move to a "nested" root, dir/appendonlydir/shards, which takes
+the role of `dir`. A start with one shard moves the AOF back, so that Redis can load it again.
 
-Both moves hard-link the files, so an open incr file stays in use. Each commits by replacing the
-manifest in dir/appendonlydir: the first with a placeholder (signpost.py), the move back with the
-real manifest. `log_layout.root_in` finds the root from that manifest alone, so a copy of
+Both moves hard-link the files, so an open incr file stays in use. Each move commits by replacing
+the manifest in dir/appendonlydir: with a placeholder (signpost.py) on the way in, and with the real
+manifest on the way back. `log_layout.root_in` finds the root from that manifest alone, so a copy of
 appendonlydir loads like the original.
 """
 
@@ -30,13 +30,14 @@ from persistence.files.mode_file import MODE_FILE, remember_mode
 from persistence.files.slot_files import LOGGED_MAP, MOVED_SLOTS, SLOT_MAP
 
 STATE: Final = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, ENDED, log_layout.BEGINS, log_layout.BEGUN)
-"""The files beside an AOF that describe it."""
+"""The state files that describe an AOF, and must move with it."""
 
 
 def can_nest(directory: Path, name: AofName) -> bool:
     """Return whether the AOF may be moved under appendonlydir/shards.
 
-    An AOF that is already spread over dir/shard-N stays there, as its backup jobs expect.
+    An AOF that is already spread over dir/shard-N stays there, because backup jobs expect it there.
+    A single-file AOF from before Redis 7 is not moved either.
     """
     return not (
         log_layout.has_shard_logs(directory, name.folder) or (directory / name.file).exists()
@@ -46,12 +47,12 @@ def can_nest(directory: Path, name: AofName) -> bool:
 def nest(directory: Path, name: AofName) -> None:
     """Move the AOF of a single shard, if there is one, under appendonlydir/shards.
 
-    No manifest may change meanwhile. Call `tidy` afterwards if the move was committed, which
-    `log_layout.root_in` shows. Raises OSError.
+    No manifest may change meanwhile. Afterwards, call `tidy` if `log_layout.root_in` shows that the
+    move was committed. Raises OSError.
     """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     make_directory(log)
-    log_layout.retire(directory, root)  # one that is not in force
+    log_layout.retire(directory, root)  # move aside any stale nested root
     staged = root.with_name(f"temp-{root.name}")
     shutil.rmtree(staged, ignore_errors=True)
     try:
@@ -59,7 +60,7 @@ def nest(directory: Path, name: AofName) -> None:
         if files := _files_of(log, name):
             make_directory(staged / name.folder)
             _link(files, staged / name.folder)
-        for one in STATE:  # not linked, because appendonlydir may be another mount
+        for one in STATE:  # copied, not linked, because appendonlydir may be another mount
             if (directory / one).exists():
                 replace_file(staged / one, (directory / one).read_bytes())
         remember_mode(staged)
@@ -72,9 +73,9 @@ def nest(directory: Path, name: AofName) -> None:
 
 
 def nest_copy(directory: Path, name: AofName) -> Path:
-    """Move the shards' AOFs in a scratch copy under appendonlydir/shards, and return that path.
+    """Move the shards' AOFs in `directory` under appendonlydir/shards, and return that path.
 
-    Raises OSError.
+    The move is not crash-safe, so `directory` must be a scratch copy. Raises OSError.
     """
     root = log_layout.nested_root(directory, name.folder)
     root.mkdir(parents=True)
@@ -99,7 +100,7 @@ def seal(directory: Path, name: AofName) -> None:
 
 
 def require_root(directory: Path, name: AofName) -> None:
-    """Raise LayoutError if the AOF was moved to appendonlydir/shards, but that is missing.
+    """Raise LayoutError if the AOF was moved to appendonlydir/shards and that directory is gone.
 
     This catches a copy of appendonlydir made without subdirectories. Also raises OSError.
     """
@@ -133,8 +134,8 @@ def tidy(directory: Path, name: AofName) -> None:
 def unnest(directory: Path, name: AofName) -> None:
     """Undo `nest` at startup: move a single shard's AOF back into appendonlydir.
 
-    Any interrupted resharding must be resolved first. Do nothing if there are several shards' AOFs.
-    Raises OSError.
+    Do nothing if several shards have AOFs. The caller must first finish or discard any interrupted
+    resharding. Raises OSError.
     """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     source = manifest.path_of(root / name.folder, name.file)

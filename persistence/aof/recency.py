@@ -32,7 +32,7 @@ LINE_BYTES_MAX: Final = 1024
 
 class Newer(Enum):
     AOF = auto()
-    SNAPSHOT = auto()  # or they hold the same data
+    SNAPSHOT = auto()  # also if both hold the same data
     UNKNOWN = auto()
 
 
@@ -47,7 +47,7 @@ class _Aof:
             with path.open("rb") as file:
                 file.seek(offset)
                 while line := file.readline(LINE_BYTES_MAX):
-                    if not line.startswith((b"#", b"\0")):  # see zero_tail.py
+                    if not line.startswith((b"#", b"\0")):  # skip comments and trailing zeros
                         return True
             offset = max(0, offset - path.stat().st_size)
         return False
@@ -65,9 +65,10 @@ def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -
 
 
 def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
-    """Return the identity and size of this shard's AOFs, as text to record in its snapshot.
+    """Return the identity and size of a shard's AOFs, as text to record in its snapshot.
 
-    A shard may report several, because a disabled AOF can have more shards than the server.
+    `folder` and `name` are appenddirname and appendfilename. A disabled AOF can have more shards
+    than the server, so `shard` reports every AOF whose index modulo `shards` is its own.
     """
     words = []
     with contextlib.suppress(OSError, ManifestError):  # a broken AOF must not fail a save
@@ -80,7 +81,7 @@ def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str
 def _recorded_ends(files: list[Path]) -> dict[str, int] | None:
     ends = {}
     for stamp in map(read_stamp, files):
-        if stamp is None or stamp.shards != len(files):  # a merged copy has only shard 0's part
+        if stamp is None or stamp.shards != len(files):  # a merged copy has only shard 0's stamp
             return None
         for key, _, size in (word.rpartition(":") for word in stamp.aof.split()):
             if is_number(size):
@@ -89,7 +90,7 @@ def _recorded_ends(files: list[Path]) -> dict[str, int] | None:
 
 
 def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: str) -> Newer:
-    """Return whether the AOF in `logs` or the snapshot in `directory` has the later data.
+    """Determine which has the later data: the AOF in `logs` or the snapshot in `directory`.
 
     `folder`, `file` and `name` are appenddirname, appendfilename and dbfilename. Raises
     LayoutError, OSError.
@@ -117,10 +118,11 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
-    """When the AOF is switched off, record in log-ended that it is newer than the snapshot.
+    """Record in log-ended that the AOF, which is being switched off, is newer than the snapshot.
 
-    Nothing is written if `which_is_newer` can already tell. Errors are ignored.
+    The arguments are those of `which_is_newer`, and nothing is written if that function can already
+    tell. Errors are ignored.
     """
-    with contextlib.suppress(LayoutError, OSError):  # the order then stays unknown
+    with contextlib.suppress(LayoutError, OSError):  # the result then stays Newer.UNKNOWN
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:
             replace_file(logs / ENDED, fingerprint(current_files(directory, name)[0]))

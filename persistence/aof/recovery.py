@@ -4,13 +4,15 @@ The result is a prefix of the acknowledged history:
 
 1. Only the newest generation (the writes since the last header common to all AOFs) is examined.
    That header's checkpoint guarantees that all earlier writes are durable.
-2. Each AOF is cut after its last write whose dependencies are still in the other AOFs.
-3. If a cross-shard transaction lacks one shard's part before the cut, that part is redone if it
-   was logged for redo (a "debt"). Otherwise the other parts are blanked out. No client has seen
-   such a transaction: locks outlast a commit, so a write that followed from it depends on all its
-   parts. Truncating at the transaction instead would lose acknowledged writes.
+2. Each AOF is truncated after its last write whose dependencies are still in the other AOFs.
+3. If a cross-shard transaction then lacks one shard's part, that part is redone if it has a redo
+   record (a "debt"). Otherwise the other parts are overwritten with blank comments. Truncating at
+   the transaction instead would lose acknowledged writes.
 
-Nothing here changes a file; persistence/aof/repair does. See docs/internals/recovery.md.
+No client has seen such an incomplete transaction. Its locks are held until it has committed, so any
+write that followed from it depends on all its parts.
+
+The files are edited by persistence/aof/repair. See docs/internals/recovery.md.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ from protocol.slots import SLOTS
 SCAN_THREADS_MAX: Final = 4
 TAIL_BYTES_MIN: Final = 64 << 10
 TAIL_BYTES_MAX: Final = 4 << 20
-"""Released formats: how much of each log is read again whenever a truncation causes another."""
+"""The size limit for the tail of each AOF that `_truncate_at_incomplete` rereads in every pass."""
 
 Logs = Sequence[tuple[Path, Manifest]]
 """The directory and manifest of each shard's AOF, in shard order."""
@@ -54,9 +56,9 @@ Logs = Sequence[tuple[Path, Manifest]]
 @dataclass(slots=True)
 class Plan:
     repairs: list[Repair]  # by shard
-    positions: list[Position]  # after the repairs
-    conflicts: list[Conflict]  # with any, a server must not start
-    maps: list[int] = field(default_factory=list)  # see `fitting_maps`
+    positions: list[Position]  # where each shard's AOF ends after the repairs
+    conflicts: list[Conflict]  # the server must not start if there are any
+    maps: list[int] = field(default_factory=list)  # the slot map stamps from `fitting_maps`
 
     @property
     def logs(self) -> list[ScannedLog]:
@@ -81,8 +83,8 @@ def recover(
 ) -> Plan:
     """Repair the AOFs so that they are consistent, as startup does, and return the plan used.
 
-    `debts` are transaction parts to redo besides the logged ones. Without `allow_torn`, a truncated
-    AOF is an error. Raises LogError, OSError.
+    If `slot_map` is given, it must match the AOFs. `debts` are transaction parts to redo besides
+    the logged ones. Without `allow_torn`, a truncated AOF is an error. Raises LogError, OSError.
     """
     resume_repairs(root, [directory for directory, _ in logs])
     scanned = scan_all(logs)
@@ -112,7 +114,7 @@ def stored_slot_map(root: Path, shards: int) -> SlotMapFile:
 
     Raises LayoutError, OSError.
     """
-    path = root / LOGGED_MAP  # a start puts it in the place of the other
+    path = root / LOGGED_MAP  # if it exists, startup replaces SLOT_MAP with it
     if path.exists():
         text = path.read_text("utf-8", "replace")
         stored = layout.Manifest.parse(text, LOGGED_MAP).shards if text else None
@@ -139,9 +141,10 @@ def plan_recovery(
 ) -> Plan:
     """Plan the repairs that make the AOFs consistent. Raises LogError, OSError.
 
-    debts: pending outcomes that the router knows of, in addition to the logged ones.
-    is_shortened: writes are missing even if the machine has not rebooted.
-    O(commands in the newest generation)
+    If `slot_map` is given and does not match the AOFs, the plan lists a conflict. `debts` are
+    transaction parts to redo that the router knows of, besides the logged ones. `is_shortened`
+    means that writes may be missing even though the machine has not rebooted, which matters only
+    for formats before 4. O(commands in the newest generation)
     """
     plan = Plan([Repair(log, log.end) for log in logs], [log.position for log in logs], [])
     plan.conflicts += log_conflicts(logs)
@@ -174,10 +177,11 @@ def plan_recovery(
 
 
 def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
-    """Return a plan without repairs that lists any conflict of a lone AOF with the slot map.
+    """Check a single-shard server's AOF against the slot map, and return a plan with any conflict.
 
-    The AOF conflicts if it ends at a time when other shards had slots, since it lacks their keys.
-    Raises LayoutError, LogError, OSError.
+    The AOF conflicts if it ends at a time when other shards owned slots, since it lacks their keys.
+    `directory` is the AOF directory, and `root` has the slot map. The plan has no repairs. Raises
+    LayoutError, LogError, OSError.
     """
     plan = Plan([], [], [])
     if any(has_header(directory / part.name) for part in manifest.increments):
@@ -188,7 +192,7 @@ def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
 
 
 def plan_rewind(logs: Sequence[ScannedLog], slot_map: SlotMapFile | None = None) -> Plan | None:
-    """Plan to roll the AOFs back until they agree.
+    """Plan to roll the AOFs back until they agree with each other, and with `slot_map` if given.
 
     Return None if that would require undoing writes that are already in a base file.
     """
@@ -219,9 +223,10 @@ def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
 
 
 def _kept_writing(plan: Plan, shard: int, sequence: int) -> bool:
-    """Whether `shard` logged writes after `sequence` without having restarted.
+    """Return whether `shard` logged writes after number `sequence` without having restarted.
 
-    It then only lost its connection, and redoing its transaction part would overwrite newer data.
+    Such a shard did not crash, but only lost its connection. Redoing its part of a transaction
+    would overwrite newer data.
     """
     has_restarted = any(
         header.before.generation == header.generation.id and header.sequence >= sequence
@@ -236,7 +241,7 @@ def _resolve_transactions(plan: Plan, merge: Merge, debts: Iterable[Debt]) -> No
         owed[debt.number][debt.shard] = debt
     for shard, repair in enumerate(plan.repairs):
         for note in repair.log.unpaid(repair.end):
-            owed[note.number][shard] = None  # an earlier recovery has seen to it
+            owed[note.number][shard] = None  # an earlier recovery already appended its #REDO
     incomplete: dict[tuple[int, int], list[tuple[int, int, int]]] = defaultdict(list)
     for shard, start, end, number, participants in merge.unmatched():
         incomplete[number, participants].append((shard, start, end))
@@ -254,9 +259,9 @@ def _resolve_transactions(plan: Plan, merge: Merge, debts: Iterable[Debt]) -> No
 def _truncate_at_incomplete(plan: Plan, members: dict[int, ScannedLog], merge: Merge) -> None:
     """Plan to truncate each AOF before its first incomplete cross-shard transaction.
 
-    This is for older AOF formats, which do not record what depends on a lost part. Truncating can
-    make more transactions incomplete, so this repeats. Each pass rereads only the tails of the
-    AOFs.
+    This is for formats before 4, which do not record what depends on a lost write. Truncating can
+    make more transactions incomplete, so it is repeated until none is left. Each pass rereads only
+    the tails of the AOFs.
     """
     shards = range(len(plan.repairs))
 

@@ -1,9 +1,9 @@
 """Edits the AOF files as crash recovery has planned, and keeps a copy of all that it discards.
 
-The bytes to be discarded and the list of edits go to dir/aof-recovery-TIME/ first. The list is
-named plan.pending until all edits are durable, and an interrupted repair resumes from that list. A
-half-done repair could otherwise look like corruption, or like files that were copied at different
-times.
+The bytes to be discarded and the list of edits are first saved in dir/aof-recovery-TIME-ID/. The
+list is named plan.pending until all edits are durable, and an interrupted repair resumes from that
+list. A half-done repair could otherwise look like corruption, or like files that were copied at
+different times.
 """
 
 from __future__ import annotations
@@ -45,11 +45,12 @@ class Repair:
     """The planned repair of one shard's AOF."""
 
     log: ScannedLog
-    end: int  # everything from here on is discarded
-    blanks: list[tuple[int, int, int]] = field(default_factory=list)  # transaction, start, end
-    # appended, to be replayed when the AOF is loaded
+    end: int  # everything from this offset on is discarded
+    # Transaction parts to overwrite with blank comments: (transaction number, start, end).
+    blanks: list[tuple[int, int, int]] = field(default_factory=list)
+    # Transaction parts to append, so that they are redone when the AOF is loaded.
     redo: list[Debt] = field(default_factory=list)
-    header: bytes = b""  # appended last
+    header: bytes = b""  # a generation header to append after `redo`
 
     @property
     def discarded_bytes(self) -> int:
@@ -60,7 +61,8 @@ class Repair:
 class FileEdit:
     """An idempotent edit of one AOF file.
 
-    Unchanged files have one too, because the recovery plan depends on their contents.
+    A file that needs no change gets an empty edit, because the recovery plan depends on its
+    contents too.
     """
 
     path: str  # relative to the data directory
@@ -89,7 +91,7 @@ class FileEdit:
         return has_size and self.read_checksum(root) == self.checksum
 
     def save_discarded(self, root: Path, folder: Path) -> None:
-        """Copy the bytes that this edit discards to `folder`: the blanked parts, then the tail."""
+        """Copy the bytes that this edit discards to `folder`: the blanked ranges, then the tail."""
         target = folder / f"{self.path.replace('/', '_')}.discarded"
         with (root / self.path).open("rb") as source, target.open("wb") as saved:
             for offset, length in (*self.blanks, (self.keep, self.size - self.keep)):
@@ -146,14 +148,17 @@ def apply_repairs(root: Path, repairs: Collection[Repair], *, is_copy: bool = Fa
 
 
 def resume_repairs(root: Path, directories: Collection[Path]) -> None:
-    """Finish the interrupted repairs of the AOFs in these directories. Raises LogError, OSError."""
+    """Finish any interrupted repair that involves only the AOFs in `directories`.
+
+    `root` is the directory with the aof-recovery-* folders. Raises LogError, OSError.
+    """
     for path in sorted(root.glob(f"{FOLDER_PREFIX}*/{PENDING}")):
         try:
             edits = [FileEdit(**fields) for fields in json.loads(path.read_bytes())]
             if not all((root / edit.path).parent in directories for edit in edits):
                 continue
             fits = all(edit.fits(root) for edit in edits)
-        except FileNotFoundError:  # another shard has just finished its own
+        except FileNotFoundError:  # another shard has just finished this repair
             continue
         except (ValueError, TypeError):
             raise LogError(f"{path} is corrupt. Restore it, or delete it") from None
@@ -247,7 +252,7 @@ def _report(repair: Repair) -> None:
     log = repair.log
     for number, _, _ in repair.blanks[:BLANKS_LOGGED_MAX]:
         logger.warning("Discarding incomplete cross-shard transaction %d from the AOF", number)
-    if log.is_torn:  # in Redis's words
+    if log.is_torn:  # the same messages as Redis's
         path, offset = log.locate(log.end)
         logger.warning("!!! Warning: short read while loading the AOF file %s!!!", path)
         logger.warning("!!! Truncating the AOF %s at offset %d !!!", path.name, offset)

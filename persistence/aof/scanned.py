@@ -1,4 +1,4 @@
-"""Scans a shard's incr AOF files once, for headers, unresolved transactions and valid length."""
+"""Scans a shard's incr files once, to find their headers, redo records and valid length."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Header(NamedTuple):
     offset: int  # the offset of its last line
     start: int  # the offset of its first line
     sequence: int
-    before: Position  # where the log stood
+    before: Position  # the AOF's position just before this header
 
     @property
     def position(self) -> Position:
@@ -45,7 +45,7 @@ class Header(NamedTuple):
 
 
 class MapAnnotation(NamedTuple):
-    start: int  # the offset of its unit
+    start: int  # the offset of the write or header that contains the #MAP line
     in_force: int
     proposed: int
 
@@ -56,16 +56,16 @@ class DebtAnnotation(NamedTuple):
     number: int
     time_ms: int
     database: int
-    assigned: int  # the debtor's last sequence number at the time
+    assigned: int  # the last sequence number of `shard` when this line was logged
     size: int  # the size of the #DATA lines before `offset`
 
 
 class ScannedLog:
     """The result of scanning one shard's incr files. O(commands). Raises OSError, LogError.
 
-    Offsets run on from one file to the next.
-    limit: ignore everything from this offset on.
-    wanted: the transactions whose parts are to be listed in `parts`.
+    Offsets refer to the files as if they were concatenated. `shards` is the shard count. Data from
+    offset `limit` on is ignored. For each transaction number in `wanted`, the attribute `parts` has
+    the (start, end) offsets of this shard's part, if the files contain it.
     """
 
     def __init__(
@@ -83,10 +83,10 @@ class ScannedLog:
         self.size = sum(self.sizes)
         self.headers: list[Header] = []
         self.maps: list[MapAnnotation] = []
-        self.debts: list[DebtAnnotation] = []  # other shards' pending outcomes
-        self.is_intact = True  # released formats: no write can have been lost
+        self.debts: list[DebtAnnotation] = []  # transaction parts that other shards may have missed
+        self.is_intact = True  # formats before 4: False if a reboot may have lost writes
         self._redo: list[DebtAnnotation] = []
-        self._paid: dict[int, int] = {}  # offsets by transaction
+        self._paid: dict[int, int] = {}  # {transaction number: offset of its #PAID line}
         self._checkpoint: list[Position] = []  # from the header being read
         reader = self.scanner(0, limit)
         notes, self.parts = reader.read_all(wanted)
@@ -108,7 +108,7 @@ class ScannedLog:
 
     @property
     def first_header(self) -> Header:
-        """The header that began this AOF's last generation, rather than one that resumed it."""
+        """The header that began this AOF's last generation, not a repeat after a restart."""
         entered = (
             one for one in reversed(self.headers) if one.before.generation != self.generation.id
         )
@@ -160,7 +160,11 @@ class ScannedLog:
     def _record_annotation(
         self, offset: int, start: int, sequence: int, words: list[bytes]
     ) -> None:
-        """Record an annotation line. Raises ValueError or TypeError if it is malformed."""
+        """Record the AOF comment line at `offset`, which has been split into `words`.
+
+        `start` is the offset of the write or header that contains the line, and `sequence` is the
+        sequence number before it. Raises ValueError or TypeError if the line is malformed.
+        """
         before = Position(self.generation.id, sequence)
         if words[0] == b"#ERA":
             _, era, boot, policy = words

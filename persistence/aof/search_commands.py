@@ -1,4 +1,4 @@
-"""Translates or skips the RediSearch commands in an AOF or replication stream that we lack."""
+"""Translates or skips RediSearch commands that shardis lacks, in an AOF or replication stream."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ APPLIED: Final = (
     *(b"FT.SYNUPDATE", b"FT._RESTOREIFNX"),
 )
 SKIPPED: Final = (b"FT.SYNADD", b"FT.DICTADD", b"FT.DICTDEL")
-"""Obsolete synonyms, and spelling dictionaries. None is a key."""
+"""Commands for obsolete synonyms and for spelling dictionaries. None of them writes a key."""
 NAMES: Final = frozenset({*SKIPPED, *(b"_" + name for name in APPLIED + SKIPPED)})
-"""A leading underscore marks the variant that runs on one node of a cluster."""
+"""The commands that `translate` takes. A leading underscore marks a cluster's per-node variant."""
 
 logger = logging.getLogger("shardis")
 

@@ -26,13 +26,14 @@ NESTED_SIGNPOST: Final = b"#".ljust(LINE_BYTES_MAX) + (
     b"data, run `shardctl export FILE` while shardis is running, and start Redis on that file in a "
     b"new directory with appendonly off.\n"
 )
-"""For persistence/aof/nesting. Unlike the other, it proves that there is an AOF."""
+"""Left when the AOF moves to appendonlydir/shards. Unlike SIGNPOST, it proves an AOF exists."""
 
 
 def leave_signpost(log: Path, moved_to: Path) -> None:
-    """Write a placeholder manifest in `log`, whose unsharded AOF has moved to `moved_to`.
+    """Write a placeholder manifest in directory `log`, whose unsharded AOF is in `moved_to`.
 
-    The placeholder stops Redis from starting empty there. Idempotent. Raises OSError.
+    The placeholder stops Redis from starting empty there. An existing manifest is left alone.
+    Raises OSError.
     """
     for manifest in moved_to.glob("*.manifest"):
         if not (log / manifest.name).exists():

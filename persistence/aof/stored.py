@@ -56,7 +56,7 @@ def choose_name(
     AOF matches, return those two names, taking any that is missing from `default`. Raises
     LayoutError if several AOFs match.
     """
-    with contextlib.suppress(LayoutError):  # a restore replaces a pointer that leads nowhere
+    with contextlib.suppress(LayoutError):  # a restore must work despite a broken log-elsewhere
         directory = log_layout.place_of(directory)
     found = [
         name
@@ -73,9 +73,9 @@ def choose_name(
 
 
 def unfinished_change(root: Path) -> Path | None:
-    """Return the marker path of an interrupted restore, rewrite or resharding, or None.
+    """Return the path that marks an interrupted restore, rewrite or resharding, or None.
 
-    Only a server start can resolve such a change.
+    Only a server start can finish or discard such a change.
     """
     names = COMMITTED, log_layout.BEGINS, log_layout.BEGUN, log_layout.COUNTS
     return next((root / name for name in names if (root / name).exists()), None)

@@ -15,7 +15,7 @@ READ_BYTES: Final = 64 << 10
 
 
 def written_size(path: Path) -> int:
-    """The size of a file without its trailing zeros. O(zeros). Raises OSError."""
+    """Return the size of a file without its trailing zeros. O(zeros). Raises OSError."""
     with path.open("rb", buffering=0) as file:
         end = os.fstat(file.fileno()).st_size
         while end:
@@ -30,7 +30,7 @@ def written_size(path: Path) -> int:
 def written_sizes(paths: Sequence[Path]) -> list[int]:
     """Return the sizes of an AOF's consecutive files, without the zeros at the AOF's end.
 
-    Zeros that are followed by data in a later file are corruption, and stay in the size.
+    Zeros that are followed by data in a later file are corruption, so they count toward the size.
     """
     sizes = [path.stat().st_size for path in paths]
     for at in reversed(range(len(paths))):
