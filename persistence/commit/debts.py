@@ -4,7 +4,7 @@ A shard can die before answering its part of a transaction, after other shards h
 The worker (the I/O process that coordinates the transaction) records the outcome here before it
 releases the other shards' locks. The shard's replacement fetches the records before it serves
 clients (router/control/durability/aof/recovery). The memory outlives the worker, which may have
-died too by then.
+died too by then. The code calls these pending outcomes "debts".
 
     debts.owe(shard, number, time_ms, database, raw)    redo: this part must be applied
     debts.disown(shard, number)                         abort: this part must be discarded
@@ -33,7 +33,7 @@ OWED, DISOWNED, DOUBTED, PAID = "owed", "disowned", "doubted", "paid"
 
 
 class Debt(NamedTuple):
-    """A subtransaction that a shard must redo unless its AOF has it."""
+    """One shard's part of a committed transaction, which it must redo unless its AOF has it."""
 
     shard: int
     number: int
@@ -45,7 +45,8 @@ class Debt(NamedTuple):
 def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:
     """Build a SHARDIS.RELEASE command that carries a dead shard's unfinished transaction parts.
 
-    The surviving shard that receives it logs those `debts` before it unlocks its keys.
+    The surviving shard that receives the command writes those parts (`debts`) to its AOF before it
+    unlocks its keys.
     """
     return [b"SHARDIS.RELEASE", *(msgpack.packb(list(debt)) for debt in debts)]
 
@@ -82,13 +83,14 @@ class Debts:
         os.close(self._file)
 
     def fileno(self) -> int:
-        """The descriptor that a forked process must keep open."""
+        """Return the memory file's descriptor, which a forked process must keep open."""
         return self._file
 
     def owe(self, shard: int, number: int, time_ms: int, database: int, raw: bytes) -> None:
         """Record that `shard` may not have applied its part of committed transaction `number`.
 
-        `raw` has the commands to redo. If they cannot be stored, record the part as in doubt.
+        `raw` has the commands to redo, in RESP, and `time_ms` is the transaction's timestamp. If
+        the commands cannot be stored, record the part as in doubt.
         """
         try:
             self._note(shard, OWED, [number, time_ms, database, raw])
@@ -129,7 +131,8 @@ class Debts:
     def mark_redone(self, shard: int) -> None:
         """Mark a shard's unfinished transactions as resolved, so that `read` omits them. O(bytes)
 
-        The supervisor calls this instead of `forget`, as the worker may find out much later.
+        The supervisor calls this when the shard has restarted, because the worker may not get to
+        call `forget` until much later.
         """
         if shard in self.read():
             self._note(shard, PAID, None)
