@@ -31,7 +31,7 @@ def clone_file(source: Path, target: Path) -> None:
 def unshare(path: Path | str | bytes) -> None:
     """Replace a hard-linked file with a copy, before it is changed in place. Raises OSError.
 
-    Backups of earlier releases, and copies made with `cp -l`, share files with a live server.
+    Backups made by earlier releases, and copies made with `cp -l`, share files with a live server.
     """
     if not _is_shared(path):
         return

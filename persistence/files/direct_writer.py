@@ -1,7 +1,7 @@
-"""Writes a large file that is not about to be read, bypassing the page cache where possible.
+"""Writes a large file that will not be read soon, bypassing the page cache where possible.
 
-Direct I/O saves allocating, filling and writing back a page for every 4 KiB, which is most of the
-CPU time of a copy.
+Buffered I/O allocates, fills and writes back a page for every 4 KiB, which is most of the CPU time
+of a copy. Direct I/O avoids that work.
 """
 
 from __future__ import annotations
@@ -16,15 +16,18 @@ from typing import Final
 from protocol.knobs import knob
 
 BUFFER_BYTES: Final = 4 << 20
-"""The largest write: enough to hide the disk's latency."""
+"""The size of the largest write, which is enough to hide the disk's latency."""
 BLOCK_BYTES: Final = 64 << 10
 """Direct writes are multiples of this, and so of the disk's block size."""
 SYNC_BYTES: Final = knob("merge-sync-bytes", 4 << 20, lowest=1)
-"""The least that is worth an early sync, as with Redis's incremental fsync."""
+"""`catch_up` syncs once this many bytes are unsynced, like Redis's incremental fsync."""
 
 
 class DirectWriter:
-    """Appends to an empty file. All methods raise OSError; the caller closes the descriptor."""
+    """Appends to an empty file with direct I/O.
+
+    Any method may raise OSError. The caller closes `descriptor`.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -83,7 +86,7 @@ class DirectWriter:
             except OSError as error:
                 if not (self._is_direct and error.errno == errno.EINVAL):
                     raise
-                self._set_direct(False)  # refused after all, or misaligned by a short write
+                self._set_direct(False)  # O_DIRECT is unsupported, or a short write misaligned it
         if not self._is_direct and size >= BLOCK_BYTES:
             # This starts the writeback, which keeps the final fsync short.
             os.posix_fadvise(self._descriptor, self._written, size, os.POSIX_FADV_DONTNEED)

@@ -11,7 +11,10 @@ _steps = 0
 
 
 def completed_steps() -> int:
-    """Return this process's fsync count, which distinguishes a slow disk from a hung one."""
+    """Return how many fsyncs and other counted disk operations this process has completed.
+
+    The watchdog uses the count to tell a slow disk from a hung one.
+    """
     return _steps
 
 
@@ -44,7 +47,7 @@ def write_beside(path: Path, text: str, mode: int = 0o666) -> Path:
 
 
 def put_in_place(temporary: Path, path: Path) -> None:
-    """Durably rename a file from `write_beside` into place. Raises OSError."""
+    """Durably rename an already fsynced file or directory to `path`. Raises OSError."""
     os.rename(temporary, path)
     sync_directory(path.parent)
 

@@ -42,9 +42,9 @@ def write_groups(directory: Path, groups: KeyGroups) -> None:
 
 
 def remember_groups(directory: Path, *, even_none: bool = False) -> None:
-    """Write the active key groups to shards.groups, unless that file exists.
+    """Write the active key groups (implied hash tag rules) to shards.groups, unless it exists.
 
-    If no groups are active, write the file only with `even_none`. Raises OSError.
+    If no groups are active, write the file only if `even_none` is set. Raises OSError.
     """
     if (even_none or active_groups()) and not (directory / GROUP_FILE).exists():
         write_groups(directory, active_groups())

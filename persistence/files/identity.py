@@ -1,12 +1,12 @@
 """Manages the dataset ID, which shows that the files in a data directory belong together.
 
-Manifests and slot maps carry it in a line that earlier releases ignore:
+Manifests and slot maps carry the ID in a line that earlier releases ignore:
 
     format 4 dataset 5f0c...
 
 The router (the main process) chooses the ID before it forks. A file gets the line only when it is
-written for another reason, so startup converts nothing. A file without the line is compatible with
-any dataset.
+written for another reason, so startup does not have to rewrite old files. A file without the line
+is compatible with any dataset.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def identity_lines(fallback: str = "") -> tuple[str, ...]:
 def dataset_in(lines: Iterable[str], name: object) -> str:
     """Return the dataset ID in a file's `lines`, or "" if there is none.
 
-    Raises LayoutError, which mentions `name`, if the file has a newer format.
+    Raises LayoutError if the file has a newer format. `name` identifies the file in that error.
     """
     for line in lines:
         match line.split():

@@ -30,11 +30,11 @@ from protocol.slots import SLOTS
 
 MANIFEST: Final = "shards.manifest"
 MEMBER_FILE: Final = "shardis-member.json"
-"""Present in the directory of a server with sentinel-group."""
+"""The file in which a server with `sentinel-group` records its membership of that group."""
 SHARED_FILE: Final = "shardis-shared.json"
-"""The ACL users, settings and scripts that such a server shares with its group."""
+"""The file with the ACL users, settings and scripts that are shared within a `sentinel-group`."""
 FOR_SUCCESSOR: Final = "temp-successor.rdb"
-"""The file that a restarting shard writes for its replacement, which deletes it."""
+"""The snapshot that a restarting shard writes. The new shard process loads and deletes it."""
 NO_SLOTS: Final = "-"
 DIGITS_MAX: Final = 18
 
@@ -43,12 +43,12 @@ Ranges = tuple[tuple[int, int], ...]
 
 
 class LayoutError(Exception):
-    """The manifest is invalid, or names missing files."""
+    """The data directory cannot be used, e.g. because files are invalid, missing or mismatched."""
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The content of dir/shards.manifest."""
+    """The content of dir/shards.manifest, or of a slot map file, which has the same format."""
 
     shards: tuple[Ranges, ...]
     saving: int = 0  # the last snapshot's number, or 0
@@ -65,7 +65,7 @@ class Manifest:
 
     @classmethod
     def parse(cls, text: str, name: str = MANIFEST) -> Manifest:
-        """Parse the text of a manifest. Raises LayoutError."""
+        """Parse the text of a manifest. Raises LayoutError, which mentions the file `name`."""
         saving = 0
         shards: list[Ranges] = []
         others: list[str] = []
@@ -122,12 +122,12 @@ def read_manifest(directory: Path, name: str = MANIFEST) -> Manifest | None:
 
 
 def shard_directory(directory: Path, index: int, shards: int) -> Path:
-    """Return the directory in which a shard keeps its files."""
+    """Return the directory in which shard `index` out of `shards` keeps its files."""
     return directory if shards == 1 and index == 0 else directory / f"shard-{index}"
 
 
 def shard_folders(directory: Path) -> list[Path]:
-    """The existing shard-N directories, without lookalikes such as shard-0.bak."""
+    """Return the existing shard-N directories, without lookalikes such as shard-0.bak."""
     found = directory.glob("shard-*")
     return sorted(path for path in found if is_number(path.name.removeprefix("shard-")))
 

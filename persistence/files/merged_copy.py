@@ -1,14 +1,14 @@
 """Decides whether dir/dbfilename is the server's merge of the shards' RDB files, or an operator's.
 
-shards.manifest has a line for each recent dbfilename. It holds the number of the snapshot that the
-line was written for, and the fingerprints of the files that the server knows under that name:
+shards.manifest has a "copy" line for each recent dbfilename. The line holds the number of the
+snapshot that it was written for, and the fingerprints of the files known under that name:
 
     copy dump.rdb 12 current=9f... older=03...
 
-The server records a file before renaming it into place, and a snapshot's commit records the file
-that it makes obsolete. So even after a crash, a file with an unknown fingerprint is an operator's.
-Older versions keep the line but advance the snapshot number, which shows that the line is
-incomplete.
+The server records a merged file before renaming it into place, and a snapshot's commit records the
+file that it makes obsolete. So even after a crash, a file with an unknown fingerprint is an
+operator's. Older versions advance the manifest's snapshot number without updating the line. If the
+numbers differ for that reason, an unknown fingerprint proves nothing.
 
 The manifest's slot ranges describe only the last snapshot's shard files. A save under another
 dbfilename therefore adds `layout=`, a fingerprint of those ranges, to the previous name's line.
@@ -40,7 +40,7 @@ from persistence.files.save_stamp import is_newer
 KEYWORD: Final = "copy"
 FIELDS: Final = ("current", "older", "superseded", "layout")
 SAMPLE_BYTES: Final = 64 << 10
-"""Hashed at each end of a file: the creation time is in the first, the checksum in the last."""
+"""How much is hashed at each end of a file, which covers its creation time and its checksum."""
 
 
 class Standing(Enum):
@@ -48,10 +48,10 @@ class Standing(Enum):
 
     ABSENT = auto()
     CURRENT = auto()  # our merged copy of that snapshot
-    OLDER = auto()  # our copy of an earlier one
+    OLDER = auto()  # our merged copy of an earlier snapshot
     SUPERSEDED = auto()  # not our copy, and it was there before the snapshot
     UNRECORDED = auto()  # unknown: an older version wrote the snapshot
-    RESTORED = auto()  # put there afterwards, or the only complete data: it is loaded instead
+    RESTORED = auto()  # loaded instead: an operator put it there, or it is the only complete data
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,14 +157,14 @@ def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
 
 
 def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
-    """Classify dir/dbfilename against the sharded snapshot. Raises OSError."""
+    """Return how the RDB file dir/`name` relates to the shards' snapshot. Raises OSError."""
     if not (directory / name).is_file():
         return Standing.ABSENT
     record = _records(manifest).get(name_key(name))
     is_maintained = _is_maintained(manifest)
     is_complete = has_shard_files(directory, name, manifest)
     if record is None:
-        # Shard files of this name have lost their manifest, if there are any.
+        # The manifest has no line for this name, so any such shard files lost their manifest.
         files = (folder / name for folder in shard_folders(directory))
         is_stale = any(path.is_file() and is_newer(path, directory / name) for path in files)
         return Standing.RESTORED if is_maintained and not is_stale else Standing.UNRECORDED
@@ -184,7 +184,11 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
 
 
 def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Record:
-    """Return a record that marks dir/dbfilename, if any, as older than snapshot `saving`."""
+    """Return a record that marks the RDB file `name`, if any, as older than snapshot `saving`.
+
+    `before` is the existing manifest, which shows whether that file is the server's own merged
+    copy.
+    """
     found = fingerprint(directory / name)
     known = _records(before).get(name_key(name), _Record(0))
     if found in (known.current, known.older):
@@ -197,17 +201,18 @@ def lines_for_commit(
 ) -> tuple[str, ...]:
     """Return the extra manifest lines to write when snapshot number `saving` is committed.
 
-    They are the lines of `before`, updated to mark the existing dir/`name` as obsolete.
+    They are the extra lines of `before`, the previous manifest, updated to mark the existing RDB
+    file `directory`/`name` as obsolete.
     """
     before = before or Manifest(())
     try:
         return _lines(before, name, _obsolete(directory, name, before, saving))
-    except OSError:  # without a record, the shards' files win over the unreadable file
+    except OSError:  # with no record, startup prefers the shards' files to the unreadable one
         return _lines(before, name, None)
 
 
 def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> None:
-    """Rename `merged` to dir/`name`, and record it as the copy of the manifest's snapshot.
+    """Rename `merged` to dir/`name`, and record it as the merged copy of the manifest's snapshot.
 
     `merged` must already be fsynced. Raises OSError.
     """

@@ -1,14 +1,14 @@
 """Reads and writes dir/shards.mode, which says whether the server chooses its own shard count.
 
-The file applies to a start without an explicit count. `target` is the count of an unfinished
-automatic resize, and `reason` explains the last such resize:
+The file applies when the server starts without an explicit count. `target` is the count of an
+unfinished automatic resize, and `reason` explains the last such resize:
 
     mode auto
     target 4
     reason the shard was saturated
 
-The file is only a preference: the count itself comes from the data. Data that records a count but
-has no such file keeps that count, as it did before `shards auto` existed.
+The file is only a preference: the count itself comes from the data files. If those record a count
+but there is no shards.mode, the count stays fixed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MODE_FILE: Final = "shards.mode"
 
 class Mode(StrEnum):
     AUTO = "auto"
-    FIXED = "fixed"  # by CONFIG SET
+    FIXED = "fixed"  # the count was set with CONFIG SET
     MANUAL = "manual"  # slots were placed by hand
 
 
@@ -34,8 +34,8 @@ class Mode(StrEnum):
 class ModeRecord:
     mode: Mode
     target: int = 0  # the count of an automatic resize that has not finished
-    reason: str = ""  # for the last automatic resize
-    overrides: bool = False  # the mode also wins over `shards auto`, which was already configured
+    reason: str = ""  # why the last automatic resize happened
+    overrides: bool = False  # chosen while `shards auto` was configured, so it takes precedence
 
     def text(self) -> str:
         fields = {
@@ -48,7 +48,7 @@ class ModeRecord:
 
     @classmethod
     def parse(cls, text: str) -> ModeRecord:
-        """Parse a mode file. An unknown mode counts as fixed, which changes nothing."""
+        """Parse a mode file. An unknown mode counts as fixed, so the shard count is left alone."""
         fields = dict(line.strip().partition(" ")[::2] for line in text.splitlines())
         mode = next((one for one in Mode if one == fields.get("mode")), Mode.FIXED)
         target = int(fields["target"]) if is_number(fields.get("target", "")) else 0
@@ -61,16 +61,17 @@ _active: ModeRecord | None = None
 def use_mode(record: ModeRecord | None) -> None:
     """Set the shard count mode that `remember_mode` writes to shards.mode.
 
-    Pass None if the count is configured explicitly, so that no file is needed.
+    Pass None if no file is needed, because the count is configured explicitly or comes from data
+    that has no mode file.
     """
     global _active
     _active = record
 
 
 def has_mode() -> bool:
-    """Whether this server keeps a shards.mode file.
+    """Return whether this server keeps a shards.mode file.
 
-    It does if its data began with `shards auto`, or if it has opted in since.
+    It does if its data was created with `shards auto`, or if an operator has set the mode since.
     """
     return _active is not None
 
@@ -84,7 +85,7 @@ def read_mode(directory: Path) -> ModeRecord | None:
 
 
 def remember_mode(directory: Path) -> None:
-    """Write the active shard count mode to shards.mode, or delete that file if there is none.
+    """Write the mode set by `use_mode` to shards.mode, or delete that file if the mode is None.
 
     Call it for a directory whose files record a shard count. Raises OSError.
     """

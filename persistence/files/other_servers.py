@@ -50,7 +50,7 @@ def _process(pid: int) -> Process | None:
     try:
         head, _, tail = (PROCESSES / f"{pid}/stat").read_text(errors="replace").rpartition(")")
         state, parent, _, _, _, _, flags, *_ = tail.split()
-        # The main thread is a zombie while another one still frees the memory and closes the files.
+        # A zombie main thread is not enough: another thread may still be closing the files.
         if state in "ZX" and len(list((PROCESSES / f"{pid}/task").iterdir())) <= 1:
             return None
     except (OSError, ValueError):
@@ -85,8 +85,9 @@ def _servers() -> Iterator[Process]:
 def server_in(directory: Path, data: Iterable[Path], *, unlocked_only: bool = False) -> str:
     """Describe a running server whose working directory is `directory`, or return "".
 
-    Another user's server that cannot be inspected counts if that user owns one of the `data` files.
-    With `unlocked_only`, servers that hold a lock on the directory are ignored.
+    The working directory of another user's server may be unreadable. Such a server counts if its
+    user owns one of the `data` files. With `unlocked_only`, servers that have the directory open,
+    and so hold a lock on it, are ignored.
     """
     for process in _servers():
         try:
@@ -132,7 +133,9 @@ def is_any_exiting() -> bool:
 def aof_in_use(paths: Iterable[Path], *, may_wait: bool) -> Path | None:
     """Return one of `paths` that some process is writing, or None.
 
-    If the kernel cannot tell, `may_wait` allows watching recently modified files for growth.
+    A file lease normally tells. If it cannot and `may_wait` is set, watch the recently modified
+    files for WATCH_SECONDS to see whether they grow. `may_wait` also allows a fork, to take the
+    lease as the file's owner.
     """
     doubtful: dict[Path, int] = {}
     for path in paths:
@@ -158,7 +161,8 @@ def _current_size(path: Path) -> int:
 def _is_open_for_writing(path: Path, *, may_fork: bool) -> bool | None:
     """Return whether a process has the file open for writing. Raises OSError.
 
-    Return None if the kernel cannot say, as for another user's file.
+    Return None if a file lease cannot tell, as for another user's file. With `may_fork`, root
+    retries a denied lease in a child process that runs as the file's owner.
     """
     with path.open("rb") as file:
         status = os.fstat(file.fileno())
@@ -171,9 +175,9 @@ def _is_open_for_writing(path: Path, *, may_fork: bool) -> bool | None:
 
 
 def _take_lease(descriptor: int) -> int:
-    """Take a read lease on a file, until it is closed. Return an errno, or 0 on success."""
+    """Take a read lease, which lasts until the file is closed. Return an errno, or 0 on success."""
     try:
-        # An open by a writer would signal the lease holder, by default with a fatal SIGIO.
+        # A writer that opens the file signals us. Use SIGURG, as the default SIGIO is fatal.
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
     except OSError as error:
@@ -182,9 +186,9 @@ def _take_lease(descriptor: int) -> int:
 
 
 def _take_lease_as(owner: int, descriptor: int) -> int:
-    """Try `_take_lease` in a child process that runs as `owner`, and return its result.
+    """Try `_take_lease` in a child process that runs as user ID `owner`, and return its result.
 
-    Root in a container usually lacks CAP_LEASE.
+    Leasing another user's file needs CAP_LEASE, which root usually lacks in a container.
     """
     if child := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])

@@ -12,8 +12,9 @@ Owner = tuple[int, int]
 def service_owner(directory: Path) -> Owner | None:
     """Return the (uid, gid) that new files in `directory` should get, or None for no change.
 
-    Only root changes owners. It uses the directory's owner or, if that is root, as with a mounted
-    volume, the owner of the data in it. A missing directory takes after its parent. Raises OSError.
+    The result is None unless this process runs as root. It is the owner of the directory, or of its
+    nearest existing ancestor. If that is root, as with a mounted volume, it is the owner of the
+    data files. Raises OSError.
     """
     if os.geteuid():
         return None
@@ -27,7 +28,10 @@ def service_owner(directory: Path) -> Owner | None:
 
 
 def give_to(path: Path, owner: Owner | None) -> None:
-    """Change the owner of a file or a tree, without following links. Raises OSError."""
+    """Change the owner of a file or a tree, without following links. Raises OSError.
+
+    Do nothing if `owner` is None.
+    """
     if owner is None:
         return
     try:

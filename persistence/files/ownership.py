@@ -21,7 +21,7 @@ from persistence.files import other_servers
 from persistence.files.layout import MANIFEST, LayoutError
 
 GRACE_SECONDS: Final = 1.0
-"""How long a router may outlive its shards. SHUTDOWN disconnects its client before it exits."""
+"""How long to wait for a stopping server's router, which outlives its shards and its clients."""
 EXIT_SECONDS_MAX: Final = 60.0
 POLL_SECONDS: Final = 0.1
 
@@ -72,15 +72,15 @@ class DirectoryLocks:
 
     def __init__(self) -> None:
         self._held: dict[tuple[int, int] | None, tuple[int, bool]] = {}  # descriptor, is exclusive
-        self._earlier: set[tuple[int, int]] = set()  # where our own AOF may still be open
+        self._earlier: set[tuple[int, int]] = set()  # directories where our AOF may still be open
 
     def claim(
         self, directory: Path, names: Patterns, *, exclusive: bool, may_wait: bool = True
     ) -> None:
         """Lock a data directory, and check that no server is using it without a lock.
 
-        `names` matches its data files. With `may_wait`, retry while another server may be exiting.
-        Raises DirectoryInUse.
+        `names` matches the directory's data files. With `may_wait`, retry for a while, in case the
+        other server is exiting. Raises DirectoryInUse.
         """
         identity = _identity(directory)
         held = self._held.get(identity)
@@ -106,8 +106,8 @@ class DirectoryLocks:
     def lock(self, directory: Path, *, exclusive: bool) -> bool:
         """Take an exclusive or shared flock on a directory. Return False if another lock conflicts.
 
-        Unlike `claim`, this does not look for servers that take no lock. An exclusive lock is never
-        downgraded.
+        Any other failure is ignored, and returns True. Unlike `claim`, this does not look for
+        servers that take no lock. An exclusive lock is never downgraded.
         """
         identity = _identity(directory)
         held = self._held.get(identity)
@@ -115,14 +115,14 @@ class DirectoryLocks:
             return True
         try:
             descriptor = held[0] if held else os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        except OSError:  # the code that uses the files reports it
+        except OSError:  # the code that uses the files will report the error
             return True
         self._held[identity] = descriptor, exclusive
         try:
             fcntl.flock(descriptor, (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH) | fcntl.LOCK_NB)
         except BlockingIOError:
             self._release(identity)
-            if held:  # a failed conversion drops the shared lock
+            if held:  # a failed upgrade to exclusive drops the shared lock
                 self.lock(directory, exclusive=False)
             return False
         except OSError:
@@ -156,7 +156,7 @@ def _pauses(seconds: float) -> Iterator[bool]:
 def _unlocked_user(
     directory: Path, aof: list[Path], data: list[Path], *, exclusive: bool, may_wait: bool
 ) -> str:
-    # Without data, the other server may have no persistence either.
+    # A shared lock tolerates another server if there are no data files, as it may not persist any.
     if (exclusive or data) and (
         user := other_servers.server_in(directory, data, unlocked_only=not exclusive)
     ):

@@ -1,4 +1,4 @@
-"""Reads an RDB file's header without loading it: signature, age and replication position."""
+"""Reads an RDB file's header without loading it: signature, aux fields and replication position."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SIGNATURE: Final = re.compile(rb"%b\d{4}|%b\d{3}" % (REDIS, VALKEY))
 HEAD_BYTES: Final = 1024
 """This many bytes cover the first aux fields."""
 FIELDS_BYTES_MAX: Final = 64 << 10
-"""How much of the aux fields `read_fields` reads. Ours precede the long index definitions."""
+"""The most that `read_fields` reads. The fields that it needs precede the long search indexes."""
 AUX: Final = 0xFA
 LZF: Final = 0xC3
 INT_32: Final = b"\xc2"
@@ -23,7 +23,7 @@ INT_32: Final = b"\xc2"
 POSITION_FIELDS: Final = (b"repl-stream-db", b"repl-id", b"repl-offset")
 
 Position = tuple[str, int, int]
-"""Replication id, offset, and the database that is selected there."""
+"""A replication ID, an offset, and the database that is selected at that offset."""
 
 
 def has_signature(data: bytes | mmap) -> bool:
@@ -32,7 +32,7 @@ def has_signature(data: bytes | mmap) -> bool:
 
 
 def created(path: Path) -> int:
-    """Return an RDB file's ctime aux field, or 0 if it has none. Raises OSError."""
+    """Return an RDB file's creation time (its ctime aux field), or 0 if unknown. Raises OSError."""
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
     at = head.find(b"\x05ctime")

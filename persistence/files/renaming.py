@@ -12,5 +12,5 @@ class Rename:
     new: str
 
     def __call__(self, path: Path) -> Path:
-        """Return the path's new name. Paths outside the directory are unchanged."""
+        """Translate a path under directory `old` to one under `new`. Leave other paths as is."""
         return self.new / path.relative_to(self.old) if path.is_relative_to(self.old) else path

@@ -2,10 +2,10 @@
 
     dir/temp-replacement/files/     the new files, laid out as in dir
     dir/temp-replacement/obsolete   the paths to delete, each followed by a NUL byte
-    dir/replacement-committed/      the same directory, once it is complete and synced
+    dir/replacement-committed/      temp-replacement, renamed once it is complete and fsynced
 
-That rename is the commit point. The old data is untouched before it. After it, `finish` can be
-repeated any number of times, and the server calls it before it reads anything.
+That rename is the commit point, and the old data is untouched until then. Afterwards, `finish` can
+be repeated any number of times. The server calls it before it reads anything.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def _delete(path: Path) -> None:
 
 
 def _install(source: Path, target: Path, owner: Owner | None) -> None:
-    """Install a staged file or tree at `target`.
+    """Install a staged file or tree at `target`, and give it to `owner`.
 
     Files are linked rather than moved, so that an interrupted run can start over.
     """

@@ -4,7 +4,8 @@ The manifest has a line for each recent dbfilename, with the snapshot's number a
 
     save dump.rdb 12 18f3...
 
-Earlier releases keep the line but advance the snapshot number, and their files have no ID.
+Earlier releases advance the manifest's snapshot number without updating this line, and their RDB
+files have no save ID.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ KEYWORD: Final = "save"
 NAMES_MAX: Final = 16
 SKEW_SECONDS_USUAL: Final = 1
 SKEW_SECONDS_MAX: Final = 60
-"""Between the creation times of one save's files, which is all that earlier releases record."""
+"""How far the creation times of one save's files may differ, if the files have no save ID."""
 
 
 def name_key(name: str) -> str:
@@ -40,9 +41,9 @@ def _recorded(manifest: Manifest, name: str) -> tuple[int, str]:
 
 
 def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
-    """Return a copy of the manifest that records the dataset ID, and save ID `save` for `name`.
+    """Return a copy of the manifest that records the dataset ID and the save ID `save`.
 
-    If `save` is "", return the manifest unchanged.
+    `name` is the dbfilename of that save. If `save` is "", return the manifest unchanged.
     """
     if not save:
         return manifest
@@ -57,7 +58,7 @@ def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
 def listed_files(directory: Path, name: str, manifest: Manifest) -> list[Path]:
     """Return the path of each shard's RDB file in the manifest's snapshot.
 
-    A file may be missing, or still have its temporary name. Raises OSError.
+    `name` is dbfilename. A file may be missing, or still have its temporary name. Raises OSError.
     """
     paths = []
     for index in range(len(manifest.shards)):
@@ -69,7 +70,8 @@ def listed_files(directory: Path, name: str, manifest: Manifest) -> list[Path]:
 def _is_committed(pending: Path, manifest: Manifest) -> bool:
     """Return whether a temporary RDB file belongs to the save that the manifest has committed.
 
-    Save numbers repeat: a restored manifest may meet the leftovers of an unrelated save.
+    The snapshot number in the file's name is not enough. A manifest restored from a backup may have
+    the same number as the leftovers of an unrelated save.
     """
     try:
         stamp = read_stamp(pending)
@@ -85,7 +87,8 @@ def disagreement(
 ) -> str:
     """Return an error message if the shards' RDB files are from different saves, or else "".
 
-    Files without a save ID may differ in creation time by up to `skew_seconds`. Raises OSError.
+    `name` is dbfilename. Files without a save ID may differ in creation time by up to
+    `skew_seconds`. Raises OSError.
     """
     paths = listed_files(directory, name, manifest)
     stamps = {

@@ -21,7 +21,7 @@ DATASET_FIELD: Final = b"shardis-dataset"
 SAVE_FIELD: Final = b"shardis-save"
 AOF_FIELD: Final = b"shardis-aof"
 COPY_FIELD: Final = b"shardis-copy"
-"""Marks a file that has the first shard's header, but the keys of all shards."""
+"""Marks a merged file, which has the first shard's header but the keys of all shards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,9 +54,11 @@ def new_save_id() -> str:
 def stamp_fields(
     save: str, index: int = 0, shards: int = 0, aof: str = ""
 ) -> list[tuple[bytes, bytes]]:
-    """Return the RDB aux fields that identify a file's dataset and save.
+    """Return the RDB aux fields that identify a file's dataset, save and shard.
 
-    An AOF base has only the IDs, since its manifest names the shard.
+    `save` is the save ID, `index` and `shards` are the shard's index and the shard count, and `aof`
+    is the text from `recency.aof_ends`. For an AOF base file, pass only `save`, since the AOF
+    manifest names the shard.
     """
     return [
         (DATASET_FIELD, active_dataset().encode()),
@@ -91,5 +93,6 @@ def is_newer(path: Path, other: Path) -> bool:
         return first.save > second.save
     if created(path) != created(other):
         return created(path) > created(other)
-    # Within one second, only a merged copy is known to include the file.
+    # Both were created in the same second. Assume that `path` is newer, unless `other` is a merged
+    # copy, which includes it.
     return bool(created(path)) and COPY_FIELD not in (read_fields(other) or {})

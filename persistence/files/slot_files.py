@@ -7,13 +7,14 @@ the AOFs are still named for that many shards until the next start (persistence/
 That start relabels the AOF manifests, so until then the file also records the AOFs' key groups
 (rules that give keys an implied hash tag by prefix).
 
-dir/shards.moved supports point-in-time restores. It has one line per change of the map, with the
-Unix time, the previous owner and the slots:
+dir/shards.moved is the slot history, which point-in-time restores need. It has one line per moved
+range, with the Unix time, the previous owner and the slots:
 
     1798052300 0 0-511
 
-dir/shards.logged is the map from when the AOF was disabled. It is kept while the AOFs are older
-than the current map, because loading them requires it (`keep_logged_map`).
+dir/shards.logged is the map from when the AOF was disabled, or last rewritten while disabled. The
+AOFs can be loaded only with that map, so it is kept while they are older than the current one
+(`keep_logged_map`).
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ BEGAN: Final = "began"
 
 
 def read_slot_map(directory: Path, name: str = SLOT_MAP) -> tuple[Ranges, ...] | None:
-    """Return each shard's slots, or None for the default map. Raises LayoutError, OSError."""
+    """Return each shard's slot ranges from the slot map file `name`.
+
+    Return None if the file is missing, which means the default map. Raises LayoutError, OSError.
+    """
     return found.shards if (found := read_manifest(directory, name)) else None
 
 
@@ -61,9 +65,9 @@ def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
 
 
 def read_resized_groups(directory: Path) -> KeyGroups:
-    """Return the key groups that the slot map has recorded during an online resize.
+    """Return the key groups (implied hash tag rules) that an online resize stored in the slot map.
 
-    Return NO_GROUPS if it records none. Raises LayoutError, OSError.
+    Return NO_GROUPS if the map records none. Raises LayoutError, OSError.
     """
     return found.groups if (found := read_manifest(directory, SLOT_MAP)) else NO_GROUPS
 
@@ -87,9 +91,9 @@ def read_began(directory: Path, name: str = SLOT_MAP) -> int:
 
 
 def record_moves(directory: Path, second: int, slots: Iterable[Sequence[int]]) -> None:
-    """Append to the slot history that these ranges leave their shards at Unix time `second`.
+    """Append the slot moves of Unix time `second` to the slot history.
 
-    Each range is (first, last, shard). Raises OSError.
+    Each item of `slots` is (first slot, last slot, previous owner). Raises OSError.
     """
     lines = [b"%d %d %d-%d\n" % (second, shard, first, last) for first, last, shard in slots]
     unshare(directory / MOVED_SLOTS)
@@ -103,7 +107,7 @@ def record_moves(directory: Path, second: int, slots: Iterable[Sequence[int]]) -
 
 
 def sync_moved(directory: Path) -> None:
-    """Fsync what `record_moves` has written. Raises OSError."""
+    """Fsync the slot history, after `record_moves` has appended to it. Raises OSError."""
     sync_file(directory / MOVED_SLOTS)
     sync_directory(directory)
 
@@ -154,7 +158,10 @@ def trim_history(directory: Path, second: int) -> None:
 
 
 def roll_back_map(directory: Path, second: int) -> None:
-    """Roll the slot map back to the end of `second`. Raises LayoutError, OSError."""
+    """Undo the slot moves after Unix time `second`, in both the slot map and its history.
+
+    Raises LayoutError, OSError.
+    """
     path = directory / MOVED_SLOTS
     slots = read_slot_map(directory)
     if slots is None or not path.exists():
@@ -207,13 +214,13 @@ def keep_logged_map(directory: Path) -> None:
 
 
 def stored_map(directory: Path) -> str:
-    """The text of the slot map, or "" if no slot has moved. Raises OSError."""
+    """Return the text of the slot map file, or "" if no slot has moved. Raises OSError."""
     path = directory / SLOT_MAP
     return path.read_text("utf-8") if path.exists() else ""
 
 
 def restore_logged_map(directory: Path) -> None:
-    """Make shards.logged, the slot map that the AOFs need, current again if it exists.
+    """Replace the slot map with shards.logged, the map that the AOFs need, if that file exists.
 
     Call it before loading the AOFs. Raises OSError.
     """

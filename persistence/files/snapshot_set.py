@@ -11,8 +11,8 @@ the slots have changed. Each reads all files if the key groups (rules that give 
 tag by prefix) have changed. A slot that was migrating key by key
 (router/control/topology/shard_ports/open_slots) has keys in two files, and its owner loads both.
 
-If there is a manifest too, dump.rdb is either the server's merge of the shards' files or an
-operator's backup; see merged_copy.py.
+If both a manifest and dump.rdb exist, dump.rdb is either the server's merge of the shards' files or
+an operator's backup; see merged_copy.py.
 """
 
 from __future__ import annotations
@@ -45,9 +45,10 @@ from protocol.slots import active_groups
 
 
 def commit(directory: Path, name: str, manifest: Manifest) -> None:
-    """Commit the snapshot that the manifest names. All its files must be on disk.
+    """Commit a sharded snapshot: write `manifest`, then rename the shards' files to `name`.
 
-    Raises OSError, for example if one was deleted. The previous snapshot then stays current.
+    `name` is dbfilename. Every shard's temporary file must be on disk. Raises OSError, for example
+    if one was deleted, in which case the previous snapshot stays current.
     """
     folders = (directory / f"shard-{index}" for index in range(len(manifest.shards)))
     stamps = [read_stamp(folder / unfinished(manifest.saving)) for folder in folders]
@@ -66,7 +67,8 @@ def commit_plain(directory: Path, name: str) -> None:
     with contextlib.suppress(FileNotFoundError):
         os.unlink(directory / MANIFEST)
         sync_directory(directory)
-        # They would look like a snapshot that lost its manifest once an old backup is restored.
+        # If an old dump.rdb were restored, leftover shard files would look like a newer snapshot
+        # that has lost its manifest.
         for path in shard_files(directory, name):
             with contextlib.suppress(OSError):
                 path.unlink()
@@ -77,7 +79,7 @@ def replace_with_plain(source: Path, target: Path) -> None:
 
     Raises OSError.
     """
-    remember_groups(target.parent, even_none=True)  # a lone RDB file gets the built-in rules
+    remember_groups(target.parent, even_none=True)  # else a plain RDB gets the default key groups
     os.rename(source, target)
     sync_directory(target.parent)
     commit_plain(target.parent, target.name)
@@ -103,15 +105,15 @@ def settle(directory: Path, name: str) -> Manifest | None:
 
 
 def shard_files(directory: Path, name: str) -> list[Path]:
-    """The RDB files in all shard directories, whether or not the manifest lists them."""
+    """Return the RDB files called `name` in all shard-N directories, even unlisted ones."""
     return [folder / name for folder in shard_folders(directory) if (folder / name).is_file()]
 
 
 def is_restored(directory: Path, name: str) -> bool:
-    """Whether startup would load dir/`name` although there is a sharded snapshot's manifest.
+    """Return whether startup would load the RDB file dir/`name` instead of a sharded snapshot.
 
-    That happens after an operator restores the file, or if it is the only complete data. Raises
-    LayoutError, OSError.
+    That happens after an operator restores the file, or if it is the only complete data. Return
+    False if there is no sharded snapshot. Raises LayoutError, OSError.
     """
     manifest = read_manifest(directory)
     return (
@@ -121,7 +123,10 @@ def is_restored(directory: Path, name: str) -> bool:
 
 
 def current_files(directory: Path, name: str) -> list[Path]:
-    """The existing files of the snapshot that a start would load. Raises LayoutError, OSError."""
+    """Return the existing files of the snapshot that startup would load.
+
+    `name` is dbfilename. Raises LayoutError, OSError.
+    """
     manifest = read_manifest(directory)
     if manifest is None or is_restored(directory, name):
         paths = [directory / name]
@@ -131,9 +136,9 @@ def current_files(directory: Path, name: str) -> list[Path]:
 
 
 def check(directory: Path, name: str) -> list[str]:
-    """Validate the snapshot files, and return warnings. Raises LayoutError, OSError.
+    """Check that the snapshot's files are all there and belong together, and return warnings.
 
-    This is the snapshot's half of persistence.directory.validate.
+    `name` is dbfilename. Raises LayoutError, OSError.
     """
     require_accounted(directory, name)
     manifest = read_manifest(directory)
@@ -155,7 +160,7 @@ def check(directory: Path, name: str) -> list[str]:
 
 
 def _problem(directory: Path, name: str, manifest: Manifest) -> str:
-    """Why the shards' files cannot be loaded, or ""."""
+    """Return why the shards' RDB files called `name` cannot be loaded, or "" if they can."""
     for path in listed_files(directory, name, manifest):
         if not path.exists():
             return f"{MANIFEST} lists {path}, which is missing"
@@ -230,7 +235,7 @@ def fallback_advice(directory: Path, name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A file that a shard loads keys from. `whole` means that all its keys are this shard's."""
+    """An RDB file that a shard loads keys from. If `whole`, all its keys belong to that shard."""
 
     path: Path
     whole: bool
@@ -241,8 +246,9 @@ def sources(
 ) -> list[Source]:
     """Return the RDB files that shard `index` loads its keys from. Raises LayoutError, OSError.
 
-    `slots` has each shard's slots. A migrating slot's keys may be in two files. `restored` means
-    that the router has chosen dir/`name`, regardless of the manifest.
+    `name` is dbfilename, and `slots` has each shard's slot ranges. A migrating slot's keys may be
+    in two files. `restored` means that the router has chosen dir/`name`, regardless of the
+    manifest.
     """
     manifest = None if restored else read_manifest(directory)
     if manifest is None:
@@ -271,7 +277,7 @@ def sources(
 
 @contextlib.contextmanager
 def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
-    """Open the current snapshot's files as a consistent set, even if a save replaces them.
+    """Open all RDB files of the current snapshot, retrying if a save replaces them meanwhile.
 
     `name` is dbfilename. Raises LayoutError, OSError.
     """

@@ -27,7 +27,10 @@ def _folder(directory: Path) -> Path:
 
 
 def set_aside_plain(directory: Path, name: str) -> Path:
-    """Move dir/dbfilename to a new directory, and return its new path. Raises OSError."""
+    """Move the RDB file dir/`name` to a new superseded-* folder, and return its new path.
+
+    Raises OSError.
+    """
     folder = _folder(directory)
     try:
         (directory / name).rename(folder / name)
@@ -42,11 +45,11 @@ def set_aside_plain(directory: Path, name: str) -> Path:
 def set_aside_shards(directory: Path, name: str) -> Path:
     """Move the shards' RDB files and their manifest to a superseded-* folder, and return it.
 
-    A server can start from that folder. The manifest moves last, so a repeat finishes an
-    interrupted run. Raises OSError.
+    `name` is dbfilename. A server can start from that folder. The manifest moves last, so calling
+    this again finishes an interrupted move. Raises OSError.
     """
     remember_groups(directory)
-    (directory / MANIFEST).stat()  # without one there is nothing to move
+    (directory / MANIFEST).stat()  # raise if there is no manifest, and so nothing to move
     folder = _interrupted(directory, name) or _folder(directory)
     for path in shard_files(directory, name):
         (folder / path.parent.name).mkdir(exist_ok=True)

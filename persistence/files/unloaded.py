@@ -23,7 +23,10 @@ AOF: Final = "aof"
 
 @dataclass(frozen=True, slots=True)
 class DataFiles:
-    """The snapshot or the AOF of a directory. `name` is dbfilename or appenddirname."""
+    """The snapshot or the AOF in a data directory.
+
+    `kind` is RDB or AOF, and `name` is dbfilename or appenddirname respectively.
+    """
 
     directory: Path
     kind: str
