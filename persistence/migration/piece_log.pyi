@@ -4,6 +4,6 @@ from shards.keyspace.keyspace import Keyspace
 
 @final
 class PieceLog:
-    """The AOF commands for a key that arrives in pieces (persistence/migration/parcel)."""
+    """Logs the AOF commands that build a large key as its pieces arrive from another shard."""
 
     def __init__(self, keyspace: Keyspace, database: int, key: bytes) -> None: ...

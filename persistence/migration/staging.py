@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 STAGING_PREFIX: Final = b"\0shardis-staging:"
 GROWTH_MAX: Final = 4
-"""An estimate of how much larger a piece is in the AOF. The log's own margin covers the rest."""
+"""How many times larger a piece is assumed to be in the AOF. Preallocated space covers any more."""
 
 
 class StagingKey:
@@ -29,7 +29,10 @@ class StagingKey:
         self._file = ctx.settings.aof_file
 
     def is_in_aof(self, ctx: Context) -> bool:
-        """Whether the current AOF file has this key's pieces so far. An AOF rewrite drops them."""
+        """Return whether the current incr file has the pieces logged under this key so far.
+
+        It does not after a switch to a new file, as in an AOF rewrite.
+        """
         return ctx.settings.aof_file is self._file
 
     def delete(self, ctx: Context) -> None:
@@ -55,12 +58,12 @@ class StagedParcel:
         self._check_file(ctx)
         reserve = ctx.settings.reserve_aof
         if reserve is not None and reserve(len(piece) * GROWTH_MAX):
-            self._parcel.log = None  # SHARDIS.RESERVE then asks for the whole value
+            self._parcel.log = None  # stop staging; SHARDIS.RESERVE will reserve the full size
         with ctx.effects.only(TO_AOF):
             self._parcel.add(ctx, piece)
 
     def is_staged(self, ctx: Context) -> bool:
-        """Whether the AOF has all pieces so far."""
+        """Return whether the AOF has all pieces of the value that have arrived so far."""
         self._check_file(ctx)
         return self._parcel.is_logged
 

@@ -11,7 +11,7 @@ Empty data means that the key is missing.
 
 @final
 class Cargo:
-    """A buffer of migration items, appended in order until `take` is called."""
+    """Buffers the items (serialized keys or pieces of keys) of a slot migration until `take`."""
 
     size: int  # in bytes
     keys: int  # keys added; a caller that adds pieces must count their key
@@ -19,21 +19,25 @@ class Cargo:
     def add_slot(
         self, database: int, slot: int, cursor: int, passed: set[bytes]
     ) -> tuple[int, list[bytes]]:
-        """Add some keys of a slot. Return the next cursor (0 at the end) and the large keys.
+        """Add the next few keys of a slot, with SCAN's guarantees. O(the keys' bytes)
 
-        Start with cursor 0. Large keys must be sent in pieces. The guarantees are SCAN's, except
-        that keys in `passed` are skipped. O(the keys' bytes)
+        Start with cursor 0. Keys in `passed` are skipped. Return the next cursor (0 at the end),
+        and the keys that were too large to add, which the caller must send in pieces.
         """
     def add_key(self, database: int, key: bytes) -> bool:
-        """Add a key's current value or absence. Return False if it is too large. O(its size)"""
+        """Add a key's current value, or an empty item if the key is missing. O(its size)
+
+        Return False, and add nothing, if the value is too large.
+        """
     def add(self, database: int, key: bytes, kind: int, data: bytes) -> None:
         """Add an item of any kind except WHOLE."""
     def take(self) -> bytes: ...
 
 def keep(ctx: Context, items: bytes, offset: int) -> int:
-    """Store the WHOLE items starting at `offset`, and return the offset of the first other one.
+    """Store the migrated keys of the consecutive WHOLE items at `offset`, and log them to the AOF.
 
-    The keys' slots are hidden. Stored keys are written to the AOF. O(bytes)
+    Return the offset of the first item of another kind, or the length of `items`. The keys' slots
+    stay hidden from clients, since this shard does not own them yet. O(bytes)
     """
 
 def item(items: bytes, offset: int) -> tuple[int, bytes, int, bytes, int]:
@@ -42,7 +46,8 @@ def item(items: bytes, offset: int) -> tuple[int, bytes, int, bytes, int]:
 def forget(
     ctx: Context, slot: int, most: int, database: int = 0, cursor: int = 0
 ) -> tuple[int, int] | None:
-    """Delete about `most` keys of a hidden slot, and return where to resume. O(keys deleted)
+    """Delete about `most` keys of a hidden slot, one that this shard does not own. O(keys deleted)
 
-    Return None once the slot is empty and no longer hidden.
+    Return the (database, cursor) to pass to the next call, or None once the slot is empty. An empty
+    slot is not hidden any longer.
     """
