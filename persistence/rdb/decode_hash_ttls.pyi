@@ -1,1 +1,1 @@
-"""Native only: decoding hashes with field TTLs (decode_hash_ttls.pxd)."""
+"""Decodes RDB hashes with field TTLs. Callable only from Cython; see decode_hash_ttls.pxd."""

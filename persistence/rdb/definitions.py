@@ -15,8 +15,9 @@ import msgpack
 SEARCH_FIELD: Final = b"shardis-search"
 RESTORE: Final = b"FT._RESTOREIFNX"
 SNAPSHOT, SKIPPED = b"SNAPSHOT", b"SKIPPED"
-"""Stored forms of RESTORE: Redis's encoding of all its indexes, and a note of a missing index."""
-SEARCH_MARKER: Final = b"\0search\0"  # a library begins with "#!"
+"""Subcommands of RESTORE. SNAPSHOT carries all of RediSearch's indexes in its own encoding, and
+SKIPPED records an index that could not be copied."""
+SEARCH_MARKER: Final = b"\0search\0"  # unambiguous, because a library begins with "#!"
 
 
 class Head(Protocol):
@@ -55,7 +56,11 @@ def pack_search(commands: list[list[bytes]]) -> list[bytes]:
 
 
 def redis_indexes(version: int, payload: bytes) -> tuple[bytes, bytes]:
-    """Wrap RediSearch's index record in an aux field, which the shards decode."""
+    """Wrap RediSearch's serialized indexes in an aux field, and return it as (name, value).
+
+    `version` is RediSearch's encoding version. The shards decode `payload` when they load the
+    field.
+    """
     return SEARCH_FIELD, msgpack.packb([[RESTORE, SNAPSHOT, b"%d" % version, payload]])
 
 

@@ -9,13 +9,17 @@ METADATA: Final[str]
 
 @disjoint_base
 class UnsupportedRecords(RdbLoader):
-    """Its steps verify the file's checksum, and load nothing."""
+    """Scans an RDB file for records that this server cannot load, and lists them in `found`.
+
+    `step` verifies the file's checksum, but loads no keys.
+    """
 
     @property
     def found(self) -> list[tuple[int, int, int, bytes, str]]:
-        """The start, end, database, key and description of each. The caller may clear it.
+        """The records found so far, as (start offset, end offset, database, key, description).
 
-        For METADATA, the span covers only that, and the key itself can be loaded.
+        If the description is METADATA, the offsets cover only the key's module metadata, and the
+        key itself can be loaded. The caller may clear the list.
         """
 
     def __init__(self, databases: int, data: bytes | mmap) -> None: ...

@@ -1,8 +1,8 @@
 """Merges the shards' RDB files into one while the shards are still writing them.
 
-The merge copies from each file in turn, so little is left to do when the last shard finishes. Each
-turn selects the right database and then copies whole records. Each file's checksum is verified on
-the way. The files are memory-mapped, so each byte is copied once and checksummed once.
+The merge copies a chunk from each file in turn, so little is left to do when the last shard
+finishes. Each chunk consists of a SELECTDB and whole records. Each file's checksum is verified as
+it is copied. The files are memory-mapped, so each byte is copied once and checksummed once.
 """
 
 from __future__ import annotations
@@ -32,20 +32,24 @@ from protocol.knobs import knob
 
 TURN_BYTES: Final = knob("merge-turn-bytes", 4 << 20, lowest=256)
 PIECE_BYTES: Final = 512 << 10
-"""Small enough to stay in the CPU cache between its checksum and its copy."""
+"""The size of each copy, small enough to stay in the CPU cache after it is checksummed."""
 POLL_SECONDS: Final = 0.005
 POLL_SHARE: Final = 0.05
-"""The polling interval as a share of the elapsed time, since large reads cost less CPU."""
+"""The polling interval as a fraction of the elapsed time. Fewer, larger reads cost less CPU."""
 POLL_SECONDS_MAX: Final = 0.1
 RESCAN_REST: Final = 4
-"""A large incomplete value is scanned again and again, so rest this many times as long."""
+"""After a pass that copied nothing, sleep this many times the CPU time that it took.
+
+This limits the cost of repeatedly scanning a large value that is still incomplete.
+"""
 SELECT_32_BITS: Final = SELECTDB + b"\x80"
 
 
 def interleave(sources: Sequence[BinaryIO], output: BinaryIO, *, growing: bool) -> None:
     """Merge the RDB files `sources` into `output`, and fsync it. Raises MergeError, OSError.
 
-    With `growing`, wait without a time limit for an incomplete source to be finished.
+    With `growing`, wait without a time limit for an incomplete source to be finished. Otherwise an
+    incomplete source is an error.
     """
     inputs = [_Input(source) for source in sources]
     heads = []

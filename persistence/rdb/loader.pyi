@@ -14,13 +14,15 @@ class RdbLoader:
     slots: a mask with one byte per slot, 1 for the slots to load; None loads all.
     preamble: the file is an AOF base, so expired keys are loaded too.
     replace: overwrite existing keys, instead of treating duplicates as corruption.
+    checked: verify the file's checksum.
     """
 
     version: int  # the file's RDB version; 0 until it is read
     done: bool
-    is_in_value: bool  # a value that is decoded in steps is unfinished
-    spans: dict[tuple[int, bytes], tuple[int, int]]  # of large such values, by database and key
-    loaded: int  # keys
+    is_in_value: bool  # the last step stopped in the middle of a value
+    # {(database, key): (start offset, end offset)} of large values that were decoded in steps.
+    spans: dict[tuple[int, bytes], tuple[int, int]]
+    loaded: int  # the number of keys loaded
     expired: int  # keys skipped because they had expired
     empty: list[bytes]  # keys skipped because they had no elements
     aux: list[tuple[bytes, bytes]]
@@ -40,7 +42,7 @@ class RdbLoader:
     def position(self) -> int:
         """The number of bytes read. Once done, the offset of any content after the RDB data."""
     def read_slot_import(self) -> None:
-        """Handle a slot import record. Raises RdbError, as only a replica may accept one."""
+        """Reject a Valkey slot import record with RdbError. A replica's loader overrides this."""
 
     def step(self, budget_us: int) -> bool:
         """Load for about `budget_us`, and return True when done. Raises RdbError.

@@ -3,8 +3,8 @@
     loading = Loading(keyspace, [Source(...)], ...)
     while not loading.step(10_000): ...     the process does other work between steps
 
-The file is memory-mapped, and pages are released once read, so reading needs no memory whatever its
-size. If the file is truncated meanwhile, the process dies.
+Each file is memory-mapped, and pages are released once read, so even a large file takes little
+memory to read. If a file is truncated meanwhile, the process dies.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ GIVEN_BACK_BYTES: Final = knob("rdb-unmap-bytes", 16 << 20, lowest=4096)
 """Mapped pages are released each time this many bytes have been read."""
 EMPTY_KEYS_LOGGED: Final = 10
 DIGITS_MAX: Final = 18
-"""The longest number accepted in an aux field."""
+"""The most digits accepted in a numeric aux field."""
 
 
 class LoadError(Exception):
@@ -40,7 +40,10 @@ class LoadError(Exception):
 def restore_libraries(
     restore: Callable[[list[bytes], bytes], object], policy: bytes, codes: list[bytes]
 ) -> None:
-    """Load a file's function libraries, as FUNCTION RESTORE does. Raises LoadError."""
+    """Load a file's function libraries and search indexes (`codes`) by calling `restore`.
+
+    `policy` is a FUNCTION RESTORE policy, such as REPLACE. Raises LoadError.
+    """
     try:
         restore(codes, policy)
     except CommandError as error:
@@ -50,7 +53,11 @@ def restore_libraries(
 
 
 class Loading:
-    """Loads a sequence of RDB files. On failure, it logs the reason and raises LoadError."""
+    """Loads a sequence of RDB files. On failure, it logs the reason and raises LoadError.
+
+    `slots`, `checked`, `replace` and `preamble` are as for RdbLoader. After each file that has
+    function libraries or search indexes, `on_libraries` is called with their definitions.
+    """
 
     def __init__(
         self,

@@ -31,7 +31,7 @@ PIECE_BYTES: Final = knob("merge-piece-bytes", 1 << 20, lowest=512)
 
 
 class MergeError(Exception):
-    """A file was not written by a shard, or is corrupt."""
+    """A file is not an RDB file, or is truncated or corrupt."""
 
 
 def merge(sources: Iterable[BinaryIO], target: Path) -> int:
@@ -52,12 +52,18 @@ def merge(sources: Iterable[BinaryIO], target: Path) -> int:
 
 
 def newest_signature(heads: Iterable[bytes]) -> bytes:
-    """Return the signature for a merged file. Only shards with field TTLs write the newer one."""
+    """Return the signature with the highest RDB version among the file headers `heads`.
+
+    The versions can differ, because only shards with hash field TTLs write the newer one.
+    """
     return max((head[:SIGNATURE_BYTES] for head in heads), default=b"")
 
 
 def is_valid_trailer(data: bytes, before: int) -> bool:
-    """Whether `data` properly ends a file with the checksum `before`. A stored 0 is not checked."""
+    """Return whether `data` is an RDB end marker followed by the correct checksum.
+
+    `before` is the checksum of everything before `data`. A stored checksum of 0 is always accepted.
+    """
     return data[:1] == END and int.from_bytes(data[1:], "little") in (0, checksum(END, before))
 
 
@@ -122,7 +128,7 @@ class Output:
         return source_checksum
 
     def mark_as_copy(self, value: bytes) -> None:
-        """Write the aux field that marks a merged file, with a value of under 64 bytes."""
+        """Write the aux field that marks a merged file. `value` must be under 64 bytes."""
         self.write(bytes([AUX, len(COPY_FIELD)]) + COPY_FIELD + bytes([len(value)]) + value)
 
     def finish(self) -> None:

@@ -1,1 +1,1 @@
-"""Native only: the fields of module values (module_io.pxd)."""
+"""Reads and writes the RDB fields of module values, only for Cython callers (module_io.pxd)."""

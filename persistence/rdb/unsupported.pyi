@@ -1,10 +1,10 @@
 """Names the RDB values that this server cannot hold, for error messages."""
 
 def refusal(key: bytes, what: str) -> str:
-    """The message for a key that holds `what`, such as "an array"."""
+    """Return the error message for a key that holds `what`, an unsupported type like "an array"."""
 
 def payload_refusal(key: bytes, payload: bytes) -> str | None:
-    """The message for a DUMP payload of an unsupported type; None for any other payload."""
+    """Return the error message for a DUMP payload of an unsupported type, or None for any other."""
 
 def payload_type(payload: bytes) -> str | None:
-    """The unsupported data in a DUMP payload, such as "an array", if any."""
+    """Describe the unsupported data in a DUMP payload, such as "an array", or return None."""
