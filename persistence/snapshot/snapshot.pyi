@@ -35,11 +35,14 @@ class Snapshot:
         """The number of keys written so far."""
     @property
     def copied_bytes(self) -> int:
-        """The bytes written ahead of the walk, because their keys were about to change."""
+        """The bytes copied ahead of the keyspace scan, because their keys were about to change."""
     @property
     def pending_bytes(self) -> int:
         """The memory that the snapshot currently uses."""
     def step(self, budget_us: int, *, may_finish: bool = True) -> bool:
-        """Write for about `budget_us` (0: no limit), and return True when done."""
+        """Write for about `budget_us` (0: no limit), and return True when done.
+
+        If `may_finish` is False, the end of the file is left to a later step.
+        """
     def close(self) -> None:
         """Discard whatever has not been written. Idempotent."""

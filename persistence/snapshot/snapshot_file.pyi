@@ -6,7 +6,7 @@ ENDS_SNAPSHOT: int
 
 @final
 class SnapshotFile:
-    """A snapshot file, created or truncated, and written by its own thread. Raises OSError.
+    """Creates or truncates a snapshot file, and writes it from its own thread. Raises OSError.
 
     checked: append a checksum.
     flushes: flush to disk incrementally, instead of all at the end.
@@ -14,7 +14,7 @@ class SnapshotFile:
     """
 
     path: Path
-    gentle: bool  # limit the thread to a quarter of the time, while clients are active
+    gentle: bool  # set while clients are active: the thread then works a quarter of the time
     def __init__(self, path: Path, checked: bool, flushes: bool, backlog_max: int = 0) -> None: ...
     @property
     def is_socket(self) -> bool: ...
@@ -29,7 +29,7 @@ class SnapshotFile:
         """The length of the file."""
     @property
     def in_sync(self) -> bool:
-        """Whether the error occurred during fsync."""
+        """Whether the error that `raise_if_failed` reports came from an fsync, not a write."""
     def raise_if_failed(self) -> None:
         """Raise OSError if writing has failed or was aborted."""
     def give_up(self) -> None:
