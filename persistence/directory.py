@@ -1,8 +1,8 @@
-"""Validates a data directory at startup, on a shard's respawn, and for shardctl.
+"""Validates a data directory at startup, when a crashed shard restarts, and for shardctl.
 
-shardctl uses it for restore, import and doctor. `validate` reads only manifests and file headers,
-to check that the files are all there and belong together. Loading checks their contents, and AOF
-recovery checks the order of their records.
+shardctl uses this module for restore, import and doctor. `validate` reads only manifests and file
+headers, to check that the files are all there and belong together. Their contents are checked
+when they are loaded, and AOF recovery checks the order of their records.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from persistence.rdb.merging import has_keys
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The directives that name the data files."""
+    """The config directives that name the data files."""
 
     dbfilename: str = "dump.rdb"
     appenddirname: str = "appendonlydir"
@@ -45,9 +45,9 @@ def validate(
 ) -> list[str]:
     """Check the AOF files if `aof`, or else the snapshot, and return warnings for the operator.
 
-    `shards` is the server's shard count, or 0 if unknown. For a shard that respawns, `own` is its
-    AOF directory: it must exist, and the other shards' AOFs, which are in use, are not checked.
-    Raises LayoutError, which names the files, ManifestError and OSError.
+    `shards` is the server's shard count, or 0 if unknown. When a single shard restarts, `own` is
+    its AOF directory. That AOF must exist, and the other shards' AOFs are not checked because they
+    are in use. Raises LayoutError (naming the files at fault), ManifestError, OSError.
     """
     if not aof:
         return snapshot_set.check(directory, names.dbfilename)
@@ -68,7 +68,8 @@ def validate(
 def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
     """Return the dataset ID stored with the AOF in `logs` or the snapshot in `directory`, or "".
 
-    The AOF's ID wins even if the AOF is not loaded, because it must keep matching the slot map.
+    The AOF's ID takes precedence even if the AOF is not loaded, because the AOF and the slot map
+    must keep the same ID.
     """
     unreadable = contextlib.suppress(OSError, LayoutError, manifests.ManifestError)
     for folder in layout.shard_folders(logs):
@@ -97,10 +98,11 @@ def dataset_of(path: Path) -> str:
 
 
 def require_released_map(directory: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Raise LayoutError if the slot map has a dataset ID but this old-format AOF has none.
+    """Raise LayoutError if the slot map has a dataset ID but the AOF in `log` has none.
 
-    Call it when the AOF has keys in other shards' slots. Only a slot migration by the version that
-    wrote the AOF explains such keys, and those versions store no dataset ID. Also raises OSError.
+    Call this when an old-format AOF has keys in other shards' slots. Such keys are expected only
+    after a slot migration by the release that wrote the AOF, and that release would have written a
+    slot map without a dataset ID. Also raises OSError.
     """
     path = directory / slot_files.SLOT_MAP
     if dataset_of(path) and not manifest.dataset:
@@ -144,7 +146,7 @@ def _require_one_dataset(
 ) -> None:
     ids = {manifests.path_of(log, one.name): one.dataset for log, one in logs.items()}
     path = directory / slot_files.SLOT_MAP
-    # A map for another shard count is not used.
+    # Startup ignores a slot map that was written for another shard count.
     if with_map or len(slot_files.read_slot_map(directory) or ()) == len(logs):
         ids[path] = dataset_of(path)
     if len(set(ids.values()) - {""}) > 1:
@@ -172,7 +174,7 @@ def _require_one_rewrite(logs: dict[Path, manifests.Manifest]) -> None:
     A rewrite with `appendonly no` leaves only base files, which then act as a snapshot.
     """
     bases = [log / one.base.name for log, one in logs.items() if one.base and not one.increments]
-    # A base that is missing here is a single-file AOF that has not been moved in yet.
+    # A missing base is a single-file AOF that has not been moved into its AOF directory yet.
     stamps = {path: stamp for path in bases if path.exists() and (stamp := read_stamp(path))}
     if len({stamp.save for stamp in stamps.values()}) > 1:
         files = "; ".join(f"{path} is {stamp}" for path, stamp in stamps.items())
@@ -180,7 +182,7 @@ def _require_one_rewrite(logs: dict[Path, manifests.Manifest]) -> None:
 
 
 def _ignored_logs(directory: Path, names: Names, logs: list[Path]) -> Iterator[str]:
-    if slot_files.read_began(directory):  # the next start retires removed shards' AOFs
+    if slot_files.read_began(directory):  # the next start moves removed shards' AOFs aside
         return
     for place in (directory, *layout.shard_folders(directory)):
         log = place / names.appenddirname
