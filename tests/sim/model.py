@@ -44,7 +44,6 @@ class Request:
     writes: bool = False
     large: bool = False  # its reply may be large enough for the bulk link
     sent_us: int | None = None  # when its last byte had reached the worker
-    closes: bool = False
 
 
 @dataclass(slots=True)

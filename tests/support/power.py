@@ -190,7 +190,3 @@ class Loaded:
     def call(self, *args: Word) -> bytes:
         key = str(args[1]).encode()
         return self.shards[slot(key) * len(self.shards) // SLOTS].call(*args)
-
-
-async def _nobody(message: dict[str, Any]) -> list[Any]:
-    return []

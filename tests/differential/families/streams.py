@@ -201,10 +201,6 @@ def sources(draw: Draw, *special: bytes) -> tuple[Args, Args]:
     return keys, [draw.choice(special) if draw.chance(0.5) else entry_id(draw) for _ in keys]
 
 
-def reading(draw: Draw) -> Args:
-    return optional(draw, [b"COUNT", draw.small()], [b"BLOCK", draw.choice([b"0", b"-1", b"5x"])])
-
-
 @STREAMS.command(weight=2)
 def read(draw: Draw) -> list[Args]:
     keys, ids = sources(draw, b"0", b"0", b"$", b"5", b"10-1")
