@@ -18,7 +18,11 @@ OPEN: Final = 2
 
 
 class AcceptBoard:
-    """Each worker's state and wake-up deadline, shared with every process forked later."""
+    """Shared memory that shows which workers are accepting connections.
+
+    For a worker that was woken to accept some, it also has the time at which the other workers stop
+    waiting for it. Every process forked after its creation shares it.
+    """
 
     def __init__(self) -> None:
         words = memoryview(mmap.mmap(-1, 2 * 8 * ROOM_FOR_WORKERS)).cast("q")

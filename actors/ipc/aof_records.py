@@ -29,7 +29,7 @@ class AofRecord:
 
     @property
     def sequence(self) -> int:
-        """The sequence number of the incr file being written, or 0 if there is none."""
+        """The sequence number of the incremental AOF file being written, or 0 if there is none."""
         return self._words[_SEQUENCE]
 
     @property
@@ -52,9 +52,10 @@ class AofRecord:
 
 
 class AofRecords:
-    """Shared records of what each shard's AOF must contain, by shard index.
+    """One AofRecord per shard, in shared memory. Created before the first fork.
 
-    Created before the first fork.
+    A record has the sequence number and expected size of the shard's current AOF incr file, so that
+    lost writes can be detected after a crash.
     """
 
     def __init__(self) -> None:

@@ -22,7 +22,10 @@ _HEAD: Final = struct.Struct("<QII")  # version, length and checksum
 
 
 class Bulletin:
-    """A shared value, created before the first fork. `version[0]` changes with each update."""
+    """A value in shared memory that one process publishes and others read.
+
+    Create it before the first fork. `version[0]` is a counter that each `publish` increments.
+    """
 
     def __init__(self, bytes_max: int = VALUE_BYTES_MAX) -> None:
         self.version = shared_words(1)
@@ -31,7 +34,10 @@ class Bulletin:
         self._memory = mmap.mmap(-1, 2 * self._slot_bytes)
 
     def publish(self, value: Any) -> None:
-        """Publish `value`. If it is too large for the buffer, publish None instead. O(size)"""
+        """Write `value` to shared memory for other processes to read. O(size)
+
+        If the value is too large for the buffer, they read None instead.
+        """
         data = msgpack.packb(value, unicode_errors="surrogateescape")
         if len(data) > self._bytes_max:
             data = msgpack.packb(None)

@@ -91,7 +91,7 @@ class Frames:
 
     @classmethod
     def encode_answer(cls, number: int, answer: Any) -> bytes:
-        """Encode a reply, or a failure frame if the reply is too long."""
+        """Encode the reply to request `number`, or a failure frame if the reply is too long."""
         try:
             return cls.encode(ANSWER, number, answer)
         except ValueError as error:
@@ -164,11 +164,12 @@ def _failed(error: Exception) -> asyncio.Future[Any]:
 
 
 class ControlLink(asyncio.Protocol, Generic[M]):
-    """One end of a control link on an asyncio loop, which sends messages of type M (messages.py).
+    """One end of the request/reply connection between the router and a child process.
 
-    `on_request` handles the peer's requests and notifications. Its result, awaited if necessary, is
-    the reply. Handlers start in arrival order, and asynchronous ones may overlap. `on_close` is
-    called once, when the link closes.
+    It runs on an asyncio loop, and sends messages of type M (messages.py). `on_request` handles the
+    peer's requests and notifications. Its result, awaited if necessary, is the reply. Handlers
+    start in arrival order, and asynchronous ones may overlap. `on_close` is called once, when the
+    link closes.
     """
 
     def __init__(
@@ -363,7 +364,11 @@ class ControlLink(asyncio.Protocol, Generic[M]):
                 self._write(Frames.encode_answer(number, answer))
 
     def _finished(self, kind: int, number: int, body: Any, result: asyncio.Future[Any]) -> None:
-        """Send the reply of a handler whose future is done. Like `_finish`, but needs no task."""
+        """Send the reply to a request once `result`, the future that its handler returned, is done.
+
+        `kind`, `number` and `body` are the fields of the incoming message; a notification gets no
+        reply. Unlike `_finish`, this is a plain callback and needs no task.
+        """
         self._tasks.discard(result)
         try:
             answer = result.result()

@@ -46,7 +46,10 @@ _REPLICATED, _CONTESTED, _OLD_MEMBERS, _FIELDS = range(6, 10)
 
 
 class Health:
-    """The shared health state. Created before the first fork."""
+    """Tracks whether the server as a whole is healthy, in memory that all its processes share.
+
+    Create it before the first fork.
+    """
 
     def __init__(self, vitals: Vitals | None = None) -> None:
         self.vitals = vitals or Vitals()
@@ -58,7 +61,10 @@ class Health:
 
     @property
     def culprit(self) -> int | None:
-        """The number of the process that makes the server unhealthy, or None if it is healthy."""
+        """The process that makes the server unhealthy, or None if the server is healthy.
+
+        The value is a process number as defined in actors/ipc/vitals.py, not a PID.
+        """
         culprit = self.state[0] & CULPRIT_MASK
         return culprit - 1 if culprit else None
 
@@ -74,9 +80,10 @@ class Health:
 
     @property
     def faults(self) -> int:
-        """A counter whose every increase disconnects the clients that have a write in flight.
+        """A counter that signals processes to disconnect clients that have a write in flight.
 
-        It increases when a replicated server becomes unhealthy, and with each `abandon_writes`.
+        They do so each time it increases: when a server that uses replication becomes unhealthy,
+        and with each call to `abandon_writes`.
         """
         return self.state[0] >> CULPRIT_BITS
 
@@ -90,7 +97,9 @@ class Health:
         """Publish the health settings.
 
         `grace_ms` is how long a process may be inactive before the server is unhealthy; 0 disables
-        fault detection. `shards` is the number of shards to watch.
+        fault detection. `shards` is the number of shards to watch. `is_replicated` says whether the
+        server takes part in replication. If not, only a process that waits for the disk can make it
+        unhealthy.
         """
         fields, wanted = self._fields, (grace_ms, shards, int(is_replicated))
         if wanted != (fields[_GRACE_MS], fields[_SHARDS], fields[_REPLICATED]):
@@ -100,7 +109,8 @@ class Health:
     def set_failing(self, process: int, is_failing: bool) -> None:
         """Record whether a shard process keeps failing to load its data.
 
-        While it does, its restarts do not count as signs of life.
+        If that lasts longer than the grace period, the shard counts as down, even though each
+        restart records new heartbeats.
         """
         since = self._failing_since[process] or self.vitals.clock()
         self._failing_since[process] = since if is_failing else 0
@@ -114,13 +124,16 @@ class Health:
         self._fields[_WORKER] = 0 if process is None else process + 1
 
     def abandon_writes(self) -> None:
-        """Request that clients with a write in flight be disconnected, as when a fault begins."""
+        """Tell all processes to disconnect the clients that have a write in flight.
+
+        The same happens automatically when a replicated server becomes unhealthy.
+        """
         self.state[0] += 1 << CULPRIT_BITS
 
     def set_contested(self, is_contested: bool) -> None:
-        """Record whether a failover may be in progress.
+        """Record whether a failover may be replacing this primary.
 
-        If so, no replica counts for min-replicas-to-write.
+        While that is so, no replica counts towards min-replicas-to-write.
         """
         self._fields[_CONTESTED] = is_contested
 
@@ -128,9 +141,10 @@ class Health:
         self._fields[_OLD_MEMBERS] = has_some
 
     def has_old_members(self) -> bool:
-        """Return whether any server or sentinel in this failover group runs an older version.
+        """Return whether another server in this failover group runs an older shardis version.
 
-        That happens during a rolling upgrade. Every replica then counts for min-sync-replicas.
+        That happens during a rolling upgrade. The acknowledgements of all replicas then count
+        towards min-sync-replicas, even of those that take no part in elections.
         """
         return bool(self._fields[_OLD_MEMBERS])
 
@@ -155,9 +169,10 @@ class Health:
         after: Callable[[], None],
         needs_disk: Callable[[], bool] = bool,
     ) -> None:
-        """Every BEAT_MS, record a heartbeat of `process`, evaluate the health and call `after`.
+        """Every BEAT_MS, record a heartbeat of `process`, check server health and call `after`.
 
-        `needs_disk` returns whether requests are waiting for the disk I/O of that process.
+        `needs_disk` returns whether requests are waiting for that process's disk I/O, which helps
+        to detect a hung disk. The default always returns False.
         """
         loop.call_later(BEAT_MS / 1000, self.keep_beating, process, loop, after, needs_disk)
         self.vitals.beat(process, needs_disk=needs_disk())

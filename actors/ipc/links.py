@@ -18,9 +18,10 @@ def open_links(
 ) -> tuple[SocketLink, SocketLink]:
     """Open and return the main and the bulk connection at the IPC endpoint `path`.
 
-    The main connection uses libzmq only with `io_threads`. Its two ends may differ in this, because
-    the wire format is the same. The bulk connection, for large values, always uses libzmq, which
-    transfers buffers without copying and writes them on its own threads while other commands run.
+    The main connection uses libzmq if `io_threads` is true, and otherwise our own implementation of
+    the same wire format, so the two ends need not agree on `io_threads`. The bulk connection, for
+    large values, always uses libzmq, which transfers buffers without copying and writes them on its
+    own threads while other commands run.
     """
     threaded = ZmqLink if DIRECT else PyzmqLink
     main = threaded(context, path, bind) if io_threads else ZmtpLink(path, bind)

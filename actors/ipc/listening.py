@@ -25,7 +25,10 @@ class Listener(socket.socket):
 
 
 def listener_from(descriptor: int, kind: str) -> Listener:
-    """Wrap a descriptor in a non-blocking Listener, which takes ownership of it."""
+    """Wrap a descriptor in a non-blocking Listener, which takes ownership of it.
+
+    `kind` is the kind of connection that it accepts, such as "tcp", "tls" or "unix".
+    """
     listener = Listener(fileno=descriptor)
     listener.kind = kind
     listener.setblocking(False)

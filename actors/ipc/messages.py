@@ -34,15 +34,18 @@ class Op(TypedDict, Generic[T]):
 
 @cache
 def operations(kind: Any) -> frozenset[str]:
-    """Return the "op" values of a message type, or of a union of them."""
+    """Return the message names that a message type, or a union of such types, allows.
+
+    A message's name is the string in its "op" field, such as "config".
+    """
     parts = get_args(kind) or vars(kind).get("__orig_bases__", ())
     return frozenset().union(*({x} if isinstance(x, str) else operations(x) for x in parts))
 
 
 def is_a(message: Mapping[str, object], kind: TypeForm[T]) -> TypeGuard[T]:
-    """Return whether a message's "op" belongs to the message type `kind`.
+    """Return whether `message` has the message type `kind`, judging by its "op" field.
 
-    Use this in an `if`: as the guard of a `case`, it takes mypy a second to check.
+    Call this in an `if`, not in the guard of a `case`, where it slows mypy down by a second.
     """
     return message["op"] in operations(kind)  # type: ignore[arg-type]
 
@@ -286,10 +289,12 @@ class Reload(Op[Literal["reload"]]):  # DEBUG RELOAD, while paused -> {"error"}
 
 
 class SaveStep(Op[Literal["seek-hold", "hold-progress", "saved", "changes"]]):
-    """A snapshot-related request to a shard that takes no arguments.
+    """A request to a shard about a snapshot. None of these ops takes arguments.
 
-    "saved" is answered with {"error", "bytes", "copied"}, and "hold-progress" with a value that
-    changes while the shard makes progress.
+    "seek-hold": advance to the point at which to pause, even if no more commands arrive.
+    "hold-progress": return a value that changes while the shard makes progress towards that pause.
+    "saved": wait for the snapshot to finish, and return {"error", "bytes", "copied"}.
+    "changes": return the dirty counter.
     """
 
 

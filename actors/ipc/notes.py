@@ -23,15 +23,18 @@ _HEAD: Final = struct.Struct("<II")  # length and checksum of what follows
 
 
 class Notes:
-    """One note per process. The caller assigns the process numbers."""
+    """Shared memory in which each process can publish one small status value, its note.
+
+    The caller assigns the process numbers, from 0 to `processes` - 1.
+    """
 
     def __init__(self, processes: int) -> None:
         self._memory = mmap.mmap(-1, max(1, processes) * NOTE_BYTES_MAX)
 
     def write(self, process: int, value: Any) -> bool:
-        """Replace a process's note and return True.
+        """Store `value` as the status note of process number `process`, and return True.
 
-        If `value` is too long, keep the old note and return False.
+        If the encoded value does not fit in NOTE_BYTES_MAX, keep the old note and return False.
         """
         data = msgpack.packb(value)
         if len(data) > NOTE_BYTES_MAX - _HEAD.size:
@@ -42,7 +45,7 @@ class Notes:
         return True
 
     def read(self, process: int) -> Any:
-        """Return a process's note, or None if it has none."""
+        """Return the status that `process` last wrote to shared memory, or None if it has none."""
         at = process * NOTE_BYTES_MAX
         length, checksum = _HEAD.unpack_from(self._memory, at)
         start = at + _HEAD.size

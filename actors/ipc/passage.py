@@ -3,9 +3,10 @@
 The buffer has two halves ("places"). The router tells one process which half to write, and then
 tells another to read it. No other process uses that half in between.
 
-Each shard also records here whether it has sealed slots, so that the router can check this while
-the shard is busy. A slot is sealed during the cutover of a slot migration, when its source shard
-has stopped serving it or its target shard has started to (shards/migration/moving.py).
+There is also one shared flag per shard, which the router can read even while the shard is busy. It
+is set while the shard has "sealed" slots, which are slots in the cutover of a migration. A slot is
+sealed on the source shard once that stops serving it, and on the target shard once that starts
+serving it (shards/migration/moving.py).
 """
 
 from __future__ import annotations
@@ -21,27 +22,39 @@ PLACE_BYTES: Final = 1 << 20
 
 
 class Passage:
-    """The transfer buffer. Created before the first fork; untouched pages use no memory."""
+    """A shared memory buffer through which processes pass large data to each other.
+
+    It is created before the first fork. Untouched pages use no memory.
+    """
 
     def __init__(self) -> None:
         self._memory = mmap.mmap(-1, PLACES * PLACE_BYTES)
         self._sealed = mmap.mmap(-1, ROOM_FOR_SHARDS)
 
     def write(self, place: int, data: bytes) -> None:
-        """Write `data`, at most PLACE_BYTES, to half `place` (0 or 1) of the buffer. O(bytes)"""
+        """Write `data`, at most PLACE_BYTES, to one half of the buffer. O(bytes)
+
+        `place` is 0 for the first half, and 1 for the second.
+        """
         assert len(data) <= PLACE_BYTES
         at = place * PLACE_BYTES
         self._memory[at : at + len(data)] = data
 
     def read(self, place: int, length: int) -> bytes:
-        """Return the first `length` bytes of half `place` (0 or 1) of the buffer. O(bytes)"""
+        """Return the first `length` bytes of one half of the buffer. O(length)
+
+        `place` is 0 for the first half, or 1 for the second.
+        """
         at = place * PLACE_BYTES
         return self._memory[at : at + length]
 
     def publish_sealed(self, shard: int, is_sealed: bool) -> None:
-        """Record whether `shard` has sealed slots, which are in a migration's cutover. O(1)"""
+        """Record in shared memory whether `shard` has sealed slots. O(1)
+
+        A slot is sealed while it changes owner at the end of a migration.
+        """
         self._sealed[shard] = is_sealed
 
     def is_sealed(self, shard: int) -> bool:
-        """Return whether `shard` has sealed slots, which are in a migration's cutover. O(1)"""
+        """Whether any of `shard`'s slots are changing owner at the end of a migration. O(1)"""
         return bool(self._sealed[shard])

@@ -54,7 +54,11 @@ def name_of(process: int) -> str:
 
 
 class Vitals:
-    """Heartbeat and activity timestamps of all processes. Created before the first fork."""
+    """Tracks in shared memory when each process last sent a heartbeat and was last active.
+
+    A busy process can be active (running or ready to run) without sending heartbeats. Created
+    before the first fork.
+    """
 
     def __init__(
         self,
@@ -88,9 +92,9 @@ class Vitals:
         return self._pid[process] != 0
 
     def beat(self, process: int, *, needs_disk: bool = False) -> None:
-        """Record a heartbeat of `process`.
+        """Record a heartbeat of the process numbered `process` (see FIRST_SHARD; not a PID).
 
-        `needs_disk` means that requests are waiting for the disk I/O of that process.
+        `needs_disk` means that requests are waiting for its disk I/O to complete.
         """
         now = self._beat_at[process] = self._now()
         self._needs_disk[process] = needs_disk
@@ -122,9 +126,10 @@ class Vitals:
         return self.clock() - self._beat_at[process]
 
     def inactive_ms(self, process: int) -> int:
-        """Return how long the process has been inactive. Call `observe` first.
+        """Return the time since the process last showed activity, such as a heartbeat or CPU use.
 
-        Time during which the whole server was suspended does not count.
+        Call `observe` first, to sample its CPU use. Time during which the whole server was
+        suspended does not count.
         """
         return self._ran_at[0] - self._active_at[process]
 

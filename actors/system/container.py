@@ -24,7 +24,11 @@ def cpu_quota(root: Path = ROOT, membership: Path = MEMBERSHIP) -> float:
 
 
 def processors(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
-    """Return the number of CPUs that this process may use, rounded up and at least 1."""
+    """Return the number of CPUs that this process may use, given its affinity and cgroup quota.
+
+    A fractional quota is rounded up, and the result is at least 1. `root` is the cgroup mount
+    point, and `membership` is the file that lists this process's cgroups.
+    """
     available = len(os.sched_getaffinity(0))
     quota = cpu_quota(root, membership)
     return max(1, min(available, math.ceil(quota) if quota != math.inf else available))

@@ -44,7 +44,11 @@ def _first_directory() -> int:
 
 
 def pinned_path(path: str) -> str:
-    """Return a form of `path` that survives a change or rename of the working directory."""
+    """Return an equivalent path that still works if the working directory changes or is renamed.
+
+    A relative path gets the prefix /proc/self/fd/N, where N is a descriptor of the working
+    directory at the first such call. An absolute path is returned unchanged.
+    """
     return path if os.path.isabs(path) else f"/proc/self/fd/{_first_directory()}/{path}"
 
 
