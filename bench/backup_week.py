@@ -2,10 +2,10 @@
 
     python -m bench.backup_week [--only idle|busy|heavy] [--days N] [--writes-per-second N]
 
-No server runs. The code of the backup process (the follower) segments a synthetic replication
-stream, and compacts and expires the stored objects. `shardctl restore` then reads them from a
-directory. The heavy week records only its last six hours: the earlier packs (stored pieces of the
-stream) are empty objects with realistic names. The exit status is 1 if a target is missed.
+No server runs. A synthetic replication stream is fed to the real backup code, which stores it in
+pieces (packs), compacts them and deletes old ones. `shardctl restore` then reads the backup from a
+directory. In the `heavy` scenario, only the last six hours have data: earlier packs are empty, but
+have realistic names. The exit status is 1 if a performance target is missed.
 """
 
 from __future__ import annotations
@@ -155,7 +155,8 @@ def add_heavy_past(store: MemoryStore, scratch: Path, seconds: int) -> None:
 def restore_seconds(store: MemoryStore) -> float:
     """Return the CPU seconds that `shardctl restore` takes to restore the latest state in `store`.
 
-    A recording ends just before a snapshot is due, so this is the longest stream to replay.
+    The simulated backup ends just before a snapshot is due. That is the worst case, because it
+    leaves the most writes to replay.
     """
     with tempfile.TemporaryDirectory() as scratch:
         (source := Path(scratch, "backup")).joinpath(PACKS).mkdir(parents=True)
@@ -168,7 +169,10 @@ def restore_seconds(store: MemoryStore) -> float:
 
 
 def start_cost(store: MemoryStore, scratch: Path) -> tuple[float, int]:
-    """Return the CPU seconds and the store requests of the backup process before it connects."""
+    """Measure the backup process's startup, which loads the backup catalog from `store`.
+
+    Return the CPU seconds used and the number of requests made to `store`.
+    """
     follower = Follower(Target(), store, Options(7 * DAY, SNAPSHOT_SECONDS, scratch, 1 << 30, ""))
     requests, began = store.requests.total(), time.process_time()
     follower.destination.load_catalog()

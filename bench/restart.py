@@ -50,8 +50,8 @@ def peak_mb(pid: int) -> float:
 def measure(name: str, server: Server, writes: int, rounds: int) -> tuple[float, float]:
     """Send `writes` MSETs, restart the server `rounds` times, and print the results.
 
-    Return the median restart time in seconds, and the most MB that any process used beyond its peak
-    in a start without data.
+    Return the median restart time in seconds, and the extra memory in MB. The extra memory is the
+    largest increase in any process's peak usage, compared with starting without data.
     """
     calls = ([b"MSET", b"{a}%d" % n, b"1", b"{b}%d" % n, b"1"] for n in range(PIPELINE))
     chunk = b"".join(map(encode, calls)), PIPELINE

@@ -35,7 +35,11 @@ def make_certificate(folder: str) -> tuple[str, ...]:
 def measure(
     servers: dict[str, Server], options: list[str], depth: int, requests: int, rounds: int
 ) -> str:
-    """Return one table row, measured in interleaved rounds."""
+    """Benchmark the servers in turn, `rounds` times, and return one line of results.
+
+    The line has each server's median throughput and CPU time, and shardis's throughput relative to
+    Redis. `options` are for redis-benchmark, and `depth` is the pipeline depth.
+    """
     samples: dict[str, list[load.Sample]] = {name: [] for name in servers}
     for _ in range(rounds):
         for name, server in servers.items():

@@ -14,7 +14,10 @@ from scripts import oracles
 
 
 def table(first_port: int, node_timeout_ms: int, runs: int) -> Iterator[str]:
-    """Measure failovers on shardis and Redis at once, so that both see the same machine load."""
+    """Measure failover times on shardis and Redis, and yield the lines of a Markdown table.
+
+    The two are measured concurrently, so that both see the same machine load.
+    """
     redis = oracles.find()
     if redis is None:
         raise SystemExit(oracles.advice())

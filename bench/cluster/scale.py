@@ -24,9 +24,10 @@ def table(sizes: list[int], node_timeout_ms: int, seed: int) -> Iterator[str]:
 
 
 def measure(nodes: int, node_timeout_ms: int, seed: int) -> str:
-    """Simulate a cluster of `nodes` nodes, and return its row of the table.
+    """Simulate a cluster of `nodes` nodes, and return the results as a Markdown table row.
 
-    A failover or a join is timed until every node knows of it.
+    The row has the creation time, the bus traffic per node, and the times of a failover and a join.
+    Each of the last two is timed until every node knows of it.
     """
     world, pairs = World(seed, node_timeout_ms), nodes // 2
     began, creation = world.now, "-"

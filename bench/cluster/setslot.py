@@ -29,7 +29,10 @@ CALLS_PER_SLOT: Final = 2 + nodes.PRIMARIES
 
 
 class Resharding:
-    """Three primaries with default settings. Empty slots migrate from the first to the second."""
+    """A running cluster of three primaries with default settings, for timing CLUSTER SETSLOT.
+
+    `move` migrates empty slots from the first primary to the second.
+    """
 
     def __init__(self, stack: contextlib.ExitStack, program: Sequence[str], tree: Path) -> None:
         self.servers: list[Server] = []
@@ -92,10 +95,10 @@ def _cpu_during(pids: list[int], work: Callable[[], None]) -> tuple[dict[str, fl
 
 
 def table(rounds: int, slots: int, trees: Sequence[Path]) -> Iterator[str]:
-    """Yield a table of each cluster's cost per SETSLOT call, as medians over the rounds.
+    """Yield a table of the median CPU time and latency of CLUSTER SETSLOT, by server.
 
-    In each round, the clusters take turns to migrate `slots` slots. `trees` are other built
-    checkouts to compare with.
+    It compares this checkout with the reference servers and with the built checkouts in `trees`. In
+    each round, a cluster of each server migrates `slots` slots in turn.
     """
     if (rounds + 1) * slots >= SLOTS_MAX:
         raise ValueError(f"the rounds and the warm-up must move fewer than {SLOTS_MAX} slots")

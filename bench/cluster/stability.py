@@ -31,7 +31,10 @@ ERRORS: Final = "Load runs ended by an error"
 
 
 def table(first_port: int, node_timeout_ms: int, seconds: float) -> Iterator[str]:
-    """Yield the results, then exit with an error if the cluster was ever unhealthy."""
+    """Run a cluster under load and snapshots, and yield a Markdown table of event counts.
+
+    Afterwards, exit with an error if the cluster was ever unhealthy.
+    """
     program = [*nodes.SHARDIS, "--appendonly", "yes"]
     with nodes.cluster(program, first_port, node_timeout_ms) as pairs:
         generator = compiled("scripted_load.c", pairs[0][0].directory)

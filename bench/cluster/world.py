@@ -29,7 +29,8 @@ DEADLINE_MS: Final = 300_000
 class Member:
     """One simulated node. It is also the Environment (I/O interface) of its bus state machine.
 
-    The modelled server carries out the bus's role changes and write pauses at the next tick.
+    No real data server runs behind the bus. When the bus asks for a role change or a write pause,
+    the node reports it as done at the next tick.
     """
 
     def __init__(self, world: World, ip: str) -> None:
@@ -115,7 +116,7 @@ class Member:
         links.close(self.state, link)
 
     def sending(self, data: bytes) -> None:
-        """Observe outgoing data. This and the next three methods are hooks for the tests."""
+        """Called with outgoing data. Tests can override it, like `save`, `deliver` and `log`."""
 
     def save(self) -> None: ...
 

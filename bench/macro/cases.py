@@ -16,11 +16,11 @@ ITEMS_PER_COMMAND = 100
 
 @dataclass(frozen=True, slots=True)
 class Fill:
-    """Test data: a command repeated for each number, or a collection filled item by item.
+    """Describes how to load benchmark data, as many keys or as one large collection.
 
-    Without an `item`, `command` is sent `count` times. With one, it is the head of a variadic
-    command, and `count` items are sent in batches. A count of 0 means as many as the case's run
-    will consume.
+    Without an `item`, `command` is sent `count` times. Otherwise `count` items are appended to
+    `command` in batches, as with command="RPUSH list" and item="item:__rand_int__". Either way,
+    `__rand_int__` counts up from 0. A `count` of 0 means as many as the benchmark run will consume.
     """
 
     command: str
@@ -30,11 +30,12 @@ class Fill:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A command to measure, and the fills that load its data.
+    """A command to measure, and the commands that load its data (`fills`).
 
-    `drain` is the number of items to load per request, if the command consumes its data. The fills
-    are then repeated before every run, and those with a count of 0 are sized for that run. This
-    size also replaces `span` as the range of the random numbers.
+    Some commands consume their data, as LPOP does. `drain` is then the number of items to load per
+    request, and the data is reloaded before every run. A fill with a count of 0 loads as many items
+    as that run needs. The command's random numbers then stay below that item count, instead of
+    below `span`.
     """
 
     name: str
@@ -44,9 +45,10 @@ class Case:
     drain: int = 0
 
     def needed(self, requests: int, in_flight: int) -> int:
-        """Return how many items to load for a run, or 0 if the command consumes none.
+        """Return how many items a run of `requests` commands consumes, and so must load first.
 
-        `in_flight` is the number of requests that redis-benchmark may send beyond `requests`.
+        This is 0 unless the command uses up its data, as a pop does. `in_flight` is the number of
+        requests that redis-benchmark may send beyond `requests`.
         """
         return self.drain * (requests + in_flight)
 
@@ -58,10 +60,11 @@ def encode(words: list[bytes]) -> bytes:
 
 @lru_cache(maxsize=16)
 def wire(fill: Fill, count: int, batch: int = 1000) -> tuple[tuple[bytes, int], ...]:
-    """Encode `count` commands or items of a fill, as chunks of (RESP bytes, number of replies).
+    """Encode the commands that load test data, as chunks of (RESP bytes, number of replies).
 
-    `batch` is the number of commands per chunk for a fill without an `item`. The result is cached,
-    because building the requests is O(count) and takes longer than running them.
+    If `fill.item` is set, variadic commands add `count` items in all. Otherwise `fill.command` is
+    repeated `count` times, with `batch` commands per chunk. The result is cached, because building
+    the requests is O(count) and takes longer than running them.
     """
     words = fill.command.encode().split()
     if not fill.item:

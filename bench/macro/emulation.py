@@ -1,4 +1,7 @@
-"""Runs the scaling sweep on virtual cores, and checks that emulation against two real cores."""
+"""Measures how throughput scales with the number of CPUs, using emulated (virtual) cores.
+
+To check the emulation's accuracy, it also compares two emulated cores with two real ones.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +40,10 @@ class Selection:
 
 
 def sweep(selection: Selection, options: Options, reference: str) -> dict[str, Any]:
-    """Emulate shardis at each selected CPU count, and the Redis release `reference` on one CPU.
+    """Benchmark shardis on each selected number of virtual cores, and Redis on one.
 
-    The check against real cores is skipped unless the caller is confined to exactly two CPUs.
+    `reference` is the Redis release to use. If this process is confined to exactly two CPUs, also
+    run some workloads on real cores, to check the emulation's accuracy.
     """
     if reason := virtual_cores.obstacle():
         say(f"nothing is emulated: {reason}")
@@ -58,7 +62,10 @@ def sweep(selection: Selection, options: Options, reference: str) -> dict[str, A
 
 
 class Emulation:
-    """Collects one result (a table cell) per server, CPU count, workload and client count."""
+    """Measures throughput on virtual cores, which emulate machines with various CPU counts.
+
+    It collects one result in `cells` per server, CPU count, workload and client count.
+    """
 
     def __init__(self, tools: Tools, options: Options, reference: str) -> None:
         self._tools = tools
@@ -110,10 +117,10 @@ class Emulation:
         ]
 
     def check(self, workloads: Sequence[Workload]) -> list[dict[str, Any]]:
-        """Return samples of the CPU time per operation, on both real and virtual cores.
+        """Measure the CPU time per operation on real and on virtual cores, and return the samples.
 
-        They cover Redis, and shardis with a fixed shard count. The list is empty unless this
-        process is confined to CHECK_CPUS CPUs.
+        Both Redis and shardis (with a fixed shard count) are measured. Return [] unless this
+        process is confined to exactly CHECK_CPUS CPUs.
         """
         if len(os.sched_getaffinity(0)) != CHECK_CPUS or not workloads:
             return []

@@ -1,9 +1,10 @@
-"""The cases of the command sweep: every data command and the common server commands.
+"""Defines a benchmark case for every data command and for the common server commands.
 
-Each comes with data and arguments that a benchmark can repeat. A case starts on an emptied server
-with its fills. If a request consumes data, the case sets `drain`, and its data is reloaded before
-each run. Integer arguments are fixed, because a placeholder becomes a number with leading zeros,
-which only scores, stream IDs and parts of names may have.
+Each case starts on an emptied server, and loads its test data (its `fills`). If the command
+consumes data, the case sets `drain`, and the data is reloaded before each run.
+
+`__rand_int__` expands to a number with leading zeros. That is valid in scores, stream IDs and
+names, but not in integer arguments, so those are constants.
 """
 
 from __future__ import annotations
@@ -398,5 +399,5 @@ COMMANDS: tuple[Case, ...] = (
 
 
 def command_of(case: Case) -> str:
-    """Return the command that a case measures, without the variant in the rest of its name."""
+    """Return the command that a case measures, which is the first word of the case's name."""
     return case.name.partition(" ")[0]

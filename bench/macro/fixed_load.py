@@ -22,7 +22,7 @@ RECEIVE_BYTES = 1 << 18
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """One client: the request that it repeats, and the number of lines in the reply."""
+    """A benchmark client that repeats one `request`, whose reply is `lines` lines long."""
 
     socket: socket.socket
     request: bytes
@@ -33,7 +33,7 @@ class Connection:
     waits: list[float] = field(default_factory=list)  # each reply's latency in seconds
 
     def send(self, request: bytes = b"", lines: int = 0) -> None:
-        """Send the connection's own request, or else `request`, whose reply has `lines` lines."""
+        """Send `request` and expect a reply of `lines` lines. By default, send `self.request`."""
         self.left += lines or self.lines
         self.sent_at = time.perf_counter()
         self.socket.sendall(request or self.request)
@@ -65,7 +65,10 @@ class Load:
         self.epoll.close()
 
     def turn(self, seconds: float) -> list[Connection]:
-        """Wait up to `seconds` for data, and return the connections whose replies it completes."""
+        """Poll and read once, and return the connections that now have their whole reply.
+
+        Wait up to `seconds` for data to arrive.
+        """
         complete = []
         for descriptor, _ in self.epoll.poll(seconds):
             one = self.by_descriptor[descriptor]
@@ -84,8 +87,9 @@ class Load:
     def run(self, seconds: float) -> tuple[int, float]:
         """Keep all connections busy for `seconds`. Return the requests answered and the time taken.
 
-        A pipeline counts as one request. Connections that still await a reply at the start send
-        nothing until it arrives. At the end, some connections may still be blocked on each other.
+        A pipeline counts as one request. The last replies are not awaited, because a blocking
+        command may be waiting for another connection's next write. In the next run, such a
+        connection sends nothing until its reply arrives.
         """
         before = sum(one.answered for one in self.by_descriptor.values())
         began = time.perf_counter()

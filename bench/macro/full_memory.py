@@ -2,11 +2,11 @@
 
 fragmentation   RSS growth per byte of used_memory, after keys were deleted, have grown, or have
                 expired at different times. redis-server defragments if it can.
-eviction        The hit rate for three access patterns when a tenth of all keys fits, with the
-                same number of keys in each server. Then the write throughput when every write
-                evicts, and the memory used beyond the limit.
-resident        PSS growth over the idle server, with `maxmemory 100mb` and LRU. It is measured
-                while the size of the values changes, at rest, and after FLUSHALL.
+eviction        The hit rate for three access patterns, when each server has room for a tenth of
+                the keys. Also the write throughput when every write evicts, and how far memory
+                use exceeds the limit.
+resident        How much more memory (PSS) the server uses than when idle, with `maxmemory 100mb`
+                and LRU. It is measured during writes of changing size, at rest, and after FLUSHALL.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ class Client:
         self._replies: BinaryIO = self._socket.makefile("rb")
 
     def call(self, commands: Sequence[Words]) -> list[bytes]:
-        """Run the commands, and return the first line of each reply (a bulk string's length)."""
+        """Run the commands in one pipeline, and return the first line of each RESP reply.
+
+        For a bulk string, that is the `$<length>` line; the contents are discarded.
+        """
         self._socket.sendall(b"".join(map(encode, commands)))
         lines = []
         for _ in commands:
@@ -88,7 +91,7 @@ class Client:
 
 
 def deleted(keys: int) -> Iterator[Words]:
-    """Write values of mixed sizes, then delete nine in ten."""
+    """Yield commands that set `keys` values of mixed sizes, then delete about 90% of them."""
     chance = random.Random(1)
     for number in range(keys):
         yield "SET", f"key:{number}", "x" * chance.choice(VALUE_BYTES)
@@ -107,7 +110,10 @@ def growing(keys: int) -> Iterator[Words]:
 
 
 def expiring(keys: int) -> Iterator[Words]:
-    """Write keys of which half expire within two seconds, so that later ones reuse the space."""
+    """Yield SET commands for `2 * keys` keys, about half of which expire within two seconds.
+
+    Later keys can then reuse the memory of the expired ones.
+    """
     chance = random.Random(3)
     for number in range(2 * keys):
         command: list[object] = ["SET", f"key:{number}", "x" * chance.choice(VALUE_BYTES)]
@@ -175,13 +181,20 @@ def zipf(chance: random.Random) -> Callable[[int], int]:
 
 
 def scanned(chance: random.Random) -> Callable[[int], int]:
-    """Like `zipf`, but every third read is part of a sequential scan of all keys."""
+    """Return a function that picks the key number for the nth read, mixing two patterns.
+
+    Every third read is part of a sequential scan of all keys. The others follow a Zipf
+    distribution.
+    """
     often = zipf(chance)
     return lambda number: number // 3 % KEYS if number % 3 == 0 else often(number)
 
 
 def shifting(chance: random.Random) -> Callable[[int], int]:
-    """Like `zipf`, but the popular keys change four times."""
+    """Return a function that picks the key number for the nth read, with shifting hot keys.
+
+    The distribution is Zipf, and the popular keys change four times during the run.
+    """
     often = zipf(chance)
     return lambda number: (often(number) + number * 5 // READS * KEYS // 5) % KEYS
 

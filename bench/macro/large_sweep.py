@@ -51,7 +51,10 @@ def script_for(args: Args) -> bytes:
 
 
 class Client:
-    """A connection to a server. It keeps a spare copy of the dataset in database 2."""
+    """A connection to a server under test.
+
+    It loads the dataset into databases 0 and 2, so that modified keys in 0 can be restored from 2.
+    """
 
     def __init__(self, server: Server) -> None:
         self.pids = process.tree(server.roots[0])
@@ -124,7 +127,11 @@ def measure(clients: dict[str, Client], args: Args, form: str, rounds: int) -> d
 def sweep(
     variants: Sequence[Variant], options: Options, cases: Sequence[LargeCase]
 ) -> dict[str, Any]:
-    """Measure every case in each of FORMS. The first variant must be the reference, Redis 8."""
+    """Measure each case's CPU time as a plain command, in an EXEC and in a script.
+
+    The first variant must be the reference, Redis 8. For every other variant, the result has rows
+    of [Redis's ms, the variant's ms, ratio].
+    """
     rows: dict[str, dict[str, list[float]]] = {v.name: {} for v in variants[1:]}
     with session() as opened, ExitStack() as stack:
         clients: dict[str, Client] = {}
@@ -152,9 +159,10 @@ def sweep(
 
 
 def slowest(swept: dict[str, Any], count: int | None = PUBLISHED) -> str:
-    """Format the `count` cases with the highest ratios to Redis as Markdown.
+    """Return Markdown tables of the `count` cases that are slowest relative to Redis.
 
-    Each case appears only in its slowest form. If `count` is None, all cases appear in all forms.
+    `swept` has the measurements. Each case ran in three forms (by itself, in EXEC and in a script),
+    and only its slowest form is listed. If `count` is None, all cases appear in all forms.
     """
     facts = swept["machine"]
     parts = [

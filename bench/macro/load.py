@@ -41,7 +41,10 @@ def run(
 
 
 def run_case(server: Server, case: Case, depth: int, requests: int) -> Sample:
-    """Run a case whose data is already loaded. Raises ServerFailed as `benchmark` does."""
+    """Benchmark a case at the pipeline depth `depth`. Its data must already be loaded.
+
+    Raises ServerFailed as `benchmark` does.
+    """
     span = max(1, case.needed(requests, CLIENTS * depth) or case.span)
     words = case.command.split()
     name = f"{case.name} at P={depth}"
@@ -99,17 +102,20 @@ def benchmark(
 
 
 def calibrate(server: Server, test: str, depth: int, keys: int, seconds: float) -> int:
-    """Return the number of requests that keeps this server busy for about `seconds`."""
+    """Return the number of requests that keeps this server busy for about `seconds`.
+
+    `test` names a redis-benchmark test, `depth` is its pipeline depth, and `keys` its key count.
+    """
     probe = run(server, test, depth, 30_000 if depth == 1 else 200_000, keys)
     requests = max(10_000, int(probe.rps * seconds))
     return int(float(f"{requests:.1e}"))  # two significant digits are easier to read
 
 
 def calibrate_case(server: Server, case: Case, depth: int, seconds: float) -> int:
-    """Return the number of a case's requests that keeps this server busy for about `seconds`.
+    """Return how many requests of `case` keep this server busy for about `seconds`.
 
-    The costs of commands differ a thousandfold, so a short probe run determines the size of a
-    longer one. The two probes also warm up the server.
+    `depth` is the pipeline depth. The costs of commands differ a thousandfold, so there are two
+    trial runs: a short one determines the size of a longer one. They also warm up the server.
     """
     requests = 2 * CLIENTS * depth
     for wanted in (seconds / 8, seconds):
@@ -120,14 +126,20 @@ def calibrate_case(server: Server, case: Case, depth: int, seconds: float) -> in
 
 
 def prepare(server: Server, case: Case, depth: int, requests: int) -> None:
-    """Reload the data that a run of this case consumes."""
+    """Load the data for a run of `requests` requests at pipeline depth `depth`.
+
+    Do nothing unless the case's command consumes its data, as LPOP does.
+    """
     needed = case.needed(requests, CLIENTS * depth)
     if needed:
         pipeline(server, (part for fill in case.fills for part in wire(fill, fill.count or needed)))
 
 
 def load_case(server: Server, case: Case) -> None:
-    """Load a case's data. Do nothing if its runs consume the data, since `prepare` loads that."""
+    """Load a benchmark case's data, unless the measured command uses that data up.
+
+    Such data (a list to pop from, for example) is loaded by `prepare` before each run instead.
+    """
     if not case.drain:
         pipeline(server, (part for fill in case.fills for part in wire(fill, fill.count)))
 
@@ -162,9 +174,9 @@ def skip_replies(replies: BinaryIO, count: int) -> None:
 
 
 def fill(server: Server, keys: int, value_bytes: int, batch: int = 1000) -> None:
-    """SET `key:%012d` for 0 <= n < keys, in pipelines. Raises ServerFailed unless all reply OK.
+    """Create `keys` string keys with pipelined SETs. Raises ServerFailed unless all reply OK.
 
-    These are the names redis-benchmark draws from with `-r keys`.
+    The names count up from `key:000000000000`, to match those that `redis-benchmark -r` uses.
     """
     head = b"*3\r\n$3\r\nSET\r\n$16\r\nkey:"
     tail = b"\r\n$%d\r\n%s\r\n" % (value_bytes, b"x" * value_bytes)

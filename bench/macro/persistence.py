@@ -68,7 +68,10 @@ def begin_log(server: Server, policy: str) -> None:
 
 
 def logged(policy: str) -> Callable[..., dict[str, Any]]:
-    """Return a scenario that compares commands with the AOF on and `policy` as `appendfsync`."""
+    """Return a scenario that benchmarks commands on each server with the AOF on.
+
+    `policy` is the value of `appendfsync`.
+    """
 
     def scenario(
         variants: Sequence[Variant], options: Options, cases: Sequence[Case]

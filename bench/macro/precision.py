@@ -13,10 +13,10 @@ ROUNDS_MAX: Final = 40
 
 
 def margin(ours: Sequence[float], theirs: Sequence[float]) -> float:
-    """Return the relative margin of error of the mean ratio of `ours` to `theirs`.
+    """Return the margin of error of the ratio `ours` / `theirs`, where 0.05 means 5%.
 
-    The values are paired by round, and the margin is two standard errors. It is infinite with fewer
-    than ROUNDS_MIN rounds.
+    Each sequence has one value per round. The margin is two standard errors of the geometric mean
+    of the per-round ratios. It is infinite with fewer than ROUNDS_MIN rounds.
     """
     logs = [math.log(one / other) for one, other in zip(ours, theirs, strict=False)]
     if len(logs) < ROUNDS_MIN:

@@ -27,7 +27,10 @@ HEADLINE = "<!-- headline:begin -->\n", "\n<!-- headline:end -->"
 
 
 def pages(root: Path) -> dict[Path, str]:
-    """Return the text that each page must have to match the published result."""
+    """Return {path: text} for the files that show the benchmark results saved in RESULT.
+
+    These are README.md, the benchmark docs and the plot. Nothing is written.
+    """
     headline = summary = details = "No results are published for this version. Run `make bench`."
     texts = {}
     if (root / RESULT).exists():

@@ -22,10 +22,11 @@ MESSAGE = b"x" * 32
 def publishing(
     subscribers: int, classes: str = "", request: str = "PUBLISH news"
 ) -> Callable[[list[socket.socket]], list[Connection]]:
-    """Return a setup function that makes `subscribers` sockets subscribe, and the others publish.
+    """Return a setup function that turns sockets into subscribers and publishers.
 
-    The publishers send `request` with MESSAGE appended. `classes` is the value of
-    notify-keyspace-events. If it is not empty, the subscribers listen for key events.
+    The first `subscribers` sockets subscribe. The others send the command `request`, with MESSAGE
+    as its last argument. `classes` is the value for notify-keyspace-events. If it is not empty, the
+    subscribers listen for key events instead of the channel `news`.
     """
 
     def make(sockets: list[socket.socket]) -> list[Connection]:

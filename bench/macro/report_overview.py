@@ -22,7 +22,10 @@ RATIOS: Final = {
 
 
 class Overview:
-    """Formats the result of an overview run as tables. Servers that failed are left out."""
+    """Formats the results of the `overview` benchmark scenario as Markdown tables.
+
+    Servers that failed are left out.
+    """
 
     def __init__(self, result: dict[str, Any]) -> None:
         self.result = result
@@ -35,7 +38,10 @@ class Overview:
             self._ratios[f"Throughput, {self.labels[FIXED]}"] = ("rate", FIXED)
 
     def details(self) -> str:
-        """Return the tables of ratios, memory and startup, and scaling if that was run."""
+        """Return Markdown tables of each workload's ratio to Redis 8, and of memory and startup.
+
+        The results of the scaling benchmark follow, if it was run.
+        """
         options = self.result["options"]
         parts = [
             f"{CLIENTS} clients, {options['keys']:,} keys, geometric means of at least "
@@ -135,8 +141,9 @@ class Overview:
         return overview.values(self.result["samples"], row, workload, field)
 
     def _ratio(self, workload: str, field: str, row: str = DEFAULT) -> float:
-        """Return the ratio of `field` on the server `row` to Redis with the same AOF setting.
+        """Return a server's measurement `field` for `workload`, divided by that of Redis.
 
+        `row` names the server, which is compared with the Redis that has the same AOF setting.
         Return 0 if either value was not measured.
         """
         reference = NEWEST + AOF_SUFFIX * row.endswith(AOF_SUFFIX)

@@ -24,7 +24,10 @@ is scaled down to that time."""
 
 
 class Report:
-    """The report of a scaling sweep, which may cover only some CPU counts and workloads."""
+    """Formats the results of the benchmark that measures throughput by CPU count.
+
+    The results may cover only some CPU counts and workloads.
+    """
 
     def __init__(self, swept: dict[str, Any]) -> None:
         self._swept = swept
@@ -63,9 +66,10 @@ class Report:
         return "\n\n".join(parts)
 
     def summary(self) -> str:
-        """Return the README's table of the emulated mean and worst ratios with default settings.
+        """Return the README's table of emulated throughput relative to Redis.
 
-        Return "" if nothing was emulated.
+        Each cell has the mean and the worst ratio over the workloads, with default settings. Return
+        "" if nothing was emulated.
         """
         if not self._cpus:
             return ""
@@ -148,7 +152,10 @@ class Report:
         return f"{ratio:.2f}{'†' * cell['is_capped']} ({cell['shape']})"
 
     def _ratio(self, row: str, cpus: int, clients: int, workload: str) -> float:
-        """Return the emulated throughput ratio of server `row` to Redis, or 0 if either failed."""
+        """Return a server's emulated throughput divided by Redis's, or 0 if either run failed.
+
+        `row` names the server's configuration, such as "default" or "fixed".
+        """
         cells = _where(self._emulated, clients=clients, workload=workload)
         ours, redis = _where(cells, row=row, cpus=cpus), _where(cells, row=REFERENCE)
         if not (ours and redis):
@@ -156,16 +163,18 @@ class Report:
         return max(float(ours[0]["rate"] / max(redis[0]["rate"], 1)), RATIO_MIN)
 
     def _averaged(self) -> list[str]:
-        """Return the names of the workloads that count towards the means.
+        """Return the names of the workloads that the report's averages include.
 
-        The rate of a workload's background clients is shown in the tables, but does not count.
+        A workload's background clients are listed in the tables as a separate workload, which is
+        left out here.
         """
         return [name for name in self._workloads if not name.endswith(BACKGROUND)]
 
     def _ratios(self, row: str, cpus: int, clients: int) -> list[float]:
-        """Return the throughput ratio to Redis of each workload that counts towards the means.
+        """Return the throughput of the server setup `row` as a ratio to Redis's, per workload.
 
-        Return an empty list if any workload failed, since leaving it out would inflate the mean.
+        The rates of background clients are left out, as they are from the report's means. Return an
+        empty list if any workload failed, since leaving it out would inflate the mean.
         """
         ratios = [self._ratio(row, cpus, clients, name) for name in self._averaged()]
         return ratios if all(ratios) else []

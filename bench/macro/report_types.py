@@ -51,7 +51,7 @@ def memory(result: dict[str, Any]) -> str:
 
 
 class Cases:
-    """The throughput ratio to redis-server of each case on each server, or None if it failed."""
+    """Compares each server's throughput with redis-server's, for each benchmarked command."""
 
     def __init__(self, result: dict[str, Any]) -> None:
         self.figures = Throughput(result)
@@ -64,9 +64,9 @@ class Cases:
         return None if broken else self.figures.ratio(row, depth, case)
 
     def cell(self, row: str, depth: int, case: str) -> list[str]:
-        """Return table cells for redis-server's rate, the rate of `row`, and their ratio.
+        """Return three table cells: redis-server's rate, the server `row`'s rate, and their ratio.
 
-        The rates are in thousands of commands per second.
+        The rates are for `case` at pipeline depth `depth`, in thousands of commands per second.
         """
         ratio = self.ratio(row, depth, case)
         base = self.figures.median(BASELINE, depth, case, "rps")
@@ -76,7 +76,10 @@ class Cases:
         return [f"{base / 1e3:,.1f}", f"{own / 1e3:,.1f}", f"{ratio:.2f}"]
 
     def verdicts(self, goals: dict[int, Goal]) -> list[str]:
-        """Return one line per row and depth, naming the cases that miss the required ratio."""
+        """Return a line for each server and pipeline depth, naming the cases that are too slow.
+
+        `goals` gives, for each depth, the required and the target throughput ratio to Redis.
+        """
         lines = []
         for row in self.rows:
             for depth, goal in goals.items():
@@ -108,7 +111,11 @@ class Cases:
 
 
 def by_depth(result: dict[str, Any], goals: dict[int, Goal]) -> str:
-    """Tabulate each case at each depth, followed by the exact commands and the verdicts."""
+    """Return Markdown tables of each test case's throughput at each pipeline depth.
+
+    They are followed by the commands that each case ran, and by whether the `goals` (keyed by
+    depth) were met.
+    """
     cases = Cases(result)
     parts = []
     for row in cases.rows:

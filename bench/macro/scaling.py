@@ -40,7 +40,7 @@ NO_SYNC_DELAY = ("--repl-diskless-sync-delay", "0")
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A CPU count to measure, with the IDs of the real CPUs for the server and for the load."""
+    """A server CPU count to benchmark, with the CPU IDs for the server and the load generators."""
 
     cpus: int
     server_cpus: Sequence[int]
@@ -57,9 +57,10 @@ class Point:
 
 
 def points(cpus: Sequence[int], wanted: Sequence[int] = ()) -> list[Point]:
-    """Return a Point for each CPU count from 2 up to half of the available `cpus`.
+    """Return the server CPU counts to benchmark, as Points that split `cpus` with the load.
 
-    The candidates are the counts in `wanted`, or by default CPU_COUNTS and exactly half.
+    The counts are those in `wanted`, or by default CPU_COUNTS and half the number of `cpus`. Counts
+    below 2 or above that half are skipped.
     """
     half = len(cpus) // 2
     counts = sorted(wanted or {*CPU_COUNTS, half})
@@ -87,7 +88,11 @@ def sweep(
     cpu_counts: Sequence[int] = (),
     client_counts: Sequence[int] = (),
 ) -> dict[str, Any]:
-    """Measure the CPU counts that fit this machine, emulate all counts, and check the emulation."""
+    """Measure throughput by CPU count, on real CPUs and on emulated ones, and return the results.
+
+    Real CPUs are used only for the counts that this machine has enough CPUs for. The emulation
+    covers all counts, and is checked against a run on real CPUs.
+    """
     cpus = usable_cpus()
     releases = [release for release in THREADED if oracles.find(release)]
     reference = "redis8" if "redis8" in releases else "redis72"
@@ -161,9 +166,10 @@ class Run:
         self._generator = servers.compiled("scripted_load.c", folder)
 
     def start(self, threaded: Sequence[str]) -> None:
-        """Start every server except the default shardis, which `measure` starts for each workload.
+        """Start the Redis and Valkey servers, and shardis with a fixed number of shards.
 
-        The Redis and Valkey releases in `threaded` run with I/O threads.
+        The releases in `threaded` run with I/O threads. shardis with default settings is not
+        started here, because `measure` starts it anew for each workload.
         """
         cpus, prefix = self._point.cpus, self._point.pinning
         self._releases |= {release: release for release in threaded}

@@ -107,7 +107,10 @@ class Server:
         return [child.pid for child in self.children]
 
     def used_memory(self) -> int:
-        """Sum used_memory over the INFO ports. Raises ServerFailed if the field is missing."""
+        """Return the sum of INFO's used_memory over all of `info_ports`.
+
+        Raises ServerFailed if the field is missing.
+        """
         total = 0
         for port in self.info_ports:
             answer = exchange(port, b"*2\r\n$4\r\nINFO\r\n$6\r\nmemory\r\n").decode(
@@ -146,7 +149,7 @@ class Server:
 
 @dataclass(frozen=True, slots=True)
 class Variant:
-    """A server configuration to compare (a row): its name, description and start function."""
+    """A server configuration to benchmark, shown as one row in the report's tables."""
 
     name: str
     about: str
@@ -262,9 +265,10 @@ def start_shardis(
 
 
 def start_fixed(cpus: int = 0, *options: str, prefix: tuple[str, ...] = ()) -> Server:
-    """Start shardis with the most shards that `shards auto` could choose, and at least two.
+    """Start shardis with a fixed shard count: the maximum of `shards auto`, but at least two.
 
-    The count is for a machine with `cpus` CPUs, or for this machine if `cpus` is 0.
+    That maximum is computed for `cpus` CPUs, or for this machine if `cpus` is 0. `prefix` is put in
+    front of the server's command line, to run it under another program.
     """
     return start_shardis(0, max(default_shards(cpus=cpus), 2), *options, prefix=prefix)
 
@@ -282,7 +286,10 @@ def shardis(workers: int, shards: int, deviation: str = "", *options: str) -> Va
 
 
 def of_tree(tree: Path) -> tuple[Variant, ...]:
-    """Return variants that run the built checkout `tree`, to compare two versions of the code."""
+    """Return server configurations that run shardis from another built checkout, `tree`.
+
+    They are for comparing two versions of the code.
+    """
 
     def row(size: int) -> Variant:
         return Variant(
@@ -295,7 +302,10 @@ def of_tree(tree: Path) -> tuple[Variant, ...]:
 
 
 def start_shard_port() -> Server:
-    """Start one shard in cluster mode, to be measured at its own port, which bypasses workers."""
+    """Start shardis in cluster mode with one shard, and select that shard's port to measure.
+
+    Clients of that port talk to the shard directly, bypassing the I/O workers.
+    """
     # Keep these ports and their cluster bus ports (+10000) below the kernel's ephemeral range.
     for first in random.sample(range(10_000, 22_000), 1000):
         with _stopped_on_failure(_server([first])) as server, contextlib.suppress(OSError):

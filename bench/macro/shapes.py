@@ -24,7 +24,10 @@ ONE = "shardis-1+1"  # the baseline: one worker and one shard
 
 
 def shapes(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
-    """Measure SET and GET on every server with each client count, in interleaved rounds."""
+    """Measure SET and GET on every server, with each number of connections in CLIENTS.
+
+    The servers take turns in each round. Return the samples, the failures and the requests per run.
+    """
     order = random.Random(options.seed)
     (depth,) = options.depths
     samples: list[dict[str, Any]] = []
@@ -66,10 +69,10 @@ def render(result: dict[str, Any]) -> str:
         return statistics.median(values) if values else None
 
     def ratio(row: str, base: str, clients: int) -> float | None:
-        """Return the CPU time of the server `row` as a ratio to that of `base`.
+        """Return the CPU time of the server named `row`, divided by that of `base`.
 
-        It is the geometric mean of each command's median per-round ratio, or None if a command has
-        no samples.
+        Take each command's median ratio over the rounds, then the geometric mean over the commands.
+        Return None if a command has no samples with this many `clients`.
         """
         ratios = []
         for test in TESTS:

@@ -1,4 +1,4 @@
-"""The time to save a large keyspace, and to restart from that snapshot."""
+"""Measures how long it takes to save a large keyspace, and to restart from that snapshot."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ FIELDS: Final = {
 
 
 def snapshots(variants: Sequence[Variant], options: scenarios.Options) -> dict[str, Any]:
-    """Fill all servers with keys, then save and restart each of them in every round."""
+    """Start each server variant, fill it with keys, and time its save and restart repeatedly.
+
+    Return the samples under "snapshots", and the servers that failed under "failed".
+    """
     rows: dict[str, list[dict[str, float]]] = {variant.name: [] for variant in variants}
     part = {"machine": machine.describe(), "keys": options.keys, "rows": rows}
     with scenarios.session() as session:

@@ -53,7 +53,10 @@ class Driver:
         return sum(map(process.own_cpu_seconds, self.pids))
 
     def run(self, case: Case, pipelines: Sequence[bytes], depth: int) -> float:
-        """Send the pipelines and return the CPU µs per call. Raises ServerFailed on any error."""
+        """Send `pipelines` of `depth` requests each, and return the server's CPU µs per request.
+
+        If `case` uses up its data, that data is loaded first. Raises ServerFailed on any error.
+        """
         requests = len(pipelines) * depth
         if case.drain:
             needed = case.needed(requests, 0)
@@ -122,7 +125,10 @@ def measure(
 
 
 def sweep(variants: Sequence[Variant], options: Options, cases: Sequence[Case]) -> dict[str, Any]:
-    """Measure the cases one at a time. A case that gets an error reply is recorded as failed."""
+    """Measure each case on each server in `variants`, and return the comparison with Redis.
+
+    The cases run one at a time. A case that gets an error reply is recorded as failed.
+    """
     rng = random.Random(options.seed)
     rows: dict[str, dict[str, list[float]]] = {v.name: {} for v in variants if v.name != REFERENCE}
     failed: dict[str, str] = {}

@@ -10,7 +10,7 @@ PROXY = "twemproxy"
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """A required value (`must`), and a more ambitious `target`."""
+    """A goal for a benchmark result: the required minimum (`must`), and a higher `target`."""
 
     must: float
     target: float

@@ -27,7 +27,10 @@ def geometric_mean(ratios: Sequence[float | None]) -> float | None:
 
 
 class Throughput:
-    """Medians and ratios of one throughput result. Every figure is a median over rounds."""
+    """Summarizes a throughput benchmark's result, with ratios to redis-server.
+
+    Every figure is the median over the benchmark's rounds.
+    """
 
     def __init__(self, result: dict[str, Any]) -> None:
         samples = result["samples"]
@@ -46,7 +49,10 @@ class Throughput:
         return statistics.median(values) if values else None
 
     def ratios(self, row: str, depth: int, test: str, field: str = "rps") -> list[float]:
-        """Return the per-round ratios of `field` on the server `row` to redis-server's."""
+        """Return the server `row`'s result divided by redis-server's, for each round.
+
+        The result is the metric `field` of the benchmark `test`, at the pipeline depth `depth`.
+        """
         pairs = (
             (
                 self.by_key.get((row, depth, test, number)),
@@ -61,13 +67,17 @@ class Throughput:
         return statistics.median(ratios) if ratios else None
 
     def mean_ratio(self, row: str, depth: int, field: str = "rps") -> float | None:
-        """Return the geometric mean of the SET, GET and INCR ratios, or None if one is missing."""
+        """Return the ratio of `field` on the server `row` to redis-server's, at pipeline `depth`.
+
+        It is the geometric mean over SET, GET and INCR, or None if one of them has no result.
+        """
         return geometric_mean([self.ratio(row, depth, test, field) for test in TESTS])
 
     def verdicts(self) -> list[str]:
-        """Return a line for each goal, with the level reached: "target", "must" or "missed".
+        """Return a Markdown line for each performance goal, with its verdict.
 
-        A server that failed misses all of its throughput goals.
+        The verdict is "target" if the target was reached, "must" if only the required minimum was,
+        and otherwise "missed". A server that failed misses all of its throughput goals.
         """
         lines = []
         for row, goals in THROUGHPUT.items():

@@ -64,9 +64,10 @@ class Rate:
 def drawn(
     request: Callable[[random.Random], bytes], lines: int, times: int
 ) -> Callable[[list[socket.socket]], list[Connection]]:
-    """Return a setup function that gives each client its own fixed pipeline of `times` requests.
+    """Return a function that turns sockets into clients, each with its own random pipeline.
 
-    `request` builds one request on random keys, and `lines` is the number of lines in its reply.
+    A pipeline has `times` requests. It is generated once, and the client then repeats it. `request`
+    builds one request on random keys, and `lines` is the number of RESP lines in its reply.
     """
 
     def make(sockets: list[socket.socket]) -> list[Connection]:
@@ -91,7 +92,7 @@ def in_one_shard(draw: random.Random) -> bytes:
 
 
 def in_two_shards(draw: random.Random) -> bytes:
-    """Return a transaction that increments two counters in each half of the slots."""
+    """Return a transaction that increments four counters, two in each half of the slot range."""
     return increments([draw.choice(HALVES[number % 2]) for number in range(4)])
 
 
@@ -195,7 +196,10 @@ def quiet_load(connections: list[Connection]) -> Iterator[Load]:
 
 
 def measure_blocked(server: Server, options: Options) -> dict[str, float]:
-    """Measure a blocked client's extra memory, wake-up latency, and leaks from timeouts."""
+    """Measure the costs of clients that are blocked in BLPOP.
+
+    These are the extra memory per client, the wake-up latency, and any memory that timeouts leak.
+    """
     draw = random.Random(options.seed)
     exchange(server.port, words(f"CONFIG SET maxclients {BLOCKED_CLIENTS + 100}"))
     with connected(server, BLOCKED_CLIENTS + 1) as sockets:
@@ -230,7 +234,10 @@ def measure_blocked(server: Server, options: Options) -> dict[str, float]:
 def measure_wakes(
     load: Load, clients: list[Connection], pusher: socket.socket, draw: random.Random
 ) -> list[float]:
-    """Return the seconds from each push until the longest-waiting client pops the element."""
+    """Push to lists that `clients` are blocked on, and return each wake-up latency in seconds.
+
+    Raises ServerFailed unless each push wakes the client that has waited longest.
+    """
     waiting: dict[int, list[Connection]] = {key: [] for key in range(BLOCKED_KEYS)}
     for number, client in enumerate(clients):
         waiting[number % BLOCKED_KEYS].append(client)

@@ -112,7 +112,10 @@ SEVERAL_KEYS: tuple[Case, ...] = (
 
 
 def script(text: str) -> str:
-    """Replace a script's spaces with Lua comments, so that splitting a command keeps it whole."""
+    """Replace each space in a Lua script with an empty comment, which Lua treats the same.
+
+    The script then stays one argument when a command is split at spaces.
+    """
     return text.replace(" ", "--[[]]")
 
 

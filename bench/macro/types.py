@@ -87,7 +87,10 @@ class Comparison:
                 self._broke(name, case, failure)
 
     def calibrate(self, case: Case, depth: int) -> None:
-        """Choose a case's request count by timing it on redis-server, then warm up the others."""
+        """Choose a case's request count at pipeline depth `depth`, by timing redis-server.
+
+        Then warm up the other servers with a short run.
+        """
         baseline = self.opened.servers.get(BASELINE)
         if baseline is None:
             raise ServerFailed(f"{BASELINE} is gone: {self.opened.failed}")
@@ -147,10 +150,11 @@ def rounds_of_all(
     cases: Sequence[Case],
     prepare: Callable[[Server], object] | None = None,
 ) -> dict[str, Any]:
-    """Measure every case at every depth in every round, for precise results on a few cases.
+    """Measure every case at every pipeline depth, in every round.
 
-    The data of all cases stays loaded, so cases with different fills must use different keys.
-    `prepare` is called for each server once the data is loaded.
+    This gives precise results for a small number of cases. The data of all cases stays loaded, so
+    cases that load different data must use different keys. `prepare` is called for each server once
+    the data is loaded.
     """
     with session() as opened:
         comparison = Comparison(opened, options)

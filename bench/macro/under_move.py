@@ -60,7 +60,10 @@ def shardctl(server: Server, *words: str) -> Any:
 
 
 def measure(server: Server, name: str, options: Options) -> dict[str, float]:
-    """Load the dataset DATA[name], and measure the writes before and during the two migrations."""
+    """Load the dataset DATA[name], and measure client writes before and during slot migration.
+
+    Slots 0-8191 are moved to shard 1, and then back to shard 0.
+    """
     data = DATA[name]
     count = int(data.items * options.memory_keys)
     shardctl(server, "move", "0-8191", "--to", "0")  # so that both timed moves take every slot

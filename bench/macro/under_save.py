@@ -33,10 +33,10 @@ VALUE: Final = "".join(f"{n * n % 65521:04x}" for n in range(1, 251))
 
 @dataclass(frozen=True, slots=True)
 class Data:
-    """A dataset, and the write `command` to run against it.
+    """A benchmark dataset, and the write `command` to run against it.
 
-    Its size is `items` times --memory-keys. `fill` and `item` are the `command` and `item` of the
-    Fill that loads it.
+    It has `items` times --memory-keys keys or elements. `fill` is the command that loads them. For
+    a collection, `item` has the arguments that are repeated for each element; see `Fill`.
     """
 
     items: float
@@ -144,7 +144,11 @@ def save(server: Server) -> None:
 
 
 def measure(server: Server, name: str, options: Options) -> dict[str, float]:
-    """Load the dataset DATA[name] into an empty server, and measure the effect of a BGSAVE."""
+    """Load the dataset DATA[name] into an empty server, and run BGSAVE while clients write.
+
+    Return the save's duration and extra memory, and the clients' throughput and latency before and
+    during the save.
+    """
     data = DATA[name]
     count = int(data.items * options.memory_keys)
     empty = server.used_memory()
@@ -201,7 +205,11 @@ def for_each(
 
 
 def rendered(fields: Mapping[str, str]) -> Callable[[dict[str, Any]], str]:
-    """Return a renderer for a table with a row for each kind of data and server."""
+    """Return a function that formats a benchmark result as a Markdown table.
+
+    The table has a row for each combination of data kind and server. `fields` maps the names of the
+    measurements to show to their column titles.
+    """
 
     def render(result: dict[str, Any]) -> str:
         rows = [

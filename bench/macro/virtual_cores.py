@@ -68,7 +68,10 @@ class Tools:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The operations and server CPU seconds of one run, each per second of virtual time."""
+    """The operations per second and the number of busy server CPUs in one emulated run.
+
+    Time is measured on the emulation's clock, as if each process had a CPU of its own.
+    """
 
     rate: float
     background_rate: float
@@ -96,10 +99,11 @@ def emulated(
 
 
 class Machine:
-    """Runs workloads on a server on virtual cores. Any method may raise ServerFailed or OSError.
+    """Runs workloads against a server on virtual cores.
 
-    `shards auto` is on only during `adapt`. Otherwise it would react to loading the data, and the
-    shortened tick interval would exaggerate the cost of its sampling.
+    Any method may raise ServerFailed or OSError. Automatic resharding (`shards auto`) is on only
+    during `adapt`, since it would otherwise react to loading the data. It also runs far more often
+    here than normally, which would exaggerate the cost of its sampling.
     """
 
     def __init__(self, server: Server, generator: Path, prefix: Prefix, keys: int) -> None:
@@ -112,16 +116,16 @@ class Machine:
             self._hold_shape()
 
     def prepare(self, workload: Workload) -> None:
-        """Load the workload's data, and warm up in real time."""
+        """Replace the server's data with the workload's, and warm up without virtual cores."""
         overview.empty(self.server)
         overview.fill(self.server, workload, self._keys)
         self._warm_up(workload)
 
     def _warm_up(self, workload: Workload) -> None:
-        """Run the workload briefly in real time.
+        """Run the workload briefly on the real clock, without virtual cores.
 
-        This also gives `shards auto` the one cron period that it needs to notice that the server is
-        not idle.
+        This also lets a server with `shards auto` notice that it is not idle, which takes one cron
+        period.
         """
         script, depth = _script(workload), workload.depth
         overview.drive_script(
@@ -129,7 +133,10 @@ class Machine:
         )
 
     def adapt(self, workload: Workload, clients: int) -> None:
-        """Run the emulated load with `shards auto` on, until the shard count stops changing."""
+        """Run `workload` until `shards auto` has settled on a shard count.
+
+        Do nothing if the server has a fixed shard count.
+        """
         if not self._is_adaptive:
             return
         for _ in range(CHANGES_MAX):
@@ -176,10 +183,11 @@ class Machine:
         *,
         until: Callable[[], bool] | None = None,
     ) -> Outcome | None:
-        """Run the load generator on virtual cores for at least `seconds` and `pipelines`.
+        """Run the load generator on virtual (emulated) cores, and return the measurements.
 
-        Return None if the run ended early, because `until` returned true or a server process
-        started or stopped.
+        Each of `clients` connections sends the commands in `script`, at pipeline depth `depth`. The
+        run lasts for at least `seconds` seconds and at least `pipelines` pipelines. Return None if
+        it ended early, because `until` returned true or a server process started or stopped.
         """
         roles = overview.roles(self.server)
         pids = [*self.server.roots, *(pid for pid, role in roles.items() if role != "other")]

@@ -33,7 +33,10 @@ def request(words: list[bytes]) -> bytes:
 
 
 def additions(kind: str, count: int) -> Iterator[bytes]:
-    """Yield commands that add the same elements as the C loops do."""
+    """Yield commands that fill a set, hash or sorted set (`kind`) with `count` elements.
+
+    The elements are the same as in collection_loops.pyx, so that Redis holds the same data.
+    """
     for first in range(0, count, BATCH):
         members = [b"member:%07d" % n for n in range(first, min(first + BATCH, count))]
         if kind == "set":
@@ -47,7 +50,11 @@ def additions(kind: str, count: int) -> Iterator[bytes]:
 
 
 def redis_bytes(binary: str, kind: str, count: int) -> tuple[float, float]:
-    """Return redis-server's bytes per element, by used_memory and by RSS."""
+    """Return redis-server's bytes per element, measured by (used_memory, RSS).
+
+    This starts `binary`, and fills one key of type `kind` (set, hash or zset) with `count`
+    elements.
+    """
     port = free_port()
     folder = tempfile.mkdtemp()
     server = Server(port, [port], Path(folder))
@@ -73,7 +80,10 @@ def figures(name: str, unit_ns: dict[str, Callable[[], tuple[float, float]]]) ->
 
 
 def longest(name: str, make: Callable[[], Any]) -> None:
-    """Report the slowest single insert and removal, each as the best of several runs."""
+    """Print the time of the slowest insert and removal while a collection is filled and emptied.
+
+    `make` creates the collection's timing loops. Each time is the lowest of several runs.
+    """
     growing, shrinking = [], []
     for _ in range(ROUNDS):
         loops = make()

@@ -70,7 +70,10 @@ def report(name: str, value: float, unit: str) -> None:
 
 
 def measure(loops: ModuleType, count: int) -> None:
-    """Report all measurements for a keyspace of `count` keys."""
+    """Print the time per operation and the memory per key, for a keyspace of `count` keys.
+
+    `loops` is the compiled keyspace_loops.pyx, which has the timing loops.
+    """
     print(f"{count} keys of 16 bytes, values of 10 bytes")
     keyspace = Keyspace()
     ordered = loops.Keys(keyspace, count)

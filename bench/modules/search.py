@@ -167,7 +167,7 @@ class Server:
         return np.array([time.clock_gettime(~pid << 3 | 2) for pid in self.pids])
 
     def memory(self) -> Any:
-        """Return an array of the server's PSS without file-backed pages, and its used_memory."""
+        """Return [PSS, used_memory] of the server in bytes. The PSS excludes file-backed pages."""
         time.sleep(1.2)
         resident = 0
         for pid in self.pids:
@@ -209,7 +209,7 @@ class Server:
                 self.link.read_response()
 
     def query(self, kind: str, index: str, text: str, *options: Any) -> Any:
-        """Run a query, and return the number of matches if it is an FT.SEARCH."""
+        """Run the command FT.<kind>. Return the number of matches for SEARCH, or else None."""
         reply = self("FT." + kind, index, text, *options, *PATIENT)
         if "WITHCURSOR" in options and reply[1]:
             self("FT.CURSOR", "DEL", index, reply[1])
@@ -217,9 +217,10 @@ class Server:
 
     @contextlib.contextmanager
     def watched(self, pause: float) -> Iterator[list[float]]:
-        """Send a GET every `pause` seconds during the block, and yield the list of their stalls.
+        """Measure how long the server stalls, with a GET every `pause` seconds during the block.
 
-        A stall is the most CPU time, in ms, that one server process used while a GET waited.
+        Yield a list that grows by one stall per GET. A stall is the most CPU time, in ms, that any
+        one server process used while the GET waited.
         """
         stalls, done, link = [0.0], threading.Event(), self.connect()
         link.connect()
@@ -273,7 +274,10 @@ def cell(value: float | None, unit: str, **more: Any) -> Record:
 def repeated(
     run: Callable[[Any], object], variants: list[Any], clock: Callable[[], float]
 ) -> float:
-    """Call `run` repeatedly on all `variants`, and return the mean ms per call on `clock`."""
+    """Call `run(variant)` repeatedly for each variant, and return the mean time per call in ms.
+
+    `clock` returns the time in seconds.
+    """
     start, runs = clock(), 0
     while clock() - start < 0.3 and runs < 1000:
         for variant in variants:
@@ -327,9 +331,10 @@ def query_rows(server: Server, corpus: Corpus) -> Rows:
 
 
 def restart_rows(server: Server, corpus: Corpus) -> Rows:
-    """Yield the CPU time that a restarted server uses until a query finds all documents.
+    """Yield report rows for the CPU time from a restart until a query finds all documents.
 
-    The busiest process's time approximates the wait on a machine with one core per process.
+    One row has the total, and the other has the busiest process's time. The latter approximates the
+    elapsed time on a machine with one core per process.
     """
     failures = 0
     while True:

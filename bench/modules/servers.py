@@ -12,10 +12,11 @@ from bench.macro.servers import Server, start_redis, start_shardis
 def with_reference(
     name: str, release: str, module: str | None, shards: int = 0
 ) -> Iterator[dict[str, Server]]:
-    """Start shardis and optionally a reference server, and yield the servers by name.
+    """Start shardis and optionally a server to compare with, and yield {name: server}.
 
-    `shards` is shardis's shard count, or 0 for the default. If `module` is a path, the Redis or
-    Valkey `release` also starts with that module loaded, and is yielded as `name`.
+    `shards` is shardis's shard count, or 0 for the default. The second server starts only if
+    `module`, the path of a module to load, is given. It runs the Redis or Valkey version `release`,
+    and its key in the dict is `name`.
     """
     with ExitStack() as stack:
         servers = {"shardis": start_shardis(0, shards)}

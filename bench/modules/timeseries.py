@@ -36,7 +36,7 @@ QUERIES: Final = {  # name -> the command, and how many times to send it
 
 
 def samples(prefix: str, length: int) -> Iterator[str]:
-    """Yield "key timestamp value" for each series, once per second for `length` seconds."""
+    """Yield "key timestamp value" for `length` samples per series, one second apart."""
     draw = Random(0)
     for second in range(length):
         for number in range(SERIES):

@@ -65,7 +65,7 @@ def cpu_us(server: Server, commands: Sequence[Command]) -> float:
 
 
 def recall(server: Server, searches: Sequence[Command]) -> float:
-    """Return the fraction of the exact top 10 results that the VSIM commands in `searches` find.
+    """Return the recall of the VSIM `searches`: the fraction of the true top 10 that they find.
 
     Results are compared by score, so that ties do not count as misses.
     """
@@ -103,9 +103,9 @@ def measure(server: Server, vectors: list[bytes], quantization: bytes) -> dict[s
 
 
 def longest_wait(server: Server, work: Callable[[], object]) -> tuple[float, float]:
-    """Send GETs to both shards while `work` runs, and return two maximums in ms.
+    """Measure how long `work` stalls a two-shard server, by sending GETs to each shard.
 
-    They are the latency of a GET, and the CPU time that one shard used during a GET.
+    Return, in ms, the highest GET latency and the most CPU time that a shard used during one GET.
     """
     with connect(server) as client, ThreadPoolExecutor(1) as pool:
         info = client.info("everything")
