@@ -1,7 +1,8 @@
 """Plans the slot moves that give each shard its share of the load.
 
-A slot's load is 1 to balance slot counts, its number of keys to balance keys, or a mix of the two.
-Used by `shardctl rebalance`, and by the router when it rebalances or changes the shard count.
+The caller chooses each slot's load: 1 for every slot evens out the slot counts, and the slot's
+number of keys evens out the key counts. A mix of the two also works. Used by `shardctl rebalance`,
+and by the router when it rebalances or changes the shard count.
 """
 
 from __future__ import annotations

@@ -61,10 +61,10 @@ class Identity:
 
 
 def resized(identities: Sequence[Identity], size: int, going: int | None = None) -> list[Identity]:
-    """Return the identities, truncated or extended with new ones to a length of `size`.
+    """Return the node identities for `size` shards, by dropping the last ones or adding new ones.
 
-    If exactly one is removed and `going` is not None, the identity at index `going` is the one
-    removed, and the last identity takes its place. New identities get the lowest free port offsets.
+    If the list shrinks by exactly one, `going` may give the index of the identity to drop instead.
+    The last identity then takes its place. New identities get the lowest free port offsets.
     """
     found = list(identities[:size])
     if going is not None and size == len(identities) - 1 > going:
@@ -112,9 +112,10 @@ def parse(text: str) -> list[Identity]:
 
 
 def parse_open(text: str, identities: Sequence[Identity]) -> list[State]:
-    """Return the migrating and importing slots in a nodes file as (node, slot, peer, migrating).
+    """Return the slots that the text of a nodes file marks as migrating or importing.
 
-    `node` and `peer` are indexes into `identities`; `migrating` is 1, or 0 for an import.
+    Each is a tuple (node, slot, peer, migrating). `migrating` is 1 if `node` sends the slot to
+    `peer`, and 0 if it imports the slot from `peer`. Both nodes are indexes into `identities`.
     """
     numbers = {identity.id: number for number, identity in enumerate(identities)}
     return [
@@ -127,7 +128,10 @@ def parse_open(text: str, identities: Sequence[Identity]) -> list[State]:
 
 
 def parse_dropped(text: str, identities: Sequence[Identity]) -> dict[int, int]:
-    """Return {slot: node index} for the slots that a nodes file lists as dropped by DELSLOTS."""
+    """Return the slots that the nodes file `text` lists as dropped by CLUSTER DELSLOTS.
+
+    Each slot maps to the index in `identities` of the node that dropped it.
+    """
     numbers = {identity.id: number for number, identity in enumerate(identities)}
     return {
         slot: numbers[line[:40]]
@@ -148,7 +152,7 @@ def parse_going(text: str, identities: Sequence[Identity]) -> int | None:
 
 
 def require_closed(path: str) -> None:
-    """Raise NodesFileError if the nodes file at `path` lists a migrating or importing slot.
+    """Raise NodesFileError if the nodes file at `path` shows an unfinished slot migration.
 
     A missing or invalid file is not an error here.
     """
@@ -171,11 +175,11 @@ def render(
     dropped: Mapping[int, int],
     going: int | None = None,
 ) -> str:
-    """Return the text of the nodes file.
+    """Return the text of the nodes file, in the format of Redis's nodes.conf.
 
-    `ports` has each node's (port, bus port), and `slots` each range's (first, last, node).
+    `ports` has each node's (port, bus port). `slots` has each slot range's (first, last, node).
     `open_slots` lists the migrating and importing slots. `dropped` maps each slot removed by
-    DELSLOTS to its node. `going` is the index of the node marked for removal, or None.
+    DELSLOTS to the node that had it. `going` is the index of the node marked for removal, or None.
     """
     owners = owners_of(slots)
     for slot, node in dropped.items():
@@ -204,7 +208,10 @@ def render(
 
 
 class NodesFile:
-    """The nodes file of a running server: read and written at the start, locked until `close`."""
+    """A running server's nodes.conf, which stays locked from `open` until `close`.
+
+    It is loaded and rewritten at startup, and saved again when the nodes or slots change.
+    """
 
     def __init__(self, path: str) -> None:
         self.path = Path(path)
@@ -222,11 +229,12 @@ class NodesFile:
         *,
         logged: bool = False,
     ) -> list[Identity]:
-        """Lock, load and rewrite the file, and return each node's identity. Raises NodesFileError.
+        """Lock and load the file, update it, and return the identity of each node.
 
-        `ports` has each node's (port, bus port), and so determines the number of nodes. `logged`
-        means that append-only files may exist. The shard count then cannot change while a slot
-        migration is unfinished.
+        There is one node per shard. The update uses `ports` and `slots`: `ports` has each node's
+        (port, bus port), and `slots` each slot range's (first, last, node). `logged` means that an
+        AOF may exist. In that case, the shard count cannot change while a slot migration is
+        unfinished. Raises NodesFileError.
         """
         try:
             text = self._file.open()
@@ -253,9 +261,10 @@ class NodesFile:
         return self.identities
 
     def resize(self, ports: Sequence[tuple[int, int]], slots: Slots) -> None:
-        """Add or remove nodes at the end to match `ports`, and save the file. Raises OSError.
+        """Change the number of nodes to `len(ports)`, and save the file. Raises OSError.
 
-        If `let_go` has marked a node for removal, the last node takes its place.
+        `ports` has each node's (port, bus port). Nodes are added or removed at the end, but if
+        `let_go` has marked a node for removal, the last node takes its place.
         """
         self.identities = resized(self.identities, len(ports), self.going)
         self.going = None
@@ -265,13 +274,18 @@ class NodesFile:
     def let_go(self, place: int | None, slots: Slots) -> None:
         """Mark the node at index `place` for removal, and save the file. Raises OSError.
 
-        If `place` is None, clear the mark.
+        That node is removed if the server restarts with one shard fewer. If `place` is None, no
+        node is marked. `slots` has the slot owners to write to the file.
         """
         self.going = place
         self.save(slots, self.open_slots, self.dropped)
 
     def save(self, slots: Slots, open_slots: Sequence[State], dropped: dict[int, int]) -> None:
-        """Persist the slot owners, unfinished migrations and DELSLOTS slots. Raises OSError."""
+        """Write the slot owners and unfinished migrations to the nodes file. Raises OSError.
+
+        `dropped` is saved too. It maps each slot removed by CLUSTER DELSLOTS to the node that had
+        it.
+        """
         identities, ports = self.identities, self.ports
         self._file.replace(render(identities, ports, slots, open_slots, dropped, self.going))
         self.open_slots, self.dropped = open_slots, dropped

@@ -1,4 +1,7 @@
-"""Runs the `shards auto` policy every tick, and advises a resize only if the need persists."""
+"""Recommends a shard count for `shards auto`, based on the load.
+
+The load is evaluated once a second (a *tick*). A resize is advised only if the need persists.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +81,8 @@ class Advisor:
     def note_change(self, before: int, after: int) -> None:
         """Restart sampling after an actual or attempted resize from `before` to `after` shards.
 
-        A merge is remembered, because repeated merges delay later splits.
+        A decrease is also recorded: after several recent ones, the advisor waits longer before it
+        advises adding shards again.
         """
         self._direction = self._sampled_ticks = self._rests_until = 0
         self._window = []
@@ -86,10 +90,10 @@ class Advisor:
             self._merges.append(self._tick)
 
     def _close_window(self) -> Sequence[Request]:
-        """End the sampling window, and return the requests to base the decision on.
+        """End the sampling window, and return the sampled requests for choosing a shard count.
 
-        A window with few requests is added to the earlier ones, so that a quiet night does not
-        erase the day's traffic.
+        If the window has few requests, those of earlier windows are included too, so that a quiet
+        night does not erase the day's traffic.
         """
         window, self._window, self._sampled_ticks = self._window, [], 1
         if sum(request.weight for request in window) < REQUESTS_MIN:
@@ -98,10 +102,11 @@ class Advisor:
         return self._evidence
 
     def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
-        """Return `advice` if it has persisted long enough, or else advice to keep `shards`.
+        """Delay a resize: return `advice` once it has persisted, and until then advise no change.
 
-        Advice persists as long as it points in the same direction, to more shards or to fewer.
-        `shards` is the current count, and `ticks` the number of ticks that `advice` is based on.
+        Advice persists while it keeps asking for more shards, or keeps asking for fewer. That must
+        last STEADY_TICKS, or longer for a split after repeated merges. `shards` is the current
+        count, and `ticks` is how many seconds of load `advice` is based on.
         """
         direction = (advice.shards > shards) - (advice.shards < shards)
         if direction != self._direction:

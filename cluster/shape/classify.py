@@ -11,9 +11,10 @@ from protocol.strategies import FanOut, PerKey
 
 
 def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:
-    """Return how a request would run across shards.
+    """Classify a request by how much its shards would have to coordinate to run it.
 
-    `commands` has the request's commands, including those that its scripts call.
+    `commands` has the request's commands, including those that its scripts call. `is_exec` means
+    that the request is a MULTI/EXEC block.
     """
     if any(map(_is_dependent, commands)):
         return Kind.DEPENDENT

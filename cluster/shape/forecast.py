@@ -27,9 +27,10 @@ _PRICES: Final = {Kind.SPLIT: 0.0, Kind.EXEC: EXEC_US, Kind.DEPENDENT: DEPENDENT
 
 
 class Forecast:
-    """Predicts the cost of sampled traffic on any number of shards. O(keys) to build.
+    """Predicts how a sample of requests would perform on any number of shards. O(keys) to build.
 
-    `groups` has the key group rules (implied hash tags by key prefix) that map keys to slots.
+    Keys are mapped to slots according to `groups`, the rules that give keys an implied hash tag
+    based on their prefix.
     """
 
     def __init__(self, sample: Sample, groups: KeyGroups) -> None:
@@ -53,9 +54,9 @@ class Forecast:
         """The share of the data that is in the largest slot."""
 
     def _add(self, request: Request, slots: int) -> float:
-        """Add a request that uses `slots` slots to the totals.
+        """Add a sampled request to the totals. `slots` is the number of slots that it uses.
 
-        Return the microseconds for which it occupies each of those slots.
+        Return the microseconds of work to charge to each of those slots.
         """
         work_us = request.microseconds * request.weight
         self.requests += request.weight
@@ -68,7 +69,10 @@ class Forecast:
         return work_us / slots if request.kind is Kind.SPLIT else work_us + extra_us
 
     def share(self, kind: Kind, shards: int) -> float:
-        """Return the fraction of all requests that are of `kind` and would span shards."""
+        """Predict the fraction of all requests that are both of `kind` and cross-shard.
+
+        `shards` is the shard count to assume.
+        """
         spanning = (
             count * _chance_to_span(slots, shards)
             for (other, slots), count in self._spanning.items()
@@ -93,7 +97,7 @@ class Forecast:
 
     @property
     def hottest_share(self) -> float:
-        """The share of the work that depends on the busiest slot."""
+        """The fraction of the sampled work, from 0 to 1, that falls on the busiest slot."""
         return min(self._hottest_us / self.work_us, 1.0) if self.work_us else 0.0
 
 

@@ -1,12 +1,14 @@
 """Learns key groups by finding the keys that sampled requests use together.
 
-Key groups are rules that give keys an implied hash tag by prefix, so that they share a slot.
+Key groups are rules that give keys an implied hash tag by prefix, so that they share a slot. There
+are two kinds of candidate rule:
 
-There are two kinds of candidate rule. If the keys of a request start alike, as `user:7:cart` and
-`user:7:name` do, a rule can hash them up to a separator. Otherwise their stems (leading words),
-such as `pending` and `working:`, can share a tag. Candidates are added greedily, best first.
+- If a request's keys have a common prefix, as `user:7:cart` and `user:7:name` do, a rule can hash
+  only the part up to a separator (`user:7:`).
+- Otherwise, rules can give one tag to different prefixes (stems), such as `pending` and `working:`.
 
-A rule also applies to future keys, so it is made as narrow as the sample allows.
+Candidates are added greedily, best first. A rule also applies to future keys, so it is made as
+narrow as the sample allows.
 """
 
 from __future__ import annotations
@@ -51,7 +53,11 @@ Candidate = tuple[Rule, ...]
 
 
 def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
-    """Return `groups` plus rules that make the sampled scripts and transactions single-slot."""
+    """Return `groups` plus new rules that put the keys of each sampled request in one slot.
+
+    A key group rule gives all keys with some prefix an implied hash tag. Requests that can be split
+    by key, such as MGET, are ignored.
+    """
     counts = Counter(
         frozenset(request.keys)
         for request in sample.requests
@@ -68,7 +74,11 @@ def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
 
 
 def prune_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
-    """Return `groups` without the learned rules that put most of the data into one slot."""
+    """Return `groups` without the learned rules that put most of the data into one slot.
+
+    Each rule keeps the keys with some prefix in one slot. Learned rules are those that the server
+    has inferred from requests. Configured rules are always kept.
+    """
     kept = (rule for rule in groups.learned if not _gathers_data(groups, (rule.prefix,), sample))
     return groups.with_learned(kept)
 
@@ -79,11 +89,11 @@ def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
 
 
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
-    """Return `groups` plus the candidate rules that make the most requests single-slot.
+    """Return `groups` (the key group rules so far) extended by the best candidate for new rules.
 
-    `requests` maps each set of keys to the number of requests that use it. Rules that assign a
-    shared hash tag are tried only if no prefix rule helps. Return None if no candidate helps
-    enough.
+    The best one puts the keys of the most requests in a single slot. `requests` maps each set of
+    keys to the number of requests that use it. Rules that assign a shared hash tag are tried only
+    if no prefix rule helps. Return None if no candidate helps enough.
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
@@ -118,7 +128,11 @@ def _has_tag(key: bytes) -> bool:
 
 
 def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
-    """Return whether any key with these prefixes is in a slot with most of the sampled data."""
+    """Return whether the rules `groups` put most of the sampled keys or bytes into one slot.
+
+    Only slots that hold a key with one of `prefixes` are considered. A slot of up to SMALL_BYTES
+    may hold any share of the bytes.
+    """
     fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
     counts: Counter[bytes] = Counter()
     sizes: Counter[bytes] = Counter()
@@ -133,7 +147,12 @@ def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
 
 
 def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
-    """Return candidate rules that hash keys up to a separator, ordered by requests matched."""
+    """Return candidate rules that give keys with a common prefix the same slot.
+
+    For example, a rule can hash `user:7:cart` and `user:7:name` by `user:7` alone. `requests`
+    counts the requests for each set of keys. The candidates that cover the most requests come
+    first.
+    """
     # (separator, first word, depth) -> the number of requests for each shared key prefix
     families: defaultdict[tuple[bytes, bytes, int], Counter[bytes]] = defaultdict(Counter)
     for keys, count in requests.items():
@@ -162,7 +181,10 @@ def _before_digits(word: bytes) -> bytes:
 
 
 def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
-    """Return candidate rules that give one hash tag to key prefixes (stems) used together."""
+    """Return candidate rules that give the same hash tag to key prefixes that are used together.
+
+    `requests` maps each sampled set of keys to the number of requests that used it.
+    """
     stems = _stems(requests)
     components: list[Counter[bytes]] = []  # sets of keys used together, with their use counts
     owners: dict[bytes, Counter[bytes]] = {}  # stem -> the component that has its keys
@@ -182,12 +204,13 @@ def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
 def _tag_component(
     groups: KeyGroups, keys: Counter[bytes], stems: dict[bytes, bytes]
 ) -> Iterator[Rule]:
-    """Yield rules that give the prefixes (stems) of all `keys` one hash tag.
+    """Yield rules that put all `keys` in one slot, by giving their stems the same hash tag.
 
-    `keys` has each key's use count. A key's hashed part is the bytes that determine its slot. The
-    tag is the most used hashed part, so that the keys with that part keep their slot. A hashed part
-    is eligible only if it is a prefix of its key's stem. A longer one would name, say, one user of
-    many.
+    `keys` has each key's use count, and `stems` its leading words, such as `user:` for `user:7`.
+
+    Each key already has a hashed part: the bytes that determine its slot. The most used one becomes
+    the tag, so that its keys keep their slot. Only a part that is a prefix of its key's stem is
+    eligible, because a longer one would name, say, one user of many.
     """
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():
@@ -199,7 +222,11 @@ def _tag_component(
 
 
 def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
-    """Map each key to its stem: the prefix that it shares with similar keys, or b""."""
+    """Map each key to its stem: its leading words that are common in `requests`, or b"".
+
+    For example, with many users the stem of `user:7:cart` is `user:`. `requests` maps each set of
+    keys to the number of requests that use it.
+    """
     uses: Counter[bytes] = Counter()
     for keys, count in requests.items():
         uses.update(dict.fromkeys(keys, count))

@@ -66,7 +66,10 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The server's load during one tick. Rates are per second; times are CPU seconds per second."""
+    """The server's load during one tick of `shards auto`, which lasts about a second.
+
+    Rates are per second, and times are in CPU seconds per second.
+    """
 
     shards: int = 1
     commands: float = 0.0
@@ -99,7 +102,7 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """A recommended shard count, with its explanation. The texts contain no key names."""
+    """A recommended shard count, with an explanation that never includes key names."""
 
     shards: int
     reason: str
@@ -113,9 +116,10 @@ class Advice:
 
 
 def allowance(machine: Machine, load: Load) -> tuple[int, float]:
-    """Return (the most shards that the load can use, the highest acceptable overhead).
+    """Return the limits for choosing a shard count: (maximum shards, maximum overhead).
 
-    The overhead is the time spent on cross-shard coordination, as a multiple of the useful work.
+    The first is how many shards this load can make use of on this machine. The overhead is the time
+    spent on cross-shard coordination, as a multiple of the useful work.
     """
     worker_us = load.round_trips * WORKER_ROUND_TRIP_US + load.commands * WORKER_COMMAND_US
     useful = math.ceil(HEADROOM * machine.workers * load.work * 1e6 / max(worker_us, 1))
@@ -130,7 +134,10 @@ def allowance(machine: Machine, load: Load) -> tuple[int, float]:
 
 
 def needs_sample(machine: Machine, load: Load) -> bool:
-    """Return whether a single-shard server is busy or large enough to consider a split."""
+    """Return whether a single-shard server is busy or large enough to consider more shards.
+
+    If so, its requests need to be sampled for that decision.
+    """
     return machine.shards_max > 1 and (load.is_large or allowance(machine, load)[0] > 1)
 
 
@@ -178,7 +185,10 @@ def _count_for_size(forecast: Forecast, limit: int) -> int:
 
 
 def advise_quiet(machine: Machine) -> Advice:
-    """Return the advice to stay at one shard, for a server that has no reason to split."""
+    """Return the advice to keep a single shard, for a server that has no reason to add more.
+
+    The advice includes the reason, and what would make the server add shards.
+    """
     if machine.shards_max < 2:
         return Advice(1, "there is only one CPU", "It needs a second CPU to split")
     trigger = "a saturated shard beside idle CPUs"
@@ -190,7 +200,11 @@ def advise_quiet(machine: Machine) -> Advice:
 
 
 def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
-    """Return the advice to stay at one shard, with the reason not to split into `shards`."""
+    """Return the advice to keep one shard, explaining why `shards` shards would not help.
+
+    The reason is the cost of cross-shard requests if that exceeds `overhead_max` times the useful
+    work. Otherwise it is that one key or key group has too much of the data or the load.
+    """
     if forecast.overhead(shards) > overhead_max:
         share = forecast.share(Kind.DEPENDENT, shards) + forecast.share(Kind.EXEC, shards)
         share = share or forecast.share(Kind.SPLIT, shards)
@@ -204,11 +218,11 @@ def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
 
 
 def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -> Advice:
-    """Return advice on whether a multi-shard server should merge, grow or stay as it is.
+    """Advise whether a server with several shards should have fewer, more or the same number.
 
     The advice is based on the measured cross-shard load. `has_learned` says whether the server has
-    learned rules that keep keys with a common prefix in one slot (key groups). Such a rule may be
-    the cause if one shard has most of the keys.
+    learned key groups: rules that keep keys with a common prefix in one slot. If so, and one shard
+    has most of the keys, such a rule is assumed to be at fault.
     """
     shards = load.shards
     if shards > machine.shards_max:

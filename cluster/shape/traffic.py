@@ -23,7 +23,7 @@ class Kind(Enum):
 
 
 class Request(NamedTuple):
-    """A command, an EXEC, or a script with its calls."""
+    """One sampled client request: a single command, a whole transaction, or a whole script run."""
 
     kind: Kind
     keys: tuple[bytes, ...]
@@ -38,7 +38,7 @@ class Request(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The sampled requests and keys on which the policy bases its advice."""
+    """A sample of requests and stored keys, from which `shards auto` picks a shard count."""
 
     requests: Sequence[Request] = ()
     stored: Sequence[tuple[bytes, int]] = ()

@@ -16,7 +16,7 @@ HANDLERS: Final = queries.HANDLERS | nodes.HANDLERS | slots.HANDLERS | debug.HAN
 
 
 def execute(state: State, call: Call) -> bytes:
-    """Run a subcommand and return its encoded reply. Raises CommandError."""
+    """Run a CLUSTER subcommand and return its RESP-encoded reply. Raises CommandError."""
     reply = Reply(call.resp)
     HANDLERS[call.name](state, call, reply)
     return reply.take()

@@ -56,10 +56,10 @@ def _set_slot(state: State, slot: int, action: bytes, rest: list[bytes]) -> None
 
 
 def _track_import(state: State, step: bytes, args: list[bytes]) -> None:
-    """Record the start or end of an atomic slot import that the primary has announced.
+    """Record that this replica's primary has started or finished importing slots.
 
-    `step` is the subcommand of CLUSTER SYNCSLOTS. Valkey announces an import with ESTABLISH and
-    FINISH, and Redis with a task description in CONF ASM-TASK.
+    The primary announces an atomic slot migration with CLUSTER SYNCSLOTS, and `step` is the
+    subcommand. Valkey uses ESTABLISH and FINISH. Redis uses CONF ASM-TASK with a task description.
     """
     if step == b"ESTABLISH":
         ends = list(takewhile(bytes.isdigit, _after(args, b"SLOTSRANGE")))

@@ -48,12 +48,13 @@ def take(state: State) -> Assignment:
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
     """Return whether the router must apply the change from `applied` to `wanted`.
 
-    If not, publishing the new view in shared memory is enough. The caller must have checked that
-    the server loses none of the slots that it owns or replicates.
+    If not, it is enough to publish `wanted.view` in shared memory. The caller must have checked
+    that the server loses none of the slots that it owns or replicates.
 
-    The end of an import can need the router, to redirect the clients that are blocked on the slot.
-    `asked_for_channel` means that a client may have subscribed, after ASKING, to a channel in
-    another node's slot. Such a subscription must end when the slot changes owner.
+    Two cases need the router because of clients. When a slot import ends without this node owning
+    the slot, clients blocked on it must be redirected. And a client that used ASKING to subscribe
+    to a channel in another node's slot must be unsubscribed when that slot changes owner.
+    `asked_for_channel` means that there may be such a client.
     """
     old, new = applied.view, wanted.view
     importing = dict(new.importing)
@@ -73,7 +74,10 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
 
 
 def give_back(state: State, failed: Assignment) -> None:
-    """Queue the key deletions of a failed assignment again, if this node is still a primary."""
+    """Queue for retry the key deletions in `failed`, an update that the server did not apply.
+
+    Do nothing if this node is no longer a primary.
+    """
     if state.myself.is_primary:
         state.lost_slots |= bitmap.of(failed.lost_slots) & ~state.myself.slots
         state.must_flush |= failed.flush
@@ -108,7 +112,10 @@ def _view(state: State) -> ClusterView:
 
 @lru_cache(maxsize=1)
 def _owners(slots_by_node: tuple[int, ...]) -> str:
-    """Encode the owner of every slot as a string. Cached, because most changes move no slot."""
+    """Encode the slot owners as a string with one character per slot (see `owner_code`).
+
+    `slots_by_node` has a slot bitmap for each node. Cached, because most changes move no slot.
+    """
     runs = sorted(
         (first, last, owner_code(node))
         for node, slots in enumerate(slots_by_node)

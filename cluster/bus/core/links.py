@@ -45,7 +45,11 @@ def close(state: State, link: Link | None) -> None:
 
 
 def send(state: State, links: Iterable[Link | None], kind: Kind, body: Body = None) -> None:
-    """Queue a packet on each of `links` that is not None, unless this node is unhealthy."""
+    """Queue a packet on each of `links` that is not None.
+
+    Send nothing while the local server is unhealthy (for example, a shard is down), or nodes.conf
+    cannot be saved.
+    """
     targets = [link for link in links if link]
     if not targets or not state.is_healthy:
         return
@@ -82,7 +86,10 @@ def ping(state: State, node: Node, kind: Kind = Kind.PING) -> None:
 
 
 def pong(state: State, links: Iterable[Link | None]) -> None:
-    """Send a PONG on each link, or postpone the PONGs while this node may not send packets."""
+    """Send a PONG on each link, skipping any that is None.
+
+    While this node must stay out of gossip (`State.is_silent`), the PONGs are postponed instead.
+    """
     if state.is_silent:
         state.owed_pongs.update((link, None) for link in links if link)
     else:

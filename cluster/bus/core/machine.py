@@ -119,16 +119,21 @@ def publish(state: State, channel: bytes, message: bytes, sharded: bool) -> None
 
 
 def commit(state: State) -> None:
-    """Advance the state after a batch of events, save it, and only then send the packets."""
+    """Finish a batch of events: update the cluster state, save it, then send queued packets.
+
+    The update advances failovers and reassesses the cluster's health. Packets are sent only after
+    any changes have been saved to the nodes file.
+    """
     if prepare_commit(state):
         save(state)
     finish_commit(state)
 
 
 def prepare_commit(state: State) -> bool:
-    """Run the steps of a commit that precede the save, and return whether to save the nodes file.
+    """Advance the state after a batch of events, and return whether to save the nodes file.
 
-    The caller must process no event until it has called `finish_commit`.
+    This is the first step of `commit`. The caller then saves the file if needed, and calls
+    `finish_commit` to send the queued packets. It must process no event in between.
     """
     manual.advance(state)
     election.campaign(state)
@@ -157,7 +162,7 @@ def save(state: State) -> None:
 
 
 def request_save(state: State) -> None:
-    """Make the next commit save the nodes file, even if the last attempt has only just failed."""
+    """Make the next `commit` call save the nodes file, even if a save has only just failed."""
     state.dirty, state.save_failed_at = True, NEVER
 
 

@@ -130,8 +130,8 @@ class State:
     def is_silent(self) -> bool:
         """Whether this node must not take part in gossip or elections.
 
-        That is so while it is unhealthy, and from its promotion until the local server has become a
-        primary.
+        That is so while it is unhealthy. It is also so after the cluster has promoted this node,
+        until its server has actually switched from replica to primary.
         """
         return not self.is_healthy or (self.server.is_replica and self.myself.is_primary)
 

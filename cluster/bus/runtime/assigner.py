@@ -1,8 +1,9 @@
-"""Sends the router one assignment at a time: the role, slots and key deletions to apply.
+"""Applies cluster state changes by sending them to the router, one at a time.
 
-A change that only affects the routing of future commands needs no assignment: the bus publishes the
-cluster view (the routing table in shared memory) itself. It does so only while no assignment is in
-flight, so the view never has two writers.
+Each message (an `Assignment`) has this node's role, its slots and the keys to delete. A change that
+only affects the routing of future commands skips the router: this process publishes the cluster
+view (the routing table in shared memory) itself. It does so only while no assignment is in flight,
+so the view never has two writers.
 """
 
 from __future__ import annotations

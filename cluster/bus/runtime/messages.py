@@ -65,7 +65,10 @@ class Publish(TypedDict):
 
 
 class Assign(TypedDict):
-    """Asks the router to apply a role, slots and key deletions. The response is a ServerStatus."""
+    """Asks the router to adopt this node's role and slot map, and to delete keys that it has lost.
+
+    The response is a ServerStatus.
+    """
 
     op: Literal["assign"]
     assignment: list[Any]  # Assignment

@@ -141,9 +141,10 @@ class Wire(asyncio.Protocol):
 
 
 class Network:
-    """Opens, accepts and limits the bus's connections.
+    """Opens and accepts the cluster bus's connections, and limits those from unknown peers.
 
-    `enter` is called before each event. It returns the cluster state and schedules a commit.
+    The callback `enter` is called before each network event is handled. It returns the cluster
+    state, and arranges for any changes to that state to be saved afterwards.
     """
 
     def __init__(self, enter: Callable[[], State], tls: TlsContexts) -> None:

@@ -145,10 +145,10 @@ class Service:
         machine.tick(state)
 
     def _enter(self) -> State:
-        """Return the state with its clock updated, and schedule a commit. Call before each event.
+        """Return the cluster state with its clock updated. Call this before handling each event.
 
-        All events of one loop iteration share a commit, so they need at most one save of the nodes
-        file.
+        It also schedules `_commit`, which saves and applies the changes. All events of one loop
+        iteration share that commit, so they need at most one save of the nodes file.
         """
         self._state.now = now_ms()
         if not self._commit_due:
@@ -208,10 +208,10 @@ class Service:
         return await result if inspect.isawaitable(result) else result
 
     def _query_unsaved(self, call: Call) -> Answer:
-        """Answer a read-only command during a slow save, and return (reply, error).
+        """Answer a read-only command while a slow save of the nodes file is still running.
 
-        The cluster is reported as down if this node's lease (its time limit for serving without a
-        renewal from the bus) has expired meanwhile.
+        Return (reply, error). The cluster is reported as down if this node's lease (its time limit
+        for serving without a renewal from the bus) has expired during the save.
         """
         state = copy.copy(self._state)
         state.ok = state.ok and now_ms() < self._served_at + state.settings.lease_ms
