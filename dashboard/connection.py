@@ -74,7 +74,7 @@ class Polls:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The local address and TLS settings with which the dashboard connects to the server."""
+    """The address at which the dashboard reaches the local server, and the TLS settings to use."""
 
     host: str = "127.0.0.1"
     port: int = 6379

@@ -107,7 +107,10 @@ class SlotHistory:
         self._minutes: deque[Minute] = deque(maxlen=MINUTES_MAX)
 
     def add(self, at: float, columns: Sequence[Sequence[float]]) -> None:
-        """Record a sample taken at the Unix time `at`. See Minute.add for `columns`. O(slots)"""
+        """Record a sample taken at the Unix time `at`. O(slots)
+
+        `columns` holds three sequences, indexed by slot: keys, bytes and ops per second.
+        """
         time = at // 60 * 60
         if not self._minutes or self._minutes[-1].time != time:
             self._minutes.append(Minute(time))

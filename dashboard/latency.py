@@ -23,7 +23,10 @@ INTERVAL_SECONDS: Final = 1.5
 
 
 class CommandLatency:
-    """Computes the dashboard's headline latency from recent samples of per-command histograms."""
+    """Computes the dashboard's overall latency: the highest recent p99 of any command.
+
+    It keeps the per-command latency histograms of the last `window_seconds`.
+    """
 
     def __init__(self, window_seconds: float) -> None:
         self._window_seconds = window_seconds
@@ -51,11 +54,11 @@ class CommandLatency:
             samples.popleft()
 
     def totals(self) -> dict[str, Any]:
-        """Return the highest recent p99 of any command, and that command's name.
+        """Return the recent p99 latency of the slowest command, and that command's name.
 
-        The keys are "latency", in microseconds, and "slowest_command". If the queueing time is
-        longer than that p99, "latency" is the queueing time and "slowest_command" is None. Both are
-        None if there is no data.
+        The keys are "latency", in microseconds, and "slowest_command". If commands spend longer
+        than that p99 queued for a shard, "latency" is the time in the queue and "slowest_command"
+        is None. Both are None if there is no data.
         """
         latency: float | None = self._queue_wait
         slowest = None

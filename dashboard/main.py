@@ -58,7 +58,10 @@ class Settings:
 
     @property
     def target(self) -> Target:
-        """The server's address. Raises OSError if a certificate is unreadable."""
+        """The address and TLS settings for connecting to the server.
+
+        Raises OSError if a certificate is unreadable.
+        """
         return replace(Target.of(self.values), polls=self._polls)
 
     @property

@@ -501,7 +501,7 @@ def gauge(name: str, help_text: str, value: float) -> Metric:
 def counter(name: str, help_text: str, value: float) -> Metric:
     """Return a counter, or a gauge if `name` lacks the _total suffix.
 
-    prometheus_client would append that suffix to a counter, changing redis_exporter's name.
+    Metric names must match redis_exporter's, but prometheus_client adds _total to every counter.
     """
     if not name.endswith("_total"):
         return GaugeMetricFamily(name, help_text, value=value)

@@ -112,9 +112,9 @@ async def _in_database(session: Session, database: int, *commands: Sequence[Word
 async def _scan(session: Session, database: int, slot: int, groups: KeyGroups) -> list[bytes]:
     """Scan one slot of a database, and return the keys found. Raises Refusal.
 
-    SCAN visits the slots in order, and a slot number is the cursor for the start of that slot. The
-    scan stops early after KEYS_SHOWN keys or SCAN_STEPS_MAX calls. `groups` holds the server's key
-    group rules, which affect the slot that a key hashes to.
+    The server's SCAN visits the slots in order, and cursor N starts at slot N. The scan stops early
+    after KEYS_SHOWN keys or SCAN_STEPS_MAX calls. `groups` holds the server's key group rules,
+    which affect the slot that a key hashes to.
     """
     found: list[bytes] = []
     cursor = slot

@@ -42,12 +42,11 @@ logger = logging.getLogger("shardis")
 
 
 class Sampler:
-    """Polls the server with INFO, and delivers the resulting stats to open pages.
+    """Polls the server with INFO, and delivers the resulting stats to open browser pages.
 
-    The stats that the pages receive for one sample are called a frame.
-
-    `credentials` returns the credentials to try, the dashboard's own first. If none work, the page
-    shows the error. `target` is the server's address, and may be replaced at any time.
+    The stats from one poll are called a frame. `target` is the server's address, and may be
+    replaced at any time. `credentials` is a callback that returns the logins to try, starting with
+    the dashboard's own. If none works, the pages show the error.
     """
 
     def __init__(self, target: Target, credentials: Callable[[], Iterable[Credentials]]) -> None:
@@ -142,9 +141,9 @@ class Sampler:
         return reply.decode("utf-8", "surrogateescape")
 
     async def _survey(self) -> None:
-        """Add a sample to the slot history if one is due. Raises Refusal, OSError.
+        """Sample the per-slot stats, if a sample is due. Raises Refusal, OSError.
 
-        Shards collect slot stats only for a minute after an INFO slotstats request. A sample
+        Shards collect these stats only during the minute after an INFO slotstats request. A sample
         therefore takes two calls: the first starts the collection, and the second reads the
         results.
         """
@@ -169,7 +168,10 @@ class Sampler:
             return self._slots
 
     async def _connected(self) -> Connection:
-        """Connect with the first credentials that may run INFO. Raises Refusal, OSError."""
+        """Try each of `self.credentials()`, and return the first connection that may run INFO.
+
+        Raises Refusal if the server rejects them all, and OSError if it is unreachable.
+        """
         refusal = Refusal("NOAUTH No credentials are configured for the dashboard.")
         for credentials in self.credentials():
             try:

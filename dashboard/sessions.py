@@ -54,7 +54,8 @@ class Session:
     def rank(self) -> tuple[bool, float]:
         """The sort key for evicting sessions: the lowest is evicted first.
 
-        Anonymous sessions sort lowest, since their pages sign in again automatically.
+        Anonymous sessions go first, because a browser gets a new one without a login. Next come the
+        least recently seen.
         """
         return self.credentials != Credentials(), self.seen_at
 
@@ -119,7 +120,10 @@ class TooManyAttempts(Exception):
 
 @dataclass(slots=True)
 class Turn:
-    """The lock and queue length that serialize sign-in attempts from one client address."""
+    """Makes the sign-in attempts from one client address run one at a time.
+
+    It holds their lock, and counts the attempts in the queue.
+    """
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     waiting: int = 0
@@ -185,9 +189,9 @@ class Sessions:
     ) -> tuple[str, Session]:
         """Sign in, and return the cookie secret and the new session. Raises Refusal, OSError.
 
-        The user must be allowed to run INFO. `ask` runs a command on the dashboard's own
-        connection. The user's permissions are checked with ACL DRYRUN through `ask` first, because
-        running it as a user who is denied that command would add an entry to ACL LOG.
+        The user must be allowed to run INFO. Their other permissions are looked up with ACL DRYRUN,
+        preferably through `ask`, which runs a command on the dashboard's own connection. The user's
+        connection is only the fallback, because a denied ACL DRYRUN adds an entry to ACL LOG.
         """
         async with self._attempts:
             session = Session(credentials, self._target)

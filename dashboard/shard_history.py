@@ -76,8 +76,9 @@ class Timeline:
     def add(self, at: float, seconds: float, shards: Sample) -> None:
         """Record a sample that covers the `seconds` before the Unix time `at`. O(shards * series)
 
-        `shards` holds the stats of each chart line: a shard or a replication peer. Averages are
-        weighted by time, because sampling speeds up while a page is open.
+        `shards` has one dict of stats per shard, or per replication peer if this timeline charts
+        those. Averages are weighted by time, because sampling speeds up while a dashboard page is
+        open.
         """
         values = self._point_at(at).values
         missing = len(shards) * len(self._series) - len(values)

@@ -143,7 +143,10 @@ def skews(shards: Sequence[dict[str, Any]]) -> dict[str, dict[str, Any]]:
 
 
 def is_resizing(status: Status) -> bool:
-    """Return whether `shards auto` is moving slots, in which case skew is not reported."""
+    """Return whether `shards auto` is moving slots to change the shard count.
+
+    Meanwhile, the dashboard does not report imbalance (skew) between the shards.
+    """
     return bool(status.shape.get("resizing"))
 
 
