@@ -58,8 +58,9 @@ def script_flags(text: bytes) -> tuple[ScriptFlags, int]:
 def flags_of_call(args: list[bytes], look_up: Callable[[bytes, bytes], int | None]) -> ScriptFlags:
     """Return the flags of the script or function that an EVAL, EVALSHA or FCALL calls.
 
-    An unknown script, or one without a valid shebang, gives COMPATIBLE. `look_up` finds stored
-    flags: it is called with EVALSHA and a digest, or with FCALL and a function name.
+    If it is unknown or has no valid shebang, return COMPATIBLE, which means "no declared flags".
+    `look_up(b"EVALSHA", digest)` and `look_up(b"FCALL", name)` must return the stored flags, or
+    None if there are none.
     """
     how = args[0].upper().removesuffix(b"_RO")
     try:

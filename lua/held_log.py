@@ -23,7 +23,7 @@ class HeldLog:
         self._due = time.monotonic() + SECONDS_MAX
 
     def is_due(self) -> bool:
-        """Whether the buffer is so large or old that it must be written before the script ends."""
+        """Whether the buffered log lines are too many or too old to wait for the script's end."""
         return len(self.lines) > LINES_MAX or time.monotonic() > self._due
 
     def write(self) -> None:
