@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 
 class Alias(NamedTuple):
-    """The older arguments that are equivalent to `SHARDIS <subcommand>`."""
+    """An older spelling of a SHARDIS subcommand, such as BGSAVE MOVE for SHARDIS MOVE."""
 
     words: str
     has_arguments: bool

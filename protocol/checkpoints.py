@@ -1,4 +1,7 @@
-"""Lets a long computation yield to the event loop, if its caller has arranged for that."""
+"""Lets a long computation yield to the event loop by calling `checkpoint`.
+
+The call does nothing unless the code that started the computation has set ON_CHECKPOINT.
+"""
 
 from __future__ import annotations
 

@@ -271,7 +271,7 @@ def parse_entry(group: str, lines: list[str]) -> Docs:
 
 @cache
 def _entries() -> dict[str, tuple[str, list[str]]]:
-    """Map each command name to its group and the lines of its entry."""
+    """Map each command name to its group, such as "list", and its unparsed COMMAND DOCS text."""
     found: dict[str, tuple[str, list[str]]] = {}
     for group, text in docs_by_group().items():
         for name, lines in read_entries(text):

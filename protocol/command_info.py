@@ -105,7 +105,11 @@ def key_flags(keys: Keys) -> list[str]:
 
 
 def is_range(keys: Keys) -> bool:
-    """Whether a key spec is a plain range of indexes, rather than counted, keyword or unknown."""
+    """Whether a key spec gives its keys as a plain range of argument positions.
+
+    It does not if the keys follow a keyword or a numkeys argument, or if their positions are
+    unknown.
+    """
     return not keys.keyword and not keys.count_at and keys.first > 0
 
 
@@ -141,8 +145,8 @@ def flags_of(command: Command) -> F:
 def categories_of(command: Command) -> list[str]:
     """Return the command's ACL categories, without "@", in Redis's order.
 
-    The declaration's `acl` lists the categories that no flag implies. It defaults to the group's
-    category, except for container commands, where only the subcommands get it.
+    Some follow from its flags, and `command.acl` lists the rest. If `acl` is empty, the command
+    gets the category of its group (such as "list"), unless it has subcommands.
     """
     declared = {category.lower() for category in command.acl}
     unknown = declared - set(CATEGORIES)

@@ -47,7 +47,8 @@ def command(
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as the handler of a command.
 
-    A function may carry several declarations (stacked decorators). Container commands (CONFIG,
+    The parameters become the fields of a `Command`, and are described in protocol/declaration.py. A
+    function may carry several declarations (stacked decorators). Container commands (CONFIG,
     OBJECT, ...) are declared like any other, and their handler runs if the subcommand is missing or
     unknown.
     """

@@ -8,7 +8,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DataTypeInfo:
-    """The declaration of a data type; shards/types/datatype.pxd has its hooks."""
+    """A data type's metadata. Its callbacks (hooks) are defined by shards/types/datatype.pxd."""
 
     number: int
     """The in-memory type tag, which is never persisted. Below 16; module types start at 7."""

@@ -64,9 +64,10 @@ class Keys:
 
     - A range from index `first` to `last` in steps of `step`. A negative `last` counts from the
       end, as in COMMAND INFO.
-    - With `count_at`, a list of keys that starts at `first`, and whose count is at that index.
-    - With `keyword`, the keys that follow that argument. The search for it starts at index `first`,
-      and goes backwards if that is negative. `last` is then relative to the first key.
+    - With `count_at`, the argument at that index is the number of keys, as in EVAL. The keys start
+      at index `first`.
+    - With `keyword`, the keys follow that word. The search for the word starts at index `first`,
+      and goes backwards if `first` is negative. `last` is then relative to the first key.
 
     A `first` of 0 means that the positions are unknown. A `limit` of N means that only the first
     1/N of the remaining arguments are keys, as in XREAD. `flags` are Redis's key-spec flags,

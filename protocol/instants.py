@@ -1,4 +1,7 @@
-"""Computes TIME's reply inside an EXEC or a script, and lists the commands with relative TTLs."""
+"""Helpers for the clock that an EXEC or a script freezes while it runs.
+
+They compute TIME's reply under that clock, and list the commands that take a relative TTL.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +24,10 @@ order.
 
 
 def instant_us(time_ms: int) -> int:
-    """Return the current Unix time in microseconds, consistent with a frozen clock.
+    """Return the Unix time in microseconds, kept within the millisecond `time_ms` if nonzero.
 
-    `time_ms` is the millisecond at which an EXEC or script has frozen the clock, or 0 if none has.
-    If the system clock is outside that millisecond, return the millisecond's last microsecond.
+    `time_ms` is the time at which an EXEC or script has frozen the clock, or 0 if none has. If the
+    system clock is outside that millisecond, return `time_ms * 1000 + 999`.
     """
     now_us = time_ns() // 1000
     return now_us if not time_ms or now_us // 1000 == time_ms else time_ms * 1000 + 999

@@ -1,7 +1,7 @@
 """Defines compatibility flags for replaying JSON writes from other Redis or shardis versions.
 
-Each flag names one way in which a write behaved differently on the server that first ran it than it
-does when a client sends it to this server.
+The same JSON command can have different effects in different versions. Each flag names one such
+difference from this server, so that a replayed write has the effect that it originally had.
 """
 
 from __future__ import annotations
@@ -49,8 +49,9 @@ def rules_of_redis(module_version: int) -> int:
 def rules_of_release(major: int, minor: int) -> int:
     """Return the JSON compatibility flags for the Redis release `major`.`minor`.
 
-    Flags that apply to only some of its possible RedisJSON versions are shifted left by
-    UNCERTAIN_SHIFT. From 8.0 on, Redis includes a RedisJSON of the same branch.
+    The exact RedisJSON version is unknown: Redis 8.2 has some 8.2.x, and Redis before 8.0 may have
+    any of 2.0 to 2.8. Flags that hold for only some of these versions are shifted left by
+    UNCERTAIN_SHIFT.
     """
     branch = major * 10000 + minor * 100
     oldest, newest = map(rules_of_redis, (20000, 20899) if major < 8 else (branch, branch + 99))

@@ -46,7 +46,11 @@ class Rule(NamedTuple):
 
     @classmethod
     def parse(cls, prefix: bytes, form: bytes) -> Rule:
-        """Parse a rule from its prefix and its form (`2`, `2x_` or `{jobs}`). Raises RuleError."""
+        """Parse a rule for the keys that start with `prefix`. Raises RuleError.
+
+        `form` says what to hash: `2` is the key up to its second colon, `2x_` is the key up to its
+        second underscore, and `{jobs}` is the fixed hash tag `jobs`.
+        """
         if tagged := re.fullmatch(rb"\{(.+)\}", form, re.DOTALL):
             return cls(prefix, tag=tagged[1])
         if counted := re.fullmatch(rb"([0-9]{1,9})(?:x(.))?", form, re.DOTALL):
@@ -57,7 +61,11 @@ class Rule(NamedTuple):
         )
 
     def form(self) -> bytes:
-        """Return the rule's config syntax without its prefix, such as `2`, `2x_` or `{jobs}`."""
+        """Return the part of the rule's config line that follows the key prefix.
+
+        `2` hashes a key up to its second colon, `2x_` up to its second underscore, and `{jobs}`
+        gives it the hash tag `jobs`.
+        """
         if self.tag:
             return b"{%b}" % self.tag
         return b"%d" % self.depth + (b"" if self.separator == COLON else b"x" + self.separator)
@@ -68,7 +76,10 @@ class Rule(NamedTuple):
         return self.tag or self.separator.join(segments) or key
 
     def validate(self) -> None:
-        """Raise RuleError unless the prefix, and the tag or the separator and depth, are valid."""
+        """Raise RuleError if the rule is invalid.
+
+        A rule needs a prefix. It also needs either a tag, or a one-byte separator and a depth.
+        """
         if not self.prefix:
             raise RuleError("a key group prefix can't be empty")
         if self.tag:
@@ -85,7 +96,10 @@ class Rule(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class KeyGroups:
-    """A set of rules, sorted by prefix. Build one with `of`, `from_words` or `decode`."""
+    """An immutable set of key group rules, each of which gives a key prefix an implied hash tag.
+
+    The rules are sorted by prefix. Build one with `of`, `from_words` or `decode`.
+    """
 
     rules: tuple[Rule, ...] = ()
     learned: frozenset[Rule] = field(default=frozenset(), compare=False)
@@ -114,7 +128,10 @@ class KeyGroups:
 
     @classmethod
     def from_words(cls, words: Sequence[str]) -> KeyGroups:
-        """Parse prefix and rule pairs such as `bull: 2`, or the word "none". Raises RuleError."""
+        """Parse rules from config words, such as ["bull:", "2"] or ["none"]. Raises RuleError.
+
+        Each rule takes two words: a key prefix, and how to hash such keys (see `Rule.parse`).
+        """
         if len(words) == 1 and words[0].lower() in ("", NONE):
             return cls()
         if not words or len(words) % 2:
@@ -131,9 +148,9 @@ class KeyGroups:
         return KeyGroups(rules, frozenset(rules).difference(kept))
 
     def with_rule(self, rule: Rule) -> KeyGroups:
-        """Return a copy with `rule` as a configured rule, replacing any rule with the same prefix.
+        """Return a copy with `rule` added, replacing any rule that has the same prefix.
 
-        Raises RuleError.
+        The rule counts as set by the user, not as `learned` by the server. Raises RuleError.
         """
         others = self.without(rule.prefix)
         return KeyGroups(self.of([*others.rules, rule]).rules, others.learned)
@@ -143,11 +160,14 @@ class KeyGroups:
         return KeyGroups(rules, self.learned.intersection(rules))
 
     def marked(self, learned: Iterable[Rule]) -> KeyGroups:
-        """Return a copy in which exactly the rules in `learned` are marked as learned."""
+        """Return a copy with the same rules, where only those in `learned` count as learned.
+
+        A learned rule is one that the server chose, rather than one that the user configured.
+        """
         return KeyGroups(self.rules, frozenset(learned).intersection(self.rules))
 
     def words(self) -> list[str]:
-        """Return each rule's prefix and form, as the words that `from_words` parses."""
+        """Return the rules as config arguments for `from_words`, such as ["bull:", "2"]."""
         pairs = ((rule.prefix, rule.form()) for rule in self.rules)
         return [text_of(word) for pair in pairs for word in pair] or [NONE]
 
@@ -156,9 +176,10 @@ class KeyGroups:
         return [f"{_quoted(rule.prefix)} {_quoted(rule.form())}" for rule in self.rules]
 
     def encode(self) -> str:
-        """Encode the rules as one ASCII word, for files and INFO.
+        """Encode the rules as one ASCII string without spaces, for files and INFO.
 
-        An example is `bull:=2,celery={jobs},my%20app.=3x.`.
+        The rules are comma-separated, URL-quoted `prefix=form` pairs (see `Rule.parse`), as in
+        `bull:=2,celery={jobs},my%20app.=3x.`. Without any rules, the result is "none".
         """
         pairs = ((rule.prefix, rule.form()) for rule in self.rules)
         words = (f"{quote_from_bytes(a, ':/')}={quote_from_bytes(b, ':/{}')}" for a, b in pairs)
@@ -166,7 +187,10 @@ class KeyGroups:
 
     @classmethod
     def decode(cls, word: str) -> KeyGroups:
-        """Parse rules from the word that `encode` returns. Raises RuleError."""
+        """Parse key group rules from the output of `encode`, such as `bull:=2,celery={jobs}`.
+
+        Raises RuleError.
+        """
         if word == NONE:
             return cls()
         pairs = (rule.partition(b"=")[::2] for rule in bytes_of(word).split(b","))

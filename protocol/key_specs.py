@@ -23,8 +23,8 @@ Positions = list[tuple[int, Keys]]
 def key_positions(command: Command, args: Sequence[bytes]) -> Positions | None:
     """Return each key's argument index and spec, in spec order, or None for invalid arguments.
 
-    A spec is skipped if its keyword is absent. Commands that their specs do not fully describe have
-    their own function in LOOKED_AT. O(arguments).
+    A spec is skipped if its keyword is absent. Where specs cannot describe all of a command's keys,
+    as for SORT, a function from the LOOKED_AT table finds them instead. O(arguments).
     """
     look = LOOKED_AT.get(command.name)
     if look is not None:
@@ -102,7 +102,10 @@ def _delex(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _set(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return the key position of SET, with flags that depend on its GET and IF* options."""
+    """Return [(position, key spec)] for SET's key.
+
+    The spec's flags depend on the options: SET reads the old value only with GET or an IF* option.
+    """
     spec = command.keys[0]
     if not any(word.upper() == b"GET" for word in args[3:]):
         spec = replace(spec, flags="RW update" if _compares(args[3:]) else "OW update")
@@ -112,7 +115,10 @@ def _set(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _bitfield(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return the key position of BITFIELD, flagged RO if all operations are complete GETs."""
+    """Return the position and flags of BITFIELD's key: RO if the call only reads, otherwise RW.
+
+    A call only reads if every operation is a GET or OVERFLOW, and none lacks an argument.
+    """
     spec = command.keys[0]
     following = {b"GET": 2, b"OVERFLOW": 1}
     at = 2
@@ -141,9 +147,10 @@ def _sort(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _migrate(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Find the keys of MIGRATE: either one key, or an empty key and a list after KEYS.
+    """Find the keys of MIGRATE: its key argument or, if that is empty, the list after KEYS.
 
-    As in Redis, a final KEYS argument counts only if KEYS also appears earlier.
+    Return None if the command has both. As in Redis, the word KEYS is ignored if its only
+    occurrence is the last argument.
     """
     spec = replace(command.keys[0], flags="RW access delete")
     following = {b"AUTH": 1, b"AUTH2": 2}

@@ -27,7 +27,10 @@ SPREAD: Final = 8
 
 
 class Setting:
-    """The parsed value of SHARDIS_KNOBS. Raises ValueError."""
+    """The parsed SHARDIS_KNOBS environment variable, with which tests override thresholds.
+
+    The constructor raises ValueError if the text is malformed.
+    """
 
     def __init__(self, text: str) -> None:
         items = dict(item.partition("=")[::2] for item in text.split(",") if item)
@@ -52,9 +55,10 @@ class Setting:
         return rng.choice([default, default, lowest, small])
 
     def markers(self, name: str) -> list[bytes]:
-        """Return the paths of the files that record a value below and above the threshold `name`.
+        """Return the paths of the marker files `name`.below and `name`.above.
 
-        The list is empty unless SHARDIS_KNOBS has `report=`.
+        Each file is created when the code path on that side of the threshold `name` first runs. The
+        list is empty unless SHARDIS_KNOBS has `report=`.
         """
         return [os.fsencode(f"{self._report}/{name}.{side}") for side in SIDES if self._report]
 
@@ -63,9 +67,11 @@ SETTING: Final = Setting(os.environ.get(VARIABLE, ""))
 
 
 class _Observed(int):
-    """An int threshold that creates a marker file when a compared value is first below or above it.
+    """An int threshold that records on which sides of it the compared values fall.
 
-    This covers all ordering comparisons, including those in `min` and `max`.
+    The first value below it creates one marker file, and the first value above it another. Tests
+    can thus see which code paths ran. All ordering comparisons count, including those in `min` and
+    `max`.
     """
 
     markers: dict[int, bytes]
@@ -90,9 +96,11 @@ class _Observed(int):
 
 
 def knob(name: str, default: int, lowest: int) -> int:
-    """Return the value of a threshold: `default`, unless SHARDIS_KNOBS lowers it towards `lowest`.
+    """Return the value of the threshold `name`, which is normally `default`.
 
-    The result is a plain int, unless SHARDIS_KNOBS has `report=`; it then records its comparisons.
+    Tests can reduce it, down to `lowest`, with the SHARDIS_KNOBS environment variable. If that has
+    `report=`, the result is an int subclass that records whether it was compared with values below
+    and above it.
     """
     value = SETTING.value(name, default, lowest)
     if not (markers := SETTING.markers(name)):

@@ -1,4 +1,7 @@
-"""Lists built-in equivalents of Redis modules, by the names and versions clients look for."""
+"""Lists the Redis modules whose commands are built in, such as JSON and search.
+
+Each has the name and version that clients look for to detect the module.
+"""
 
 from __future__ import annotations
 
@@ -72,19 +75,21 @@ def module_category(command: str) -> str | None:
 
 
 def index_bits(name: bytes) -> int:
-    """Return the Bloom filter bits that mark a search index or alias as being built.
+    """Return the bit mask that represents a search index name or alias in a Bloom filter.
 
-    Shards publish the filter in shared memory (actors/ipc/page).
+    The filter holds the indexes that are being built. Shards publish it in shared memory
+    (actors/ipc/page).
     """
     code = hash(name)  # equal in all processes, which are forked from one
     return sum({1 << (code >> shift) % BUILD_MASK_BITS for shift in (0, 16, 32, 48)})
 
 
 def field_bits(name: bytes, field: bytes) -> int:
-    """Return the Bloom filter bits that mark one field of the index `name` as being built.
+    """Return the bits that mark `field` of the search index `name` as still being built.
 
-    They are used when the rest of the index is ready. `field` may also be one of the wildcards
-    ANY_FIELD and ANY_TEXT_FIELD.
+    Like `index_bits`, they go into a Bloom filter that shards publish. They apply when only some
+    fields are not ready, as after FT.ALTER. `field` may also be one of the wildcards ANY_FIELD and
+    ANY_TEXT_FIELD.
     """
     return index_bits(b"%b\0%b" % (name, field))
 

@@ -29,5 +29,5 @@ POLLS: Final[dict[tuple[bytes, ...], str]] = {
 
 
 def poll_name(args: Sequence[bytes]) -> str | None:
-    """Return a polling command's name in INFO commandstats, or None for any other command."""
+    """If the dashboard polls with this command, return its name in INFO commandstats, else None."""
     return POLLS.get(tuple(args[:1])) or POLLS.get(tuple(args[:2]))

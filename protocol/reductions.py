@@ -31,9 +31,11 @@ PLAIN_NUMBER: Final = re.compile(rb"[0-9]{1,9}(\.[0-9]{1,20})?")
 
 @dataclass(frozen=True, slots=True)
 class Reduction:
-    """Describes how to run a multi-key command as partial results per shard and a final command.
+    """A plan for running a multi-key command, such as SUNION, in two steps.
 
-    The command cannot fail if the type of every source key is in `kinds`.
+    Each shard first combines its own source keys into a partial result. A final command then
+    combines the partial results. `kinds` holds the accepted key types: the command cannot fail if
+    every source key has one of them.
     """
 
     kinds: frozenset[int]
@@ -66,9 +68,11 @@ class Reduction:
     """
 
     def partials(self, scratch: bytes, indexes: Sequence[int]) -> list[list[Args]]:
-        """Return the commands that combine the sources at `indexes` into the key `scratch`.
+        """Return the commands with which one shard combines its source keys into `scratch`.
 
-        There is one list of commands per partial result; most reductions need only one.
+        `indexes` are the positions of those keys in `sources`. There is one list of commands for
+        each partial result that the shard must compute. Most commands need one; BITOP ONE needs
+        two.
         """
         count = [b"%d" % len(indexes)] if ZSET in self.kinds else []
         operands = [*count, *self._operands(indexes, ())]
@@ -80,9 +84,10 @@ class Reduction:
         return results
 
     def final(self, indexes: Sequence[int], partials: Container[int]) -> Args:
-        """Return the command that computes the final result from the sources at `indexes`.
+        """Return the command that combines the source keys at `indexes` into the final result.
 
-        `partials` has the indexes of the sources that now hold partial results, which get weight 1.
+        `partials` has the indexes of the sources that now hold a shard's partial result. If the
+        command has WEIGHTS, these get weight 1, because their weights have already been applied.
         """
         count = [b"%d" % len(indexes)] if self.is_counted else []
         return [*self.head, *count, *self._operands(indexes, partials), *self.tail]
@@ -95,7 +100,10 @@ class Reduction:
 
 
 def sketches(args: Args, first: int, store: bytes) -> Reduction:
-    """Return how to split PFCOUNT or PFMERGE by shard. Its source keys start at index `first`."""
+    """Return the Reduction that splits a PFCOUNT or PFMERGE into one union per shard.
+
+    The source keys are `args[first:]`. `store` names the command that stores a shard's union.
+    """
     kinds = frozenset({MISSING, SKETCH})
     return Reduction(kinds, [store], args[:first], args[first:], fold=FOLD_REGISTERS)
 
@@ -117,7 +125,10 @@ def sets(args: Args, first: int, store: bytes, *, keeps_first: bool = False) -> 
 
 
 def common_count(args: Args, first: int, type: bytes) -> Reduction | None:
-    """Return how to split SINTERCARD or ZINTERCARD by shard, or None for invalid arguments."""
+    """Return how to split SINTERCARD or ZINTERCARD by shard, or None for invalid arguments.
+
+    `first` is the index in `args` of the first source key, and `type` is b"set" or b"zset".
+    """
     if (parts := _counted(args, first)) is None:
         return None
     limit: int | None = 0
@@ -138,7 +149,9 @@ def scored_difference(args: Args, first: int) -> Reduction | None:
 def scored(args: Args, first: int, store: bytes) -> Reduction | None:
     """Return how to split a union or intersection of sorted sets by shard.
 
-    Return None if the arguments are invalid, or if regrouping the sources could change a score.
+    `first` is the index in `args` of the first source key. `store` is the command that computes a
+    shard's partial result: ZUNIONSTORE or ZINTERSTORE. Return None if the arguments are invalid, or
+    if regrouping the sources could change a score.
     """
     if (parts := _counted(args, first)) is None:
         return None
@@ -175,9 +188,10 @@ def scored(args: Args, first: int, store: bytes) -> Reduction | None:
 
 
 def _counted(args: Args, first: int) -> tuple[Args, Args, Args] | None:
-    """Split `args` into those before numkeys, the source keys, and those after the keys.
+    """Split a command of the form `... numkeys key [key ...] ...` into three lists.
 
-    The keys start at index `first`. Return None if numkeys is invalid.
+    Return (arguments before numkeys, keys, arguments after the keys), or None if numkeys is
+    invalid. `first` is the index of the first key.
     """
     end = first + (parse_int64(args[first - 1]) or 0)
     return (args[: first - 1], args[first:end], args[end:]) if first < end <= len(args) else None
@@ -186,6 +200,7 @@ def _counted(args: Args, first: int) -> tuple[Args, Args, Args] | None:
 def _is_reply_option(tail: Args, first: int) -> bool:
     """Whether `tail`, the arguments after the keys, is empty or just a valid WITHSCORES.
 
-    WITHSCORES is valid only without a destination, in which case the first source is at index 2.
+    `first` is the argument index of the first source key. It is 2 in commands without a destination
+    key, such as ZUNION, and only those accept WITHSCORES.
     """
     return not tail or (first == 2 and [arg.upper() for arg in tail] == [b"WITHSCORES"])

@@ -27,7 +27,7 @@ CommandError.
 
 
 class Request(Enum):
-    """Redis's request_policy tip."""
+    """Which nodes a cluster client should send a command to: COMMAND INFO's request_policy."""
 
     DEFAULT = None
     ALL_NODES = "all_nodes"
@@ -64,10 +64,10 @@ class PerKey:
 
 @dataclass(frozen=True, slots=True)
 class Validated:
-    """The strategy in which each shard writes its own keys, once all pass a check (JSON.MSET).
+    """The cross-shard strategy that validates all keys before writing any of them (JSON.MSET).
 
-    An error about any key prevents all writes. The reply is OK, unless a shard replies otherwise,
-    in which case the first such reply wins.
+    Each shard checks its own keys, and then writes them. An error about any key prevents all
+    writes. The reply is the first shard reply that is not OK, or OK if there is none.
     """
 
     check: bytes
@@ -76,7 +76,10 @@ class Validated:
 
 @dataclass(frozen=True, slots=True)
 class AllOrNone:
-    """Writes all keys and replies 1 if each meets a condition, and otherwise replies 0 (MSETNX)."""
+    """Marks a command that writes all its keys or none of them, such as MSETNX.
+
+    If every key meets a condition, it writes them all and replies 1. Otherwise it replies 0.
+    """
 
     must_exist: Callable[[Args, int], bool | None]
     """Takes the arguments and the time in ms, and returns the condition on the keys.
@@ -97,9 +100,11 @@ class FirstNonEmpty:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Moves one element from the first key to the second, and copies neither (LMOVE, SMOVE).
+    """The cross-shard strategy that moves one element from one key to another (LMOVE, SMOVE).
 
-    The functions return single-key commands, and raise CommandError for invalid arguments.
+    Only the element travels between the shards, not the keys' whole values. `peek`, `take` and
+    `give` each build a single-key command from the original arguments, and raise CommandError if
+    those are invalid.
     """
 
     type: bytes
@@ -124,14 +129,14 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class Rename:
-    """Moves the first key's value to the second key."""
+    """The cross-shard strategy for a command that moves its first key to its second (RENAME)."""
 
     overwrites: bool
     """Whether it replaces an existing target. If not, it replies 1 or 0 instead of OK."""
 
 
 class Selection(Enum):
-    """Why a command may read only part of a large source."""
+    """The kinds of command that may need only part of a large source key, such as SINTER."""
 
     RANGE = auto()
     """The command searches its only source."""
@@ -143,11 +148,11 @@ class Selection(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """Answers a multi-key read by merging a summary from each shard, without locks or key copies.
+    """The strategy for a multi-key read that merges a summary from each shard, such as PFCOUNT.
 
-    The command's arguments are keys, which it looks up in order, stopping at the first invalid one.
-    That key is known only once all shards have replied, so a second round trip records the lookups
-    in the stats. PFCOUNT is an example.
+    It needs no locks or key copies. All arguments are keys. The command looks them up in order, and
+    stops at the first invalid one. Which lookups count in the stats is therefore known only once
+    all shards have replied, so a second round trip records them.
     """
 
     partial: bytes
@@ -162,10 +167,10 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class Compute:
-    """Runs the ordinary handler on one shard, with copies of the other keys (SUNIONSTORE, SORT).
+    """Strategy that copies a command's keys to one shard, and runs the ordinary handler there.
 
-    This fits any command that writes at most one key, and is the default for reads. Keys with the
-    RO flag are sources, and a key without it is the destination.
+    SUNIONSTORE and SORT use it. It fits any command that writes at most one key, and is the default
+    for reads. Keys with the RO flag are sources, and a key without it is the destination.
     """
 
     selective: Selection | None = None
@@ -209,14 +214,15 @@ class Compute:
 
 @dataclass(frozen=True, slots=True)
 class PerStream:
-    """The strategy for XREAD and XREADGROUP syntax: each stream is read by a separate command."""
+    """Runs a cross-shard XREAD or XREADGROUP as a separate command for each stream."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rounds:
-    """Lets a FanOut command exchange any number of requests and replies with the shards.
+    """Lets a command that runs on every shard (a FanOut) make any number of round trips.
 
-    All of these round trips run under one lock, even in a MULTI block.
+    This applies if `when` is true of the command's arguments. The shards stay locked from the first
+    round trip to the last, even in a MULTI block.
     """
 
     when: Predicate
@@ -226,10 +232,11 @@ class Rounds:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """A preliminary query to all shards, whose replies let them return less data for a FanOut.
+    """An extra query that all shards answer before a FanOut command runs.
 
-    The survey must not change the client's reply. It runs under the same lock as the main query. It
-    is skipped in a MULTI block that otherwise needs no such lock.
+    Each shard then sees all the answers, and can return less data for the command itself. This must
+    not change the client's reply. Both queries run under one lock. A MULTI block does not take that
+    lock just for a survey, and skips the survey instead.
     """
 
     when: Predicate
@@ -242,10 +249,10 @@ class Survey:
 
 @dataclass(frozen=True, slots=True)
 class FanOut:
-    """The strategy for a keyless command that runs on every shard (DBSIZE).
+    """The strategy for a keyless command that runs on every shard, such as DBSIZE.
 
-    All shards run it at the same position in the global transaction order. It needs no locks unless
-    it writes, or `rounds` or `survey` applies.
+    All shards run it at the same position in the global transaction order. It needs locks only if
+    it writes, or if it takes several round trips to the shards (see `rounds` and `survey`).
     """
 
     merge: Response | Callable[[Args, list[bytes]], bytes]
@@ -266,10 +273,11 @@ class FanOut:
 
 @dataclass(frozen=True, slots=True)
 class Local:
-    """A connection-level command that is independent of the others in its MULTI block.
+    """The strategy for a connection-level command, such as CLIENT SETNAME.
 
-    The worker can therefore run it after the shards have run the rest (CLIENT SETNAME). SELECT has
-    this strategy although it affects later commands, so the worker handles it specially.
+    Such a command is independent of the others in a MULTI block, so the worker can run it after the
+    shards have run those. SELECT has this strategy although it affects later commands, so the
+    worker handles it specially.
     """
 
     stateless: bool = False
@@ -282,7 +290,7 @@ class Local:
 
 @dataclass(frozen=True, slots=True)
 class Nondeterministic:
-    """Marks a command that makes a different change each time it runs (SPOP)."""
+    """The cross-shard strategy for a command whose effect is random, such as SPOP."""
 
     effect: Callable[[Args, bytes], Args]
     """Takes the arguments and the raw reply, and builds a command that makes the same change."""
@@ -298,10 +306,10 @@ class InPlace:
 
 @dataclass(frozen=True, slots=True)
 class Stepwise:
-    """Marks a command that must run on the real key, never speculatively on a copy in a batch.
+    """Marks a command that must run on the real key, not speculatively on a copy of it.
 
-    Such a command reaches another database or server (MOVE, MIGRATE), or is a read with a lasting
-    effect.
+    It therefore cannot join a batch of cross-shard requests. Such a command reaches another
+    database or server (MOVE, MIGRATE), or is a read with a lasting effect.
     """
 
 
@@ -323,9 +331,10 @@ Strategy = (
 
 
 def with_keys(command: Any, args: Args, first: int, count: int, keys: Args) -> Args:
-    """Return `args` with the `count` keys at index `first` replaced by `keys`, and numkeys updated.
+    """Return `args` with the `count` keys at index `first` replaced by `keys`.
 
-    `command` must have the FirstNonEmpty strategy.
+    numkeys is updated if the command has one. `command` must be one that pops from the first
+    non-empty key, such as BLPOP or ZMPOP (the FirstNonEmpty strategy).
     """
     head = args[:first]
     if command.keys[0].count_at:

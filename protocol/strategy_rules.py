@@ -21,7 +21,10 @@ COLLECTIONS: Final = (b"list", b"set", b"zset", b"hash", b"stream")
 
 
 def check_strategy(command: Command) -> None:
-    """Raise DeclarationError unless the command fits its strategy."""
+    """Raise DeclarationError if a command breaks an assumption of its cross-shard strategy.
+
+    The strategy says how the command runs when its keys are on different shards.
+    """
     _enforce(command, _rules(command))
 
 

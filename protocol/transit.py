@@ -1,4 +1,7 @@
-"""Computes the memory limit for values copied between shards, which maxmemory does not count."""
+"""Computes how much memory may be used for values in transit between shards.
+
+These temporary copies do not count towards maxmemory.
+"""
 
 from __future__ import annotations
 

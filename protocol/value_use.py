@@ -33,10 +33,10 @@ VALUELESS: Final = frozenset(
 
 @lru_cache(maxsize=4)
 def value_rules(table: CommandTable) -> bytes:
-    """Return one byte per command ID that says which keys' values the command does not read.
+    """Return a table, with one byte per command ID, of which keys' values each command reads.
 
-    Each is a READS_* constant or the position of one key. `reads_value` in value_checks.pxd uses
-    them.
+    A byte is READS_ALL, READS_NONE or READS_BY_OPTION. Any other byte is the argument index of the
+    only key whose value is not read. `reads_value` in value_checks.pxd uses the table.
     """
     return bytes(map(_rule_of, table.by_id))
 
