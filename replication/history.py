@@ -3,9 +3,9 @@
 A history is *resumable* while every change to the dataset is accounted for in the offset. Only then
 is there a backlog, and only then may the ID and offset be saved or offered to another server.
 
-The cluster bus and Sentinel compare offsets without their replication IDs. So when a history ends,
-the offset moves past its end. A stale replica can then neither look caught up nor outrank one that
-has resynced.
+The cluster bus and Sentinel compare offsets without their replication IDs. So a new history starts
+at a higher offset than the old one ever reached. A replica that is still on the old history then
+cannot look caught up, or outrank a replica that has resynced.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ def new_id() -> str:
 
 
 def shared_offset() -> memoryview:
-    """Allocate one integer in shared memory, which survives a crash of a forked writer."""
+    """Allocate shared memory for one replication offset, a 64-bit integer.
+
+    A forked child can write to it, and the value remains readable if that child crashes.
+    """
     return memoryview(mmap.mmap(-1, 8)).cast("q")
 
 
@@ -42,8 +45,8 @@ class History:
 
     The backlog is never trimmed here; the component that sets `on_append` must do that.
 
-    `next_start` is one integer in shared memory. It is kept at the offset where a new history would
-    have to start if this process died.
+    `next_start` is one integer in shared memory, which is kept at `offset + 1`. If this process
+    dies, the router reads it to choose the offset at which the replacement starts.
     """
 
     def __init__(self, next_start: memoryview | None = None) -> None:
@@ -70,9 +73,10 @@ class History:
         return Position(self.replid, self.offset, max(self.database, 0))
 
     def append(self, data: bytes) -> None:
-        """Add executed commands to the backlog, advance the offset, and notify the callbacks.
+        """Add executed commands to the backlog, and advance the replication offset.
 
-        `data` must be whole commands. Do nothing if there is no backlog.
+        `data` must be whole commands. It is then passed to the callbacks `on_record` and
+        `on_append`. Do nothing if there is no backlog.
         """
         if self.backlog is not None:
             self.offset += len(data)

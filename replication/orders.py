@@ -23,10 +23,10 @@ class Order:
 
 @dataclass(frozen=True)
 class Describe(Order):
-    """Report the status without changing anything.
+    """Report the replicator's status without changing anything.
 
-    First wait up to `drain_seconds` for the offset to include every write that was acknowledged to
-    a client.
+    First wait up to `drain_seconds` for the replication offset to include every write that was
+    acknowledged to a client.
     """
 
     drain_seconds: float
@@ -34,12 +34,18 @@ class Describe(Order):
 
 @dataclass(frozen=True)
 class Settle(Order):
-    """Wait until the replication offset matches the dataset. Writes must have stopped."""
+    """Wait until the replication offset covers every write in the dataset.
+
+    The sender must have stopped writes first.
+    """
 
 
 @dataclass(frozen=True)
 class Listen(Order):
-    """Bind the replicator's Unix sockets for workers, or bind them again if they were deleted."""
+    """Tells the replication process to bind the Unix sockets that workers connect to.
+
+    It is also used to bind them again if their files were deleted.
+    """
 
 
 @dataclass(frozen=True)
@@ -107,10 +113,10 @@ class RequestAcks(Order):
 
 @dataclass(frozen=True)
 class Recognize(Order):
-    """Treat the replica with this client ID as a member of this server's Sentinel group.
+    """Let the acknowledgements of the replica with this client ID count for min-sync-replicas.
 
-    The replica's acknowledgements can then count for min-sync-replicas, even if sentinel-servers
-    does not list its address.
+    The router sends this once it has identified the replica as one of sentinel-servers, possibly
+    under another address than the listed one.
     """
 
     client: int

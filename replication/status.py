@@ -85,7 +85,10 @@ class ReplicaStatus:
 
 @dataclass(slots=True)
 class SyncStats:
-    """The counters that CONFIG RESETSTAT clears."""
+    """Replication counters for INFO, such as full syncs and bytes sent.
+
+    CONFIG RESETSTAT clears them.
+    """
 
     full: int = 0
     partial_ok: int = 0
@@ -140,9 +143,9 @@ class Status:
         return {**_fields_of(self), **nested, "replicas": list(map(_fields_of, self.replicas))}
 
     def snapshot(self) -> object:
-        """Return a value that can be compared with an earlier one to detect a change of status.
+        """Return a copy of the field values, to compare with a later copy and detect changes.
 
-        It also shows in-place changes of nested records, and is cheaper than `encode`.
+        It includes the fields of `link`, `stats` and `replicas`. It is cheaper than `encode`.
         """
         nested = _LINK(self.link), _STATS(self.stats), list(map(_REPLICA, self.replicas))
         return _STATUS(self), nested

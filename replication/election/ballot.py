@@ -81,7 +81,10 @@ class Ballot:
 
     @property
     def preference(self) -> tuple[bool, int]:
-        """A sort key for replica-priority: lower priorities rank higher, but 0 ranks last."""
+        """A sort key for replica-priority, under which the preferred server is the maximum.
+
+        As in Sentinel, priority 1 beats 2, and so on, but 0 loses to all others.
+        """
         return self.priority != 0, -self.priority
 
 
@@ -117,7 +120,8 @@ def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K
 def may_still_serve(ballots: Collection[Ballot]) -> bool:
     """Return whether the previous primary may still be serving reads.
 
-    That is the case if some member has sent no ballot, and none of `ballots` is from that primary.
+    A server stops before it sends its ballot. So this is False if `ballots` has one from that
+    primary, or one from every server in the election.
     """
     epoch = max(one.epoch for one in ballots)
     has_stopped = any(one.has_led and one.epoch == epoch for one in ballots)
@@ -143,11 +147,12 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 
 
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
-    """Return the key of the member with the most recent data.
+    """Return the key in `ballots` of the server with the most recent data.
 
     The last primary had every write, so it wins unless another ballot proves that it has lost some.
-    A `confirmed` offset beyond the primary's offset is such proof. If the primary's files are not
-    durable, so is the higher offset of a member that kept running.
+    Another server proves that if its `confirmed` offset is beyond the primary's offset. If the
+    primary's AOF is not durable, it is enough that a server that kept running has a higher offset
+    than the primary.
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]

@@ -1,8 +1,10 @@
 """Tracks one server's state in the elections that choose a primary under min-sync-replicas.
 
-Each election has a number, its epoch. A server (member) tracks two epochs. One is the latest
-election that it has promised to take part in, which rules out all earlier ones. The other is the
-epoch of the primary that its data came from.
+Elections are numbered by epoch, and the servers that take part are called members. Each member
+tracks two epochs:
+
+- The latest election that it has promised to take part in. It refuses all earlier ones.
+- The election won by the primary that its data came from.
 """
 
 from __future__ import annotations
@@ -15,14 +17,20 @@ from replication.election.rules import SKIPPED, Rule
 
 
 class Point(NamedTuple):
-    """A member's replication ID and offset. Anything that may drop data also changes the ID."""
+    """A server's position in the replication stream: its replication ID and offset.
+
+    Whenever the server may have lost data, its ID changes.
+    """
 
     replid: str
     offset: int
 
 
 class Offer(NamedTuple):
-    """The epoch and position of a primary that a replica is about to follow."""
+    """Describes a primary that a replica is about to start replicating from.
+
+    It has the primary's epoch (the number of its election), and its replication ID and offset.
+    """
 
     epoch: int
     since: int  # the offset at which the epoch began
@@ -30,9 +38,12 @@ class Offer(NamedTuple):
 
 
 class Elector:
-    """Tracks one server's election promises and the epoch of its data.
+    """Tracks the latest election that a server has joined, and the epoch of its data.
 
-    Nothing is saved to disk. The caller must act on each method's result before the next call.
+    An epoch is an election's number. The data has the epoch of the primary that it came from.
+
+    This class does no I/O and saves nothing. The caller must carry out each decision before the
+    next call: for example, stop accepting writes when `promise` returns True.
     """
 
     def __init__(self) -> None:
@@ -47,16 +58,21 @@ class Elector:
         self._is_own = False  # it was the primary, and has not followed another since
 
     def learn(self, epoch: int) -> None:
-        """Assume that this member promised every epoch up to `epoch` before it restarted."""
+        """Rule out all elections before `epoch`, as if this server had promised to join that one.
+
+        Promises are not saved to disk, so after a restart the server must assume that it made one
+        for the latest known epoch.
+        """
         if epoch > self.promised and Rule.REMEMBER not in SKIPPED:
             self.promised, self._leader = epoch, ""
 
     def promise(self, epoch: int, leader: str) -> bool:
-        """Promise the sentinel `leader` to take part in election `epoch`, and in no earlier one.
+        """Record this server's promise to join election `epoch`, and to reject all earlier ones.
 
-        Return False if the epoch is outdated, finished, or promised to another leader. If the
-        result is True, the server must stop accepting and acknowledging writes, and then call
-        `report`.
+        `leader` is the sentinel that runs the election. Return False if the election is outdated,
+        finished, or promised to another leader. Otherwise return True. The caller must then stop
+        accepting and acknowledging writes, and call `report` with the server's replication
+        position.
         """
         is_taken = epoch == self.promised and self._leader not in ("", leader)
         if epoch < self.promised or epoch <= self._closed or is_taken:
@@ -70,10 +86,11 @@ class Elector:
         self._report = epoch, at.offset
 
     def lead(self, epoch: int) -> bool:
-        """Become the primary of `epoch` and return True, or return False if that is not allowed.
+        """Become the primary after winning election `epoch`. Return False if not allowed.
 
-        The server must have called `report` for that epoch. Since then, it must not have lost data,
-        followed a primary or promised a later epoch.
+        The server must have reported its replication position for that election (`report`). Since
+        then, it must not have lost data, followed a primary, or agreed to take part in a later
+        election.
         """
         if self._report is None or self._report[0] != epoch or epoch < self.promised:
             return False
@@ -90,7 +107,10 @@ class Elector:
         self.since = NONE
 
     def accepts(self, epoch: int) -> bool:
-        """Return whether this server may replicate from a primary that was elected in `epoch`."""
+        """Return whether this server may replicate from the winner of election `epoch`.
+
+        It may not if it has promised to take part in a later election.
+        """
         return epoch >= self.promised
 
     def follow(self, offer: Offer, at: Point, *, is_full: bool) -> None:
@@ -111,16 +131,17 @@ class Elector:
         return self._offer is not None and self._offer.end.replid == at.replid
 
     def lose(self) -> None:
-        """Record that the member may have lost data."""
+        """Record that this server may have lost data, so its live offset cannot be trusted."""
         if self._report is not None:
             self._closed = max(self._closed, self._report[0])
         self._report = self._offer = None
         self._replids, self._is_own, self.since = set(), False, NONE
 
     def is_current(self, at: Point) -> bool:
-        """Whether the member, at position `at`, has every write that it has acknowledged.
+        """Whether this server still has every write that it has acknowledged.
 
-        Also advances `self.epoch` once `at` reaches the start of its primary's epoch.
+        `at` is its current replication ID and offset. As a side effect, `self.epoch` becomes the
+        primary's election epoch once `at` reaches the offset at which that epoch began.
         """
         offer = self._offer
         if offer is not None and at.replid == offer.end.replid and at.offset >= offer.since:
@@ -130,10 +151,10 @@ class Elector:
         return self._is_own or at.replid in self._replids
 
     def ballot(self, stored: Ballot, at: Point) -> Ballot:
-        """Return this server's ballot, which describes its state to the leader of an election.
+        """Return this server's ballot: its replication state, as reported in an election.
 
-        `stored` has the position that was saved on disk. The live position `at` replaces it, unless
-        the server may have lost data.
+        `stored` is the ballot with the epoch and offset that were saved on disk. These are replaced
+        by the live epoch and the offset in `at`, unless the server may have lost data.
         """
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)

@@ -57,7 +57,8 @@ class FullSync:
     async def run(self, stream: Stream, *, record: bool) -> None:
         """Send the snapshot. Afterwards each replica is online, or its connection is closing.
 
-        With `record`, the shards start recording the replication stream at the snapshot point.
+        Pass `record` to make the shards start feeding their writes into the replication stream,
+        beginning at the moment of the snapshot.
         """
         target = "replicas sockets" if self.diskless else "disk"
         _log.info("Starting BGSAVE for SYNC with target: %s", target)

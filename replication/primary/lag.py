@@ -17,10 +17,11 @@ MARKS_MAX: Final = 1024
 
 
 class WriteLag:
-    """Tracks when each offset was reached, to compute a replica's lag in seconds.
+    """Records when each replication offset was reached, to compute a replica's lag in seconds.
 
-    `after_drain` runs a callback once all writes so far are in the replication stream.
-    `write_offset` returns the offset after the last write.
+    The constructor takes two functions. `after_drain(callback)` must call `callback` once all
+    writes so far are in the replication stream. `write_offset()` must return the offset after the
+    last write.
     """
 
     def __init__(
@@ -48,7 +49,7 @@ class WriteLag:
             self._after_drain(self._drained)
 
     def reset(self) -> None:
-        """Drop all samples, for example because the replication ID has changed."""
+        """Forget when each offset was reached, for example after a replication ID change."""
         self._marks.clear()
 
     def seconds(self, acked_offset: int) -> float:

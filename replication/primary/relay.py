@@ -85,10 +85,10 @@ def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> Sy
 
 
 class Lease:
-    """Keeps a replica's session open in the worker while the replicator uses the replica's socket.
+    """Keeps a replica's session open in the worker while the replication process serves it.
 
-    It acts as the session's `reader`. `end` is the worker's connection to the replicator; closing
-    it makes the replicator drop the replica.
+    It sets itself as `session.reader`, so the worker reads no commands from the replica. `end` is
+    the worker's connection to the replication process; closing it disconnects the replica.
     """
 
     def __init__(self, host: Barriers, session: Session, end: socket.socket) -> None:
@@ -110,7 +110,7 @@ class Lease:
             self._session.abort()
 
     def wake(self) -> None:
-        """Do nothing: the replicator reads the replica's input, not the worker."""
+        """Ignore the session's new-input callback: only the replicator reads this socket."""
 
     def leave(self) -> None:
         self._ended.set()
@@ -123,9 +123,10 @@ class Lease:
 
 
 class Relay(asyncio.Protocol):
-    """Relays bytes between a replica's session and the replicator, as needed for TLS.
+    """Copies bytes in both directions between a replica's session and the replicator process.
 
-    It is both the session's `reader` and the protocol of the connection to the replicator.
+    This is needed because a TLS connection cannot be handed to another process. The object is both
+    the session's `reader` and the asyncio protocol of the connection to the replicator.
     """
 
     _transport: asyncio.Transport
@@ -190,11 +191,11 @@ class Relay(asyncio.Protocol):
         self._ended.set()
 
     def _await_output(self, delay_seconds: float) -> None:
-        """Resume reading from the replicator once the session's output has been sent.
+        """Resume reading the replication stream once the buffered output has gone to the replica.
 
-        End the relay instead if the replicator has finished or disconnected. While output remains,
-        check again after `delay_seconds`. Polling avoids a callback, which would add a branch to
-        every client's writes.
+        If the replication process has finished sending or has disconnected, stop relaying instead.
+        While output remains, check again after `delay_seconds`. Polling avoids a callback, which
+        would add a branch to every client's writes.
         """
         if self._ended.is_set():
             return

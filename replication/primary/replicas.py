@@ -41,9 +41,9 @@ class BackupProgress(NamedTuple):
 class Replicas:
     """The connected replicas of this server.
 
-    `settle` waits until the replication offset matches the dataset, and is called only while writes
-    are paused. `on_change` is called when a replica connects or disconnects, or a full sync ends.
-    The `on_ack` attribute is called for each REPLCONF ACK.
+    The callback `settle` waits until the replication offset covers every write in the dataset. It
+    is called only while writes are paused. The callback `on_change` runs when a replica connects or
+    disconnects, or a full sync ends. The `on_ack` attribute is called for each REPLCONF ACK.
     """
 
     def __init__(
@@ -108,10 +108,10 @@ class Replicas:
 
     @property
     def relays(self) -> list[str]:
-        """The relay IDs of the replicas that have sent something recently.
+        """The relay IDs of the replicas that this primary has heard from recently.
 
-        With primary-port, a replica forwards client connections to this primary, and tags them with
-        its relay ID. See router/worker/primary_port/members.py.
+        A replica forwards the client connections on its primary-port to this primary. Its relay ID
+        shows which connections came through it. See router/worker/primary_port/members.py.
         """
         alive = (one for one in self.all if one.silent_seconds < RELAY_SILENCE_SECONDS_MAX)
         return list(filter(None, (one.request.handshake.relay_id for one in alive)))
@@ -247,8 +247,8 @@ class Replicas:
     def _stop_buffering_for_snapshot(self, follower: Replica) -> None:
         """Stop buffering writes for the connection on which a backup client receives its snapshot.
 
-        `follower` is that client's second connection, on which it reads the writes made during the
-        full sync.
+        A backup client opens two connections. The first receives the snapshot. The second,
+        `follower`, receives the writes made in the meantime, so the first no longer needs them.
         """
         for first in self.all:
             handshake = first.request.handshake

@@ -27,7 +27,10 @@ def waits_path(directory: str, epoch: int) -> str:
 
 
 def status_path(directory: str, epoch: int) -> str:
-    """Return the path of the socket on which the replicator serves its status for INFO and ROLE."""
+    """Return the path of the socket on which the replicator serves its status for INFO and ROLE.
+
+    `epoch` identifies one run of the replicator process, so a restart changes the path.
+    """
     return f"{directory}/status.{epoch}"
 
 

@@ -16,7 +16,7 @@ class Progress:
         self._waiting: dict[tuple[str, int], float] = {}  # (reason, offset) -> time first seen
 
     def check(self, status: Status) -> None:
-        """Record when each stage of replication began to wait at its current offset.
+        """Track how long each stage of replication has had pending input without advancing.
 
         The stages are reading the shards' writes, applying the primary's stream, and getting each
         replica's acknowledgement. Call this about once a second.
@@ -30,7 +30,8 @@ class Progress:
     def longest_stall(self, status: Status) -> Stall | None:
         """Return the longest replication stall, or None if none has lasted STALL_SECONDS_MIN.
 
-        A stall in this server takes precedence over a replica that is not acknowledging.
+        A stall means that data is pending but the offset is not advancing. A replica that is not
+        acknowledging is reported only if this server has no stall of its own to report.
         """
         now = time.monotonic()
         stalls = (
@@ -46,7 +47,11 @@ class Progress:
         self._is_draining = False
 
     def _pending(self, status: Status) -> Iterator[tuple[str, int]]:
-        """Yield a stall reason and the current offset for each stage that has pending input."""
+        """Yield (message, offset) for each stage of replication that has data waiting.
+
+        The stages are shards to stream, primary to this server, and this server to each replica.
+        The message is reported as a stall if the stage's offset stays the same for too long.
+        """
         if self._is_draining:
             yield "the shards' writes are not reaching the stream", status.offset
         if status.link.state == "connected" and status.link.read_offset > status.offset:

@@ -1,9 +1,11 @@
 """Runs the replicator, the process that handles replication as a primary and as a replica.
 
-It is a worker without client listeners, and owns the history: the replication IDs, offset and
-backlog. On a primary, the history grows by the writes that `Stream` merges from the shards. On a
-replica, it grows by the commands that `PrimaryLink` has applied. In both cases `Replicas` sends
-them on to this server's replicas. The router decides the role.
+It is built on `Worker`, but listens on no client port. It owns the replication IDs, offset and
+backlog. The router tells it whether the server is a primary or a replica.
+
+On a primary, `Stream` merges the shards' writes into the backlog. On a replica, `PrimaryLink` adds
+the primary's commands once it has applied them. In both cases, `Replicas` sends the new commands to
+this server's replicas.
 """
 
 from __future__ import annotations
@@ -166,7 +168,7 @@ class Replicator(Worker):
             )
 
     def connection_closed(self, session: Session) -> None:
-        """Do nothing: the primary's session does not count towards maxclients."""
+        """Do nothing. The only session here is the primary's, which maxclients does not count."""
 
     def _on_control(self, message: ToChild) -> Any:
         match message["op"]:
@@ -341,7 +343,7 @@ class Replicator(Worker):
 
     @property
     def _is_source(self) -> bool:
-        """Whether this server is a primary with a backlog, and so may add to the stream."""
+        """Whether this is a primary with a backlog, which may add to the replication stream."""
         return not self.replicas.is_chained and self.history.resumable
 
     def _emit(self, data: bytes) -> None:
@@ -439,7 +441,7 @@ class Replicator(Worker):
     def _is_unused(self) -> bool:
         """Whether there has been no backlog, replica or primary for UNUSED_SECONDS.
 
-        Read it at every tick, because that is what records the time of the last use.
+        Evaluating this also updates the time of the last use, so it must be done at every tick.
         """
         has_peers = self.replicas.is_chained or self.replicas.is_busy or self.waits.pending
         has_history = self.history.resumable or self.stream.running

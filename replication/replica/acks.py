@@ -55,11 +55,12 @@ class Acks:
             self._fsync = self._host.spawn(self._confirm())
 
     def send_ahead(self, offset: int) -> None:
-        """With min-sync-replicas, acknowledge `offset` while a shard is still applying up to it.
+        """Acknowledge `offset` early, while a shard is still applying the commands before it.
 
-        The primary's clients then do not wait for the round trip to the shard. This is safe because
-        later reads are ordered after those commands, and because this server reports no position
-        for an election until they have finished.
+        Does nothing without min-sync-replicas. The early ACK saves the primary's clients from
+        waiting for our round trip to the shard. It is safe because later reads run after those
+        commands, and because this server does not report its offset in a failover election until
+        they have finished.
         """
         if self._host.settings.get("min-sync-replicas") and self._may_send:
             self._sent_ahead, digits = offset, b"%d" % offset
@@ -67,7 +68,10 @@ class Acks:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether `send_ahead` has acknowledged commands that have not been applied yet."""
+        """Whether this replica has acknowledged commands that it has not applied yet.
+
+        See `send_ahead` for when that happens.
+        """
         return self._history.resumable and self._sent_ahead > self._history.offset
 
     @property

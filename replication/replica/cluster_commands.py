@@ -50,9 +50,10 @@ def _trim(ends: list[bytes]) -> list[bytes]:
 
 
 def notices_of_sync(aux: Iterable[tuple[bytes, bytes]]) -> list[Notice]:
-    """Return the messages for the cluster bus after a full sync, given its RDB aux fields.
+    """Return the messages to send to the cluster bus process after a full sync.
 
-    The first is RESYNCED, followed by one for each slot import in progress.
+    The first, RESYNCED, announces the sync. Each of the others describes a slot migration in
+    progress that the RDB's aux fields (`aux`) list.
     """
     notices = [[b"RESYNCED"]]
     for name, value in aux:

@@ -11,7 +11,7 @@ QUOTED_BYTES_MAX: Final = 512
 
 
 class LinkError(Exception):
-    """A failure that may go away, so the replica reconnects."""
+    """A possibly temporary failure of the link to the primary. The replica reconnects."""
 
 
 class BadData(LinkError):

@@ -118,8 +118,9 @@ class FullSync:
     def _open_spool(self) -> Iterator[tuple[IO[bytes], str]]:
         """Yield an open temporary file for the primary's snapshot, and its path.
 
-        With persistence or rdb-del-sync-files enabled, the file is not kept: it is unnamed, and the
-        path is "".
+        The path lets the server keep the file as its RDB file. That is not wanted if the server
+        persists its data itself (`appendonly` or `save`), or with rdb-del-sync-files. The file is
+        then unnamed, and the path is "".
         """
         settings = self._host.settings
         if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:

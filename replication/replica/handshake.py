@@ -37,9 +37,10 @@ class Resync(NamedTuple):
 
 
 def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
-    """Run the handshake before PSYNC: yield requests, and receive replies. Raises LinkError.
+    """Run the handshake before PSYNC, by yielding each request and receiving its reply.
 
-    Return the primary's JSON compatibility flags (protocol/json_rules).
+    Return flags that say how the primary's JSON writes behave differently from ours, so that they
+    can be replayed faithfully (protocol/json_rules). Raises LinkError.
     """
     reply = yield encode([b"PING"])
     if not reply.startswith(PING_REPLIES):
@@ -74,11 +75,11 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def _json_rules() -> Generator[bytes, bytes, int]:
-    """Probe the primary, and return its JSON compatibility flags (protocol/json_rules).
+    """Detect the primary's version, and return its JSON compatibility flags (protocol/json_rules).
 
-    HELLO shows the RedisJSON version. It is followed by SHARDIS without arguments, which always
-    fails. That error marks the end of HELLO's reply, and its text distinguishes shardis 0.2.0 from
-    Redis. Unlike INFO, neither command needs an ACL permission.
+    This sends HELLO, whose reply has the RedisJSON version, and then SHARDIS without arguments. The
+    second command always fails, so its error marks the end of HELLO's reply. The error's text also
+    tells a shardis 0.2.0 primary from Redis. Unlike INFO, neither command needs an ACL permission.
     """
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):
@@ -106,10 +107,10 @@ def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def relay_id(proposed: str) -> Generator[bytes, bytes, str]:
-    """Offer the primary an ID that ties the clients we relay to this replication connection.
+    """Offer the primary an ID for this replica. Return the ID, or "" if the primary refuses it.
 
-    Return the ID, or "" if the primary refuses it. Yields requests and receives replies, like
-    `greet`.
+    Client connections that this replica relays to the primary carry the same ID, so the primary can
+    close them if it loses the replica. Yields requests and receives replies, like `greet`.
     """
     reply = yield encode([b"REPLCONF", b"relay-id", proposed.encode()])
     return proposed if reply.startswith(b"+") else ""

@@ -29,10 +29,10 @@ logger = logging.getLogger("shardis")
 
 
 async def ask_router(host: Host, request: ResyncRequest) -> bool:
-    """Ask the router to run the `request`'s step, such as beginning or committing a full sync.
+    """Ask the router to run one step of a sync, such as beginning or committing it.
 
-    Return the result of an "is-empty", "fsync" or "has-aof-error" step, and True for any other.
-    Raises LinkError if the step fails.
+    `request` names the step. Return the router's answer for the steps "is-empty", "fsync" and
+    "has-aof-error", and True for the others. Raises LinkError if the step fails.
     """
     assert host.control is not None
     try:
@@ -67,11 +67,11 @@ def check_metadata(host: Host, rdb: RdbLoader) -> int:
 
 
 class Loading:
-    """Loads the primary's RDB file into the shards' staging databases. Methods raise LinkError.
+    """Loads the primary's RDB file into a second set of databases on each shard (staging).
 
-    Create it after the router has run the sync's "begin" step, which keeps slots from moving.
-    `total_bytes` is the file's size for progress reports, or 0 if unknown. `checked` says whether
-    to verify the file's checksum.
+    Create it only after the router has run the full sync's "begin" step, which stops slots from
+    moving between shards. `total_bytes` is the file's size for progress reports, or 0 if unknown.
+    `checked` says whether to verify the file's checksum. Methods raise LinkError.
     """
 
     def __init__(self, host: Host, total_bytes: int, *, checked: bool) -> None:

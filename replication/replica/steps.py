@@ -1,7 +1,8 @@
 """Runs a replicated command that cannot be split into independent commands for each shard.
 
-Such a command is called a *step*. It runs by itself in the middle of a batch of replicated
-commands. The batch has already locked all shards.
+A replica applies its primary's commands in batches. A command that cannot be split, called a
+*step*, runs by itself between the other commands of its batch. The batch already holds the locks on
+all shards.
 """
 
 from __future__ import annotations
@@ -82,9 +83,10 @@ async def run_beside_source(shards: Shards, command: Command, args: list[bytes])
 
 
 async def evaluate(shards: Shards, parts: dict[int, list[list[bytes]]]) -> list[bytes]:
-    """Run the commands that `parts` lists for each shard, and return all raw replies in order.
+    """Run the commands that `parts` lists for each shard, and return their raw replies.
 
-    The commands also see expired keys, because only the primary decides when a key expires.
+    The replies form one list, in the order of `parts`. The commands treat expired keys as still
+    present, because only the primary decides when a key expires.
     """
     select = [b"SELECT", b"%d" % shards.database]
     steps = [

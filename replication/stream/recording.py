@@ -28,10 +28,10 @@ EXIT_POLL_SECONDS: Final = 0.001
 
 
 class Recording:
-    """Records a shard's writes in a shared ring buffer, which the replicator reads.
+    """Records a shard's writes in a shared ring buffer, for the replication process to read.
 
-    `published` says whether PUBLISH is replicated too. `board` is the shared memory in which writes
-    are counted for min-sync-replicas.
+    If `published` is true, PUBLISH messages are recorded too. `board` is the shared memory that
+    counts writes, so that min-sync-replicas can wait for replicas to confirm them.
     """
 
     def __init__(
@@ -62,7 +62,10 @@ class Recording:
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Stop recording within the block, to replay AOF writes that the replicas already have."""
+        """Keep the writes made within the block out of the replication stream.
+
+        This is for replaying AOF writes that the replicas already have.
+        """
         self._suspended = True
         if self._producer is not None:
             self._producer.detach()
@@ -74,7 +77,10 @@ class Recording:
                 self._producer.attach(self._keyspace, published=self._published)
 
     def follow(self) -> None:
-        """Start recording and connect to the replicator, if replication is on. Raises OSError."""
+        """If replication is on, start recording this shard's writes for the replicator process.
+
+        Also connect to that process, which reads them from a shared ring buffer. Raises OSError.
+        """
         if self._connection is not None:
             self._on_readable()  # detect a connection that the replicator has closed
         if self._connection is not None or not self._loaded or not self._path.exists():

@@ -93,10 +93,11 @@ async def _chunks(
 async def _forward(
     reader: asyncio.StreamReader, turn: asyncio.Lock, queue: asyncio.Queue[bytes | SyncError | None]
 ) -> None:
-    """Put one shard's snapshot chunks on `queue`, followed by None or a SyncError.
+    """Put one shard's snapshot chunks on `queue`, followed by None at the end or a SyncError.
 
-    All shards share the `turn` lock, which keeps their chunks out of the middle of each other's
-    values. If the snapshot fails inside a value, the lock is never released.
+    All shards share `queue` and the `turn` lock. A shard holds the lock until it has queued a whole
+    value, so that values are never interleaved. If its snapshot fails partway through a value, the
+    lock is never released.
     """
     ending = None
     try:
@@ -149,9 +150,9 @@ def _size_hints(reply: SnapshotReply) -> bytes:
 
 @asynccontextmanager
 async def spool(rdb: Rdb, directory: str) -> AsyncIterator[Rdb]:
-    """Write `rdb` to a temporary file at full speed, and yield an Rdb that reads it back.
+    """Write all of `rdb` to a temporary file, and yield an Rdb that reads it back.
 
-    Raises OSError, SyncError.
+    This way, a slow replica does not slow down the shards' snapshots. Raises OSError, SyncError.
     """
     file = await DATA_DISK.run(
         lambda: tempfile.TemporaryFile(prefix="temp-", suffix=".rdb", dir=directory)  # noqa: SIM115

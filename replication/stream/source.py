@@ -63,7 +63,10 @@ class Stream:
 
     @property
     def has_gap(self) -> bool:
-        """Whether a shard has crashed, so that the stream lacks the writes of its replacement."""
+        """Whether a shard has crashed, so that the stream is incomplete.
+
+        The stream does not receive the writes of the process that replaces that shard.
+        """
         return self.collector is not None and self.collector.has_gap
 
     async def start(self) -> None:
@@ -81,8 +84,8 @@ class Stream:
     async def take_over(self, cursors: Cursors | None) -> bool:
         """Take over the shards' ring buffers from a crashed replicator, at its saved `cursors`.
 
-        Return True on success; nothing is then emitted until `resume` is called. If that fails or
-        `cursors` is None, make the shards discard their buffers and return False.
+        Return True on success. The stream then stays paused until `resume` is called. If `cursors`
+        is None or the takeover fails, make the shards discard their buffers and return False.
         """
         with contextlib.suppress(OSError, ControlFailure):
             if cursors is not None and await self._rewind(cursors):
@@ -144,7 +147,10 @@ class Stream:
             await self._ask({"op": "stream-switch", "on": False})
 
     def after_drain(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once every write so far has been emitted, or the stream has stopped."""
+        """Call `callback` once all of the shards' writes so far are in the replication stream.
+
+        It is also called if the stream stops, or is not running.
+        """
         if self.collector is None:
             callback()
         else:
@@ -156,7 +162,10 @@ class Stream:
         await drained.wait()
 
     def poll(self) -> None:
-        """Read the shards' ring buffers, and pass the writes that can be merged now to `emit`."""
+        """Read new writes from the shards' ring buffers, merge them in order, and call `emit`.
+
+        A write is held back until its position in the merged stream is certain.
+        """
         if self.collector is not None:
             self.collector.poll()
 
@@ -167,16 +176,21 @@ class Stream:
             self.collector.on_poll = callback
 
     def expect_write(self) -> None:
-        """Ask the shards to wake the replicator at their next write, so that it is not batched."""
+        """Ask the shards to wake the replicator as soon as they next write.
+
+        Otherwise that write would wait until the replicator next polls the shards.
+        """
         if self.collector is not None:
             self.collector.request_wakeups()
 
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
-        """Configure how the stream handles stalls and crashes.
+        """Configure how the replication stream handles stalls and crashes.
 
-        With `is_urgent`, a stalled shard delays the other shards' writes only briefly, and the
-        stream can survive a crash of this process. With `outlasts_shards`, the stream continues for
-        some seconds after a shard crashes, so that the replicas get the remaining writes.
+        `is_urgent` has two effects: a stalled shard holds back the other shards' writes only
+        briefly, and the stream can be resumed after this process crashes.
+
+        With `outlasts_shards`, the stream continues for some seconds after a shard crashes, so that
+        the replicas get the remaining writes.
         """
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):
             return
@@ -224,9 +238,9 @@ class Stream:
         Unless `diskless`, the RDB is first written to a temporary file. With `only_functions`, it
         has the function libraries but no keys. Leaving the block aborts the snapshot.
 
-        `on_cut` is called at the snapshot point: the shards are paused, and every write in the
-        snapshot has been emitted. With `record`, the replication stream starts at that point if it
-        is off.
+        `on_cut` is called at the snapshot point, while the shards are paused. By then, a running
+        replication stream has output every write that the snapshot contains. If the stream is not
+        running, `record` starts it at that point.
         """
         await self.drain()  # so that little is left to drain while the shards are paused
         path = Path(self._directory, next(self._snapshot_names))
@@ -257,10 +271,11 @@ class Stream:
             yield rdb
 
     async def cut(self, path: str) -> tuple[str, int, int] | None:
-        """Handle the router's notice that all shards are paused at a snapshot point.
+        """Handle the router's notice that all shards are paused for a snapshot.
 
-        `path` is the snapshot's socket, and identifies it. Return the (replication ID, offset,
-        database) of that point, or None if the snapshot is unknown or has failed.
+        `path` identifies the snapshot: it is the path of the socket that receives the data. Return
+        the stream's (replication ID, offset, selected database) at this point, or None if the
+        snapshot is unknown or has failed.
         """
         try:
             return await self._cuts[path]() if path in self._cuts else None
