@@ -71,9 +71,10 @@ class Finished(Exception):
 
 
 def read_command_line(arguments: Sequence[str]) -> Config:
-    """Build the configuration from the arguments, excluding argv[0]. Raises Finished.
+    """Build the configuration from the command-line arguments, excluding argv[0].
 
-    Changes the working directory if `dir` is set.
+    Changes the working directory if `dir` is set. Raises Finished if the process should exit
+    instead of starting a server, as for --version or invalid arguments.
     """
     words = list(arguments)
     _answer(words)

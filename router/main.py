@@ -93,7 +93,7 @@ def load_program(config: Config) -> Program:
 
 
 def pin_program() -> None:
-    """Preserve the code and data files that the server loads on demand.
+    """Copy or map into memory the code and data files that the server loads on demand.
 
     Installing another version then does not affect the running server. See
     router/common/pinned_code.py.
@@ -253,10 +253,11 @@ def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, A
 def _inherit(
     config: Config, load: Callable[[Config], Program], predecessor: Predecessor
 ) -> tuple[Program, Acl]:
-    """Do what `_load` does, then apply the old server's runtime changes to `config` and the ACL.
+    """Load the server's code and ACL users, then apply the old server's runtime changes.
 
-    This is for a live upgrade, in which `predecessor` is the server being replaced. Raises
-    UpgradeError, UsersError.
+    This is for a live upgrade, in which `predecessor` is the server being replaced. Its changes,
+    such as those from CONFIG SET, are applied to `config` and the ACL. Raises UpgradeError,
+    UsersError.
     """
     from router.control.lifecycle.legacy_state import probe
 
@@ -271,10 +272,10 @@ def _inherit(
 
 
 def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
-    """Choose the shard count from the data directory and `config`, and lower maxclients to fit.
+    """Choose the shard count from the data directory and `config`, and return the shard mode.
 
-    Return the shard mode, which says whether the server adjusts the count automatically. Raises
-    OSError, TooFewDescriptors.
+    The mode says whether the server adjusts the count automatically. maxclients is lowered if the
+    shards would leave too few file descriptors for it. Raises OSError, TooFewDescriptors.
     """
     before = reserved_descriptors(config.values), router_descriptors(config.values)
     mode = ShardMode(config, place)

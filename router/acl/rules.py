@@ -207,7 +207,7 @@ class Selector:
         return b" ".join(filter(None, parts))
 
     def _withheld(self) -> set[str]:
-        """Return the SHARDIS subcommands to deny because the command that aliases them is denied.
+        """Return the SHARDIS subcommands that are denied because their older alias is denied.
 
         For example, SHUTDOWN RESTART is an alias of SHARDIS RESTART, so `+@all -shutdown` denies
         both. An explicit rule that allows SHARDIS or the subcommand overrides this.
@@ -287,7 +287,11 @@ class User:
 
 
 class Rules:
-    """Applies rules to users, given the command catalog and acl-pubsub-default."""
+    """Applies ACL SETUSER rules to users.
+
+    `catalog` has the commands and categories that rules can name. The attribute `all_channels`
+    reflects the acl-pubsub-default setting.
+    """
 
     def __init__(self, catalog: Catalog) -> None:
         self.catalog = catalog

@@ -124,7 +124,10 @@ class Acl:
     # Changes
 
     def set_user(self, name: bytes, rules: Sequence[bytes]) -> ChangeUsers:
-        """Create or modify a user. Raises RuleError, in which case nothing has changed."""
+        """Create or modify a user, and return the message that tells the other processes.
+
+        Raises RuleError, in which case nothing has changed.
+        """
         old = self.users.get(name)
         new = self._rules().changed(old or self.rules.new_user(name), rules)
         self._put(new)
@@ -133,7 +136,10 @@ class Acl:
         )
 
     def delete(self, names: Iterable[bytes]) -> ChangeUsers:
-        """Delete these users, ignoring unknown names."""
+        """Delete these users, ignoring unknown names.
+
+        Return the message that tells the other processes of the change.
+        """
         found = [name for name in dict.fromkeys(names) if name in self.users]
         for name in found:
             del self.users[name]
@@ -155,7 +161,7 @@ class Acl:
     # Updates for other processes
 
     def snapshot(self) -> ChangeUsers:
-        """Return an update with all users, for a process that is starting."""
+        """Return a message with all ACL users, to send to a process that is starting."""
         return self._message(self.users.values())
 
     def _message(
@@ -236,7 +242,8 @@ class Acl:
     def load_file(self, content: bytes | None = None) -> ChangeUsers:
         """Replace all users with those in the ACL file, or in `content` if it is given.
 
-        Raises UsersError, in which case nothing has changed.
+        Return the update to send to the other processes. Raises UsersError, in which case nothing
+        has changed.
         """
         content = self.read_file() if content is None else content
         users, errors = self._parse(content, bytes_of(self.config["aclfile"]))

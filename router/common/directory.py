@@ -106,7 +106,7 @@ class PrivateDirectory:
 
 @contextlib.contextmanager
 def private_directory() -> Iterator[PrivateDirectory]:
-    """Create a private directory, and remove it on exit."""
+    """Create the directory for the server's IPC sockets, and remove it after the `with` block."""
     base = _base()
     _remove_abandoned(base)
     with contextlib.closing(PrivateDirectory(base)) as directory:
@@ -115,7 +115,7 @@ def private_directory() -> Iterator[PrivateDirectory]:
 
 
 def _base() -> str:
-    """Choose the parent directory for the private directory: TMPDIR, /tmp or XDG_RUNTIME_DIR.
+    """Choose where to create the server's socket directory: TMPDIR, /tmp or XDG_RUNTIME_DIR.
 
     XDG_RUNTIME_DIR is the last resort: it is removed at logout, and only root can recreate it.
     """

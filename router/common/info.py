@@ -1,4 +1,4 @@
-"""Selects and formats INFO sections, and defines how the router passes them to workers."""
+"""Selects and formats INFO sections, and defines the message that carries them to workers."""
 
 from __future__ import annotations
 

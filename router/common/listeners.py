@@ -64,7 +64,10 @@ class ListenError(Exception):
 
 @dataclass(slots=True)
 class Staged:
-    """A change to the listening sockets that has been bound but not yet committed."""
+    """A pending change of listening sockets, which can still be committed or rolled back.
+
+    The new sockets are already bound.
+    """
 
     listeners: list[Listener]
     opened: list[Listener] = field(default_factory=list)
@@ -151,7 +154,10 @@ class Listeners:
         return staged
 
     def commit(self, staged: Staged, settings: Settings) -> list[Listener]:
-        """Commit a staged change. Return the sockets to close once no process uses them."""
+        """Switch to the listening sockets that `stage` has prepared.
+
+        Return the sockets that were dropped. Close them once no process uses them.
+        """
         kept = {listener.fileno() for listener in staged.listeners}
         given_up = [listener for listener in self.sockets if listener.fileno() not in kept]
         self.sockets[:] = staged.listeners  # in place: the supervisor shares this list
@@ -169,9 +175,10 @@ class Listeners:
         self._is_primary_port_open = is_open
 
     def _silence(self, port: int, staged: Staged) -> bool:
-        """Stop listening on the old sockets on `port` that `staged` does not reuse.
+        """Stop listening on the old sockets on `port`, and return whether there were any.
 
-        Return whether there were any. They stay bound, so that the change can be rolled back.
+        `staged` is an uncommitted change of the listeners, and the sockets that it reuses are left
+        alone. The others stay bound, so that the change can be rolled back.
         """
         kept = {_place(listener) for listener in staged.listeners if listener.kind != "unix"}
         found = [
@@ -295,7 +302,7 @@ def _resolve(address: str, port: int) -> list[Place]:
 
 
 def _again(listener: Listener) -> Listener:
-    """Duplicate a listener, so that its socket can serve another kind of connection."""
+    """Duplicate a listener, so that its socket can be reused with another `kind`, such as TLS."""
     same = Listener(fileno=os.dup(listener.fileno()))
     same.setblocking(False)
     return same
@@ -309,7 +316,8 @@ def _bind(
 ) -> Listener:
     """Listen on the first address in `found` whose family the kernel supports. Raises OSError.
 
-    If the port is in use, retry once if `make_room` shuts down any of our own sockets on it.
+    If the port is in use, call `make_room(port, staged)`. If that returns True, it has shut down
+    this server's old sockets on the port, and the bind is retried once.
     """
     problem: OSError | None = None
     for family, address in found:
@@ -344,7 +352,7 @@ def _bind(
 
 
 def _bind_and_listen_again(listener: Listener, address: Any, backlog: int) -> None:
-    """Bind and listen again, after our own conflicting sockets have been shut down.
+    """Retry bind and listen, after this server has shut down its old sockets on the port.
 
     A bind error is ignored, because the first attempt may have bound and failed only to listen.
     """

@@ -106,10 +106,10 @@ class _SourceLoader(SourceFileLoader):
 
 
 def pin(packages: Iterable[str], libraries: Iterable[str] = ()) -> None:
-    """Preserve the files of modules not yet imported, so that a reinstall cannot change them.
+    """Make later imports load the files as they are now, even if a reinstall replaces them.
 
-    Call it after the startup imports. `packages` are our own, and `libraries` are third-party. The
-    sources in `packages` are copied, so that they also survive edits in a source tree.
+    Call it after the startup imports. `packages` are our own, and `libraries` are third-party. Our
+    sources are copied into memory, so that editing them in place has no effect either.
     """
     finder = next((entry for entry in sys.meta_path if isinstance(entry, PinnedFinder)), None)
     if finder is None:
@@ -133,9 +133,9 @@ def _modules(package: str, folder: str) -> Iterator[tuple[str, str]]:
 
 
 def _restored_path(file: PinnedFile) -> str:
-    """Copy a pinned file's original contents to a memory file, and return a path to that file.
+    """Return a path to an in-memory copy of `file`, with the contents that it had at startup.
 
-    The descriptor is left open so that its path is never reused, because dlopen identifies a
+    The copy's descriptor is left open so that its path is never reused, because dlopen identifies a
     library by its path.
     """
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.restore()}"

@@ -17,7 +17,10 @@ _mmap.restype = ctypes.c_ssize_t
 
 
 class OverwrittenError(CommandError):
-    """A pinned file was modified in place, so its original contents are gone."""
+    """A file was overwritten in place, so the contents that the server needs are gone.
+
+    Pinning (mapping a file into memory) only protects against deletion and replacement.
+    """
 
     def __init__(self, path: str) -> None:
         super().__init__(
@@ -36,7 +39,10 @@ class PinnedFile:
     __slots__ = ("_address", "_copy", "_inode", "_modified_ns", "_size", "path")
 
     def __init__(self, path: str, *, copy: bool) -> None:
-        """Pin the file by copying it (`copy`) or by mapping it. Raises OSError."""
+        """Keep the file readable even if it is later deleted or replaced. Raises OSError.
+
+        With `copy`, its contents are read into memory. Otherwise it is memory-mapped.
+        """
         self.path = path
         self._address, self._copy = 0, b""
         with open(path, "rb", buffering=0) as file:
@@ -49,13 +55,13 @@ class PinnedFile:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
 
     def is_installed(self) -> bool:
-        """Whether the path still leads to the file that was pinned, unmodified."""
+        """Whether the original file is still at `path`: not deleted, replaced or modified."""
         return _identity(self.path) == (self._inode, self._size, self._modified_ns)
 
     def restore(self) -> int:
-        """Copy the pinned contents to a memory file, and return its descriptor.
+        """Copy the file's original contents to a new in-memory file, and return its descriptor.
 
-        Raises OverwrittenError, OSError.
+        Raises OverwrittenError if an in-place overwrite is detected, and OSError.
         """
         contents = memoryview(self._copy)
         if self._address:

@@ -75,7 +75,11 @@ class Resolver:
         return entry.ip
 
     async def known(self, host: str) -> str:
-        """Return the cached IP address of `host`, or "". Wait only for a name's first lookup."""
+        """Return the last known IP address of `host`, or "" if there is none.
+
+        If this is the first lookup of `host`, wait up to WAIT_SECONDS_MAX for it. Later lookups run
+        in the background.
+        """
         ip = self.cached(host)
         return ip if ip or self._entries.get(host, Entry()).failing else await self.resolve(host)
 

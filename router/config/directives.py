@@ -69,7 +69,7 @@ class Mark(Flag):
 
 @dataclass(frozen=True, slots=True)
 class Directive:
-    """An entry in the table of directives."""
+    """The declaration of one config directive: its name, type of value (`kind`) and default."""
 
     name: str
     kind: Kind

@@ -1,4 +1,7 @@
-"""Parses HOST:PORT lists, and checks `primary-port` and the sentinel directives for conflicts."""
+"""Parses HOST:PORT lists, and validates the high-availability directives.
+
+`primary-port` and the sentinel directives must not conflict with other settings.
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,8 @@ def value_in(text: str) -> str:
 class GroupRules:
     """Key group rules, which give keys with a common prefix an implied hash tag.
 
-    Each line adds rules; "none", an empty string and "auto" discard the lines before.
+    Each `key-group` line in the config file adds to the rules of earlier lines. The values "none",
+    "auto" and "" discard those rules instead.
     """
 
     several: bool = True

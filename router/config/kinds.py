@@ -99,7 +99,8 @@ class Kind(Protocol):
     def rewrite(self, name: str, value: Any, default: Any) -> Rewritten:
         """Return the config file lines that set the directive `name` to `value`.
 
-        A value equal to `default` usually need not be added to a file that has no line for it.
+        If `value` equals `default`, the lines usually only replace existing ones, and are not
+        appended to a file that lacks the directive.
         """
 
 

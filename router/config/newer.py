@@ -1,11 +1,11 @@
 """Lists directives of Redis 7.4, Redis 8 and Valkey, so that their config files load here.
 
-A name in ALIASES works wherever the directive's own name does. Directives in WITHOUT_EFFECT are
-valid in files and on the command line, and CONFIG REWRITE keeps their lines. Of these, CONFIG SET
-accepts only the module directives.
+ALIASES has alternative names, which work wherever the original name does. WITHOUT_EFFECT has
+directives that shardis does not implement. They are valid in files and on the command line, and
+CONFIG REWRITE keeps their lines. CONFIG SET rejects them, except for those of modules.
 
-A directive that restricts access or changes what clients see must be marked `refuses` (only its
-default is accepted), never `harmless` (any value is ignored).
+Each of those is declared with `harmless` (any value is accepted and ignored) or `refuses` (only the
+default is accepted). Use `refuses` if the directive restricts access or changes what clients see.
 """
 
 from __future__ import annotations

@@ -49,7 +49,10 @@ def source_text(content: bytes) -> str:
 
 
 def normalized(content: bytes) -> bytes:
-    """Strip a byte order mark, and convert UTF-16 (from PowerShell) and CR line endings."""
+    """Return a config file's content as UTF-8, without a byte order mark.
+
+    UTF-16, which PowerShell writes, is converted. If the file has no LF, each CR becomes one.
+    """
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         content = content.decode("utf-16", "replace").encode()
     if b"\n" not in content:  # a leading comment would otherwise hide the whole file
@@ -82,7 +85,8 @@ def read_lines(
     the text and of each included file, unless a line was bad. Both may raise ValueRefused. The
     paths of included files are appended to `files`.
 
-    Raises ConfigError, which lists the bad lines. The first is worded exactly as in Redis.
+    Raises ConfigError, which lists the bad lines. Its message starts exactly like that of Redis,
+    which reports only the first bad line.
     """
     errors: list[str] = []
 

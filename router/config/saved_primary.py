@@ -35,7 +35,10 @@ def check_removable(config: Config) -> None:
 
 
 def remove(config: Config) -> None:
-    """Remove only `replicaof` from the config file. Raises ValueRefused, ConfigError, OSError."""
+    """Remove `replicaof` from the config file, leaving the other directives as they are.
+
+    Raises ValueRefused, ConfigError, OSError.
+    """
     check_removable(config)
     if _names_primary(config.file):
         rewrite_file(config.file, [(DIRECTIVE, Rewritten())])

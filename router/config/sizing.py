@@ -22,10 +22,11 @@ WORKERS_PER_SHARD_MAX: Final = 7
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
-    """Return the shard count that uses the whole machine. `shards auto` never chooses more.
+    """Return the shard count for using the whole machine, which is the maximum of `shards auto`.
 
-    With `cluster`, clients connect to the shards directly, so there is one shard per CPU. `cpus`
-    defaults to the number of CPUs available.
+    That is about one shard per three CPUs, leaving the rest for workers. With `cluster`, clients
+    connect to the shards directly, so there is one shard per CPU. `cpus` defaults to the number of
+    CPUs available.
     """
     cpus = cpus or processors()
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
@@ -34,8 +35,9 @@ def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
 def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
     """Return the default worker count: one per CPU that is not used by a shard or kept spare.
 
-    With `auto` (`shards auto`), the count is also high enough for a server with one shard, because
-    connections cannot move to another worker later.
+    With `auto` (`shards auto`), the server may run with a single shard, which frees CPUs. The count
+    is raised to suit that case from the start, because connections cannot move to a worker that is
+    added later.
     """
     cpus = cpus or processors()
     beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0
@@ -50,8 +52,8 @@ def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True)
     """Replace the automatic shard, worker and scheduling settings with concrete values.
 
     Call it again once the data directory has been read. `stored_shards` is the shard count found
-    there, or 0 if there is none. `auto` is whether the mode stored there lets the server choose its
-    shard count.
+    there, or 0 if there is none. `auto` is False if the directory is not in `shards auto` mode, in
+    which the server chooses its own shard count.
     """
     auto = auto and not has_explicit_shards(config) and not config["cluster-enabled"]
     if not has_explicit_shards(config):

@@ -77,12 +77,18 @@ class Config:
         return dict(self.values)
 
     def derive(self, name: str, value: Any) -> None:
-        """Override the effective value. CONFIG REWRITE still writes the configured one."""
+        """Override the value in effect for the directive `name`.
+
+        CONFIG REWRITE still writes the value that was configured.
+        """
         self.derived.setdefault(name, self.values[name])
         self.values[name] = value
 
     def requested(self, name: str) -> Any:
-        """Return the directive's value as configured, ignoring any override by `derive`."""
+        """Return a directive's value as configured, even if the server has overridden it.
+
+        For example, this returns "auto" rather than the value that `derive` put in its place.
+        """
         return self.derived.get(name, self.values[name])
 
     # Startup
@@ -126,7 +132,11 @@ class Config:
                 self.accepted.append(directive.name)
 
     def _load_line(self, name: str, arguments: list[str]) -> None:
-        """Load a line that has no entry in the table of directives."""
+        """Load a config line that is not an ordinary setting, such as `user` or `loadmodule`.
+
+        This also handles directives that have no effect here. Raises ValueRefused for an unknown or
+        unsupported one.
+        """
         if name in FORGOTTEN and len(arguments) == 1:
             return
         if arguments and (newer := WITHOUT_EFFECT.get(name)):
@@ -304,12 +314,11 @@ class Config:
     # CONFIG REWRITE
 
     def rewrite(self, all_values: bool = False, users: Sequence[str] = ()) -> None:
-        """Write the values and the ACL `users` lines to the config file. Raises OSError.
+        """Write the current values and the ACL lines in `users` to the config file.
 
-        `all_values` also writes defaults that are not in the file.
-
-        The file must stay usable by redis-server. So a default of ours that differs from
-        redis-server's is added only if the directive was set to it explicitly.
+        A directive at its default is normally not added to the file, unless `all_values` is set. If
+        our default differs from redis-server's, it is added only when it was set explicitly,
+        because the file must stay usable by redis-server. Raises OSError.
         """
         skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
         new = [

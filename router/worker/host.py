@@ -133,10 +133,10 @@ class Host(Barriers):
         self.linked_appends = LinkedAppends(self.services)
 
     def _copy_bytes_max(self, grows: bool) -> int:
-        """Return how many bytes this worker may be copying between shards, or 0 for no limit.
+        """Return the limit on this worker's bytes in flight between shards, or 0 for no limit.
 
-        This is its share of transit-memory-budget, rounded up. If a copy `grows` the dataset, the
-        total is also capped by the memory left below maxmemory.
+        The workers share transit-memory-budget equally, rounded up. If a copy `grows` the dataset,
+        that budget is first capped by the memory left below maxmemory.
         """
         budget = transit_budget(self.settings)
         if grows and (room := self.bytes_until_oom()) is not None:
@@ -144,7 +144,10 @@ class Host(Barriers):
         return -(-budget // int(self.settings.get("io-workers") or 1))
 
     def bytes_until_oom(self) -> int | None:
-        """Return how much the dataset can grow under noeviction, or None if there is no limit."""
+        """Return the bytes left until maxmemory is reached and writes are refused.
+
+        Return None if there is no maxmemory limit, or if the policy is not noeviction.
+        """
         return None
 
     def new_interpreter(self) -> HostedScripts:
@@ -159,7 +162,10 @@ class Host(Barriers):
         self.schedule_flush()
 
     def accept(self, connection: Any, peer: Any) -> tuple[int, str, str] | None:
-        """Admit a new connection. Return its client ID and addresses, or None to reject it."""
+        """Admit a new connection, and return (client ID, peer address, local address).
+
+        Return None if the connection is rejected.
+        """
         raise NotImplementedError
 
     def connection_closed(self, session: Session) -> None:
@@ -177,7 +183,10 @@ class Host(Barriers):
         raise NotImplementedError
 
     def note_slow_client(self, session: Session) -> None:
-        """Remember a client's address and name for a shard's slow log entry, which lacks them."""
+        """Remember the address and name of a client whose command is in a shard's slow log.
+
+        Shards do not know these details, so the worker supplies them for SLOWLOG GET.
+        """
         self.slow_clients.pop(session.id, None)
         self.slow_clients[session.id] = session.address, session.name
         if len(self.slow_clients) > SLOW_CLIENTS_MAX:
@@ -237,11 +246,17 @@ class Host(Barriers):
             self.dispatcher.cluster.set_open(states)
 
     def link_broken(self, shard: int) -> None:
-        """Disconnect from a shard that sent a malformed message, until the router relinks it."""
+        """Disconnect from a shard that sent a malformed message.
+
+        The worker stays disconnected until the router tells it to reconnect.
+        """
         self.leave(shard)
 
     def leave(self, shard: int) -> None:
-        """Disconnect from a shard, and resolve the requests that are in flight to it."""
+        """Disconnect from a shard, and fail the requests that are in flight to it.
+
+        Unanswered reads get LOADING, and a client with an unanswered write is disconnected.
+        """
         self.blocked.lose(shard)
         # Send the delayed batches first. A commit needs its position in the global order before its
         # outcome is recorded for the dead shard's replacement.
@@ -252,7 +267,11 @@ class Host(Barriers):
         self.schedule_flush()
 
     def flush_later(self) -> None:
-        """Schedule a delayed flush, so that a batch does not wait forever for more commands."""
+        """Schedule a flush after LATE_FLUSH_SECONDS, unless such a timer is already running.
+
+        Commands for a shard may be held back so that more can join them. The flush sends them even
+        if no more arrive.
+        """
         if self.late_flush is None:
             self.late_flush = self.loop.call_later(LATE_FLUSH_SECONDS, self._flush_late)
 
@@ -280,7 +299,10 @@ class Host(Barriers):
         self.shard_client.unwatch(session, shard)
 
     def run_barrier(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Start a command that needs the router or several shards, while its session waits."""
+        """Start a command that needs the router or several shards, in the background.
+
+        Such a command is a *barrier*: the client's next command waits until it has finished.
+        """
         if self._is_linked(command, args):
             if not self.linked_appends.take(session, command, args):
                 self.run_alone(session, command, args)
@@ -307,7 +329,10 @@ class Host(Barriers):
         )
 
     def run_alone(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Start a command that needs the router or several shards, without batching it."""
+        """Start a command that needs the router or several shards, and return without waiting.
+
+        The command runs by itself, and not in a batch with other clients' commands.
+        """
         answer = self.answer_barrier
         if F.BLOCKING in command.flags and command.place is Place.SHARD:
             if self.clients.released is not None:
@@ -403,9 +428,10 @@ class Host(Barriers):
     def wait_again(
         self, session: Session, command: Command, args: list[bytes], queued_ns: int
     ) -> None:
-        """Take over a blocked command that a shard has handed back, and keep it blocked here.
+        """Make a command that was blocked in a shard continue its wait in this worker.
 
-        `queued_ns` is when it first blocked, so it keeps its place among the waiting clients.
+        A shard hands such a command back, for example when its key's slot migrates. `queued_ns` is
+        when it first blocked, so it keeps its place among the waiting clients.
         """
         self.handover.redirect([self.blocked.take_over(session, command, args, queued_ns)])
 

@@ -1,6 +1,7 @@
 """Drops the TEMPORARY search indexes that have been idle on all shards for their timeout.
 
-A failed attempt needs no retry here, because the first shard keeps reporting its idle indexes.
+Shard 0 triggers an attempt again and again while it has an idle index, so a failed attempt needs no
+retry here.
 """
 
 from __future__ import annotations
@@ -27,9 +28,10 @@ class IdleIndexes:
         self._task: asyncio.Task[None] | None = None
 
     def drop_soon(self) -> None:
-        """Start dropping idle indexes, unless that is in progress or clients are paused.
+        """Start a task that drops the TEMPORARY search indexes whose idle timeout has passed.
 
-        Pauses and slot moves wait for the attempt, as for a client's command.
+        Does nothing if that task is already running, or if clients are paused. The task counts as a
+        command in flight, so pauses and slot migrations wait for it.
         """
         if (self._task is None or self._task.done()) and not self._host.clients.mode:
             self._task = self._host.spawn(self._drop())

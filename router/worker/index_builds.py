@@ -1,4 +1,4 @@
-"""Delays a search query while a shard is building its index.
+"""Delays a search query while the index that it needs is still being built on some shard.
 
 A shard that received the query would finish the build first, and block all its clients meanwhile. A
 delayed query does not count as in flight, so pauses, saves and slot migrations do not wait for it.
@@ -26,8 +26,8 @@ POLL_SECONDS: Final = 0.002
 def is_building(mask: int, needs: list[int]) -> bool:
     """Return whether an index or field that a query needs may still be under construction.
 
-    `mask` is a Bloom filter of the indexes and fields being built. `needs` has the filter bits of
-    each index or field that the query uses.
+    `mask` is a Bloom filter of the indexes and fields being built. `needs` has one item for each
+    index or field that the query uses: the bits that it would set in that filter.
     """
     return any(mask & bits == bits for bits in needs)
 
@@ -84,8 +84,8 @@ class IndexBuilds:
     def is_overdue(self, session: Session) -> bool:
         """Whether the session's query has timed out waiting for an index build.
 
-        The query must then run in the worker instead of a shard, so that `fail_if_overdue` can
-        reply with the error.
+        If so, the caller must not send the query to a shard. The worker handles it instead, and
+        `fail_if_overdue` raises the error for the client.
         """
         return session in self._overdue
 

@@ -63,9 +63,10 @@ class WorkerNode:
         return True
 
     async def _step(self, step: Callable[[], Awaitable[bool]]) -> bool:
-        """Run `step` and return its result, keeping it from overlapping with a slot migration.
+        """Run `step`, which deletes some keys, outside any slot migration pause.
 
-        Like a client's command, it waits while slots are paused, and a new pause waits for it.
+        Like a client's command, the step waits while slots are paused, and a new pause waits for
+        it. The flag that `step` returns is passed on to the caller.
         """
 
         async def admitted() -> bool:

@@ -94,7 +94,11 @@ def keep_freed_buffers() -> None:
 
 
 class Worker(Host):
-    """A worker process: adds listeners, ZeroMQ links to the shards and a router link to `Host`."""
+    """An I/O worker process, which accepts clients and sends their commands to the shards.
+
+    The base class, `Host`, runs the commands that need the router or several shards. This class
+    adds the listening sockets, the ZeroMQ links to the shards, and the link to the router.
+    """
 
     polls: Polls | None = None  # answers INFO, ROLE and CONFIG GET; None in the replicator
     primary_port: PrimaryPort | None = None
@@ -304,10 +308,11 @@ class Worker(Host):
     async def ask_router(
         self, session: Session, args: list[bytes], *, in_exec: bool = False, resp: int = 0
     ) -> bytes:
-        """Run a command in the router, and return its raw reply.
+        """Run an admin command in the router, and return its raw reply.
 
-        If the router is stuck, INFO fails at once so that monitors notice. Other commands, such as
-        REPLICAOF, wait.
+        `in_exec` means that it is part of an EXEC. `resp`, unless 0, overrides the client's RESP
+        version. If the router is stuck, INFO fails at once so that monitors notice. Other commands,
+        such as REPLICAOF, wait.
         """
         if args[0].upper() == b"INFO" and self.boot.health.culprit == ROUTER:
             return b"-%b%b\r\n" % (STUCK, self.boot.health.fault.encode())
@@ -434,10 +439,11 @@ class Worker(Host):
             self.guard.refresh()
 
     async def _shut_down(self, at_once: bool) -> None:
-        """Stop accepting connections, finish the admitted commands, and exit.
+        """Stop accepting connections, finish the commands in flight, and exit.
 
-        Do not wait for blocked clients, or for commands that wait for the router, such as SHUTDOWN
-        itself. With `at_once`, drop unanswered commands too: the dataset has already been saved.
+        This does not wait for blocked clients, or for commands that wait for the router, such as
+        SHUTDOWN itself. With `at_once`, all unanswered commands are dropped, because the dataset
+        has already been saved.
         """
         self.connections.listen(())
         if not at_once:
@@ -490,7 +496,10 @@ class Worker(Host):
         }
 
     def statistics(self) -> dict[str, Any]:
-        """Return the reply to {"op": "stats"}; see router/control/stats/stats.py."""
+        """Return this worker's counters and gauges, in reply to the router's "stats" request.
+
+        router/control/stats/stats.py defines the fields.
+        """
         return {
             **own_process_stats(),
             **link_stats(),

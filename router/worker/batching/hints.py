@@ -32,7 +32,11 @@ def count_down(runs: OrderedDict[int, int], name: bytes) -> bool:
 
 
 class Hints:
-    """Batching hints, indexed by the hash of a request's name: its script, or its first key."""
+    """Remembers how recent cross-shard requests fared, to decide how to batch similar ones.
+
+    For example, after a request could not be batched, the next few with its name skip batching. A
+    request's name is its script, or its first key. Only the name's hash is stored.
+    """
 
     def __init__(self) -> None:
         self.backoff: OrderedDict[int, int] = OrderedDict()  # requests left that skip batching
@@ -45,37 +49,56 @@ class Hints:
         self.last_home = -1  # the shard that was last chosen to execute a batch
 
     def found_data(self, first_key: bytes) -> None:
-        """Record that a blocking command found data, so the next one probably will not block."""
+        """Record that a blocking command, such as BLPOP, found data without having to block.
+
+        The next one with the same first key probably will not block either.
+        """
         remember(self.ready, first_key, None)
         self.streak += 1
 
     def back_off(self, name: bytes) -> None:
-        """Record that a request could not be batched, so the next ones with `name` do not try."""
+        """Record that a request could not be batched, so that similar ones skip batching.
+
+        This applies to the next BACKOFF_RUNS requests with the same `name` (script or first key).
+        """
         remember(self.backoff, name, BACKOFF_RUNS)
         self.ready.pop(hash(name), None)
         self.streak = 0
 
     def skips(self, name: bytes) -> bool:
-        """Return whether this request should skip batching, and count down its backoff."""
+        """Return whether a request should skip batching, because a similar one failed in a batch.
+
+        `name` is the request's script or first key. Each call uses up one of the BACKOFF_RUNS skips
+        that `back_off` has set for that name.
+        """
         return count_down(self.backoff, name)
 
     def found_costly(self, script: bytes) -> None:
-        """Record that running this script alone in a batch copied too much data between shards."""
+        """Record that a batch with only this script copied too much data between shards.
+
+        For its next BACKOFF_RUNS calls without concurrent requests, it may run in the worker
+        instead.
+        """
         remember(self.costly, script, BACKOFF_RUNS)
 
     def is_costly(self, script: bytes) -> bool:
         return count_down(self.costly, script)
 
     def found_contended(self, script: bytes, keys: set[bytes]) -> None:
-        """Record a script's undeclared keys that batches keep finding locked by others."""
+        """Remember keys that later batches should lock up front when they run `script`.
+
+        The script uses these keys without declaring them in KEYS, and locking them in mid-run has
+        failed repeatedly.
+        """
         keys = keys | self.contended.get(hash(script), (set(), 0))[0]
         if sum(map(len, keys)) <= CONTENDED_BYTES_MAX:
             remember(self.contended, script, (keys, CONTENDED_BATCHES))
 
     def take_contended(self, script: bytes) -> set[bytes]:
-        """Return the undeclared keys that a batch should lock up front for this script.
+        """Return the extra keys that a batch should lock up front for this script.
 
-        The keys are forgotten after CONTENDED_BATCHES calls.
+        The script uses these keys without declaring them in KEYS, and earlier batches kept finding
+        them locked. They are forgotten after CONTENDED_BATCHES calls of this method.
         """
         keys, left = self.contended.pop(hash(script), (set(), 0))
         if left > 1:

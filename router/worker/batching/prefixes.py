@@ -1,8 +1,8 @@
 """Samples the keys of cross-shard requests for `shardctl doctor`, and counts their prefixes.
 
-A key group is a rule that hashes the keys with a given prefix only up to their Nth colon. A request
-whose keys agree up to that colon would stay on one shard under such a rule. The counts are only
-advice: a rule can also put most of the data into one slot.
+The counts suggest key groups: rules that hash keys with a given prefix only up to their Nth colon.
+For example, hashing `user:7:name` and `user:7:cart` as `user:7` keeps a request for both on one
+shard. The counts are only advice, since a rule can also put most of the data into one slot.
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ class PrefixCounts:
         self._total = 0
 
     def note(self, keys: Collection[bytes], requests: int) -> None:
-        """Count the common key prefix of one sample, which stands for `requests` requests."""
+        """Count the prefix that the keys of one sampled request have in common.
+
+        `requests` is the sample's weight: the number of requests that it represents.
+        """
         names = {key[:KEY_BYTES_MAX] for key in keys}
         if len(names) < 2 or any(NO_GROUPS.hashed_part(name) != name for name in names):
             return  # a rule does not override hash tags
@@ -77,13 +80,16 @@ class PrefixCounts:
             self._key_sets[self._rng.randrange(SAMPLES_MAX)] = sorted(names)[:SAMPLE_KEYS_MAX]
 
     def samples(self) -> list[tuple[int, list[bytes]]]:
-        """Return (number of requests represented, keys) for each sampled request."""
+        """Return (weight, keys) for each sampled request.
+
+        The weight is the number of actual requests that one sample stands for.
+        """
         return [(round(self._total / len(self._key_sets)), keys) for keys in self._key_sets]
 
     def note_exec(self, keys: list[bytes]) -> int:
-        """Sample the keys of an EXEC that the native coordinator runs.
+        """Sample the keys of a cross-shard EXEC that runs in native (Cython) code.
 
-        Return how many EXECs to skip before the next sample.
+        Return how many such EXECs the caller should skip before it calls this again.
         """
         self.note(keys, self._interval)
         self.execs += self._interval
@@ -93,9 +99,11 @@ class PrefixCounts:
         return self._interval - 1
 
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
-        """Sample a script's keys: those it declared, plus the most similar key in `undeclared`.
+        """Count the common prefix of a script's keys, as a sample worth `requests` requests.
 
-        `undeclared` covers the script's whole batch, so its other keys may belong to other scripts.
+        `undeclared` has the undeclared keys of all scripts in the batch, not just this one. So only
+        one of them is added to `declared`: the one that shares the longest prefix with the first
+        declared key. If `declared` is empty, all of them are used.
         """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
@@ -104,9 +112,10 @@ class PrefixCounts:
         self.note([*declared, *candidates], requests)
 
     def top(self) -> list[tuple[bytes, int, int]]:
-        """Return the key group rules that would keep the most requests on one shard.
+        """Return the key group rules that would make the most cross-shard requests single-shard.
 
-        Each is (key prefix, number of colons, estimated requests).
+        Each is (key prefix, N, estimated number of requests). The rule would hash the keys that
+        have this prefix only up to their Nth colon.
         """
         return [
             (self._prefixes[candidate] + b":", candidate[1], requests)

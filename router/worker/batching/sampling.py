@@ -28,8 +28,8 @@ KEY_BYTES_MAX: Final = 256
 class Sampler:
     """Counts the keys of sampled requests, approximately and in bounded memory.
 
-    When the table is full, its rarer half is dropped. `report` gets the keys of each sample, for
-    auto-unite.
+    When too many keys are tracked, the less frequent half is dropped. `report` is called with the
+    keys of each sample, so that auto-unite can move keys that are used together to one shard.
     """
 
     def __init__(
@@ -46,7 +46,10 @@ class Sampler:
         self._requests: Counter[bytes] = Counter()  # the requests that those samples represent
 
     def note(self, commands: Iterable[list[bytes]]) -> None:
-        """Count the keys of one request. The next sample is due after `interval` requests."""
+        """Count the keys of one sampled request, and update `self.interval`.
+
+        The caller samples one request in every `self.interval`.
+        """
         keys = list(islice(self._keys_of(commands), KEYS_MAX))
         self.report(keys)
         self.prefixes.note(keys, self.interval)
@@ -66,7 +69,10 @@ class Sampler:
                 yield args[at]
 
     def top(self) -> list[tuple[bytes, int]]:
-        """Return (key, estimated requests) for the most sampled keys, if sampled more than once."""
+        """Return the most often sampled keys, each with its estimated number of requests.
+
+        Keys that were sampled only once are left out.
+        """
         counts = self._counts.most_common(REPORTED_MAX)
         return [(key, self._requests[key]) for key, count in counts if count > 1]
 

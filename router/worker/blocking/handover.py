@@ -1,16 +1,17 @@
-"""Runs a worker's steps of a slot migration, so that blocked and WATCHing clients see no effect.
+"""Keeps a slot migration invisible to a worker's blocked and WATCHing clients.
 
-While one of its slots is paused for the migration, a blocked client is *displaced*: it ignores
-wake-ups, and must be queued again on its keys afterwards. The router requests these steps:
+While a slot is paused for the migration, a client that is blocked on it is *displaced*: it ignores
+wake-ups, and must rejoin its keys' wait queues afterwards. The router requests these steps:
 
-    idle      return once the clients that an earlier attempt displaced are queued again
-    count     return how many clients block on or watch these slots, and how many keys they use
-    awaited   return all slots used by the clients that are blocked on the moving slots
-    watch     with the slots paused, watch their keys in the target too (transactions/watches.py)
-    requeue   after the cutover, queue displaced clients again, in the order in which they blocked.
-              They stay paused. Return whether there are any
-    resume    unpause them, once all workers have requeued and before paused commands continue
-    leave     before a shard is removed, forget the watches that it has kept since the cutover
+    idle      wait until the clients displaced by an earlier attempt are back in their queues
+    count     return how many clients block on or watch the moving slots, and how many keys they use
+    awaited   find the clients blocked on the moving slots, and return the slots of all their keys
+    watch     while the slots are paused, repeat each WATCH of their keys on the target shard
+              (transactions/watches.py)
+    requeue   after the cutover, put displaced clients back in their queues, in the order in which
+              they blocked, but keep them paused. Return whether there are any such clients
+    resume    unpause those clients, once all workers have requeued and before paused commands run
+    leave     before a shard is removed, drop the watches that were left on it at the cutover
 
 If the slots are unpaused without `requeue` and `resume`, the worker runs both steps by itself.
 """
@@ -76,10 +77,11 @@ class Handover:
         return [len(keys), sum(keys)]
 
     def redirect(self, waits: Iterable[Wait]) -> None:
-        """Reroute the blocked commands in `waits` whose slot this cluster node does not serve.
+        """Resubmit the blocked commands in `waits` whose slot this cluster node does not serve.
 
-        This applies only to commands that were blocked in a shard, which handed them back to the
-        worker. Outside a cluster, do nothing.
+        They are routed again like new commands, so that their clients get a redirection or an
+        error. This applies only to commands that first blocked in a shard and were then handed back
+        to the worker. Outside a cluster, do nothing.
         """
         gate = self._context.dispatcher.gate
         if gate is None:

@@ -16,9 +16,9 @@ STALE_MAX: Final = 1024
 
 
 class Timeouts:
-    """The timeouts of blocked clients, on one timer.
+    """Tracks the timeouts of all blocked clients with a single event loop timer.
 
-    `on_due` is called with the ID of each timeout that was not cancelled in time.
+    When a timeout expires, `on_due` is called with its ID.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_due: Callable[[int], object]) -> None:

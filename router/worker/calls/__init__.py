@@ -1,5 +1,5 @@
-"""Sends the commands of a script or EXEC to the shards in bulk.
+"""Sends the commands that one script or EXEC runs to the shards, many per message.
 
-This is used when the script or EXEC cannot share a transaction with other requests
-(router/worker/batching).
+This is for a script or EXEC that needs a transaction of its own. Those that can be combined with
+other clients' requests into one transaction go through router/worker/batching.
 """

@@ -45,8 +45,9 @@ def wait(awaitable: Awaitable[T]) -> T:
 async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object) -> T:
     """Run `function` in a fiber (a greenlet), and return its result.
 
-    When the fiber calls `wait`, await the object on its behalf. The fiber may also switch out with
-    a Transaction, and is then resumed directly by that transaction's last reply.
+    When the fiber calls `wait(awaitable)`, this coroutine awaits it and resumes the fiber with the
+    result. The fiber can also wait for a Transaction's replies. The last reply then resumes it
+    directly, bypassing the event loop (see `RoundTrips`).
     """
     fiber = Fiber(function)
     request = fiber.run_until_it_waits(*args)
@@ -66,8 +67,8 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 class RoundTrips:
     """Resumes a fiber as soon as the shards reply to its transaction, bypassing the event loop.
 
-    The future `done` resolves when the fiber waits for something else or returns. Its result is the
-    awaited object or the return value.
+    This repeats for as long as the fiber waits only for that transaction. Then the future `done`
+    resolves, either to the next thing that the fiber waits for or to the fiber's return value.
     """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:

@@ -1,8 +1,8 @@
-"""Runs a cross-shard EXEC as its own transaction, over all of its keys and watched keys.
+"""Runs a cross-shard EXEC that cannot be batched with other clients' requests.
 
-This is used when the EXEC cannot be batched with other requests. Its commands go to the shards in
-bulk (router/worker/calls), and the shards keep an undo log for rollback. Changes made by CONFIG SET
-and similar commands are not rolled back.
+The EXEC gets its own transaction, which locks the keys of its commands and its watched keys. The
+commands are sent to the shards in bulk (see router/worker/calls), and the shards keep an undo log
+for rollback. Changes made by CONFIG SET and similar commands are not rolled back.
 """
 
 from __future__ import annotations
@@ -172,8 +172,9 @@ class Block:
         return time_reply(shards.read_time()) if command.name == "TIME" else reply
 
     async def _tell_wanted(self) -> None:
-        """Tell all shards which invalidations our clients need, within this EXEC's transaction.
+        """Send this worker's CLIENT TRACKING state to all shards, within this EXEC's transaction.
 
+        The state is whether any client is tracking, and the BCAST prefixes.
         `TrackingSync.tell_wanted` cannot be used: its messages would block on this EXEC's locks.
         """
         tracking = self._shards.services.tracking
@@ -185,7 +186,7 @@ class Block:
 
 
 def is_pipelined(command: Command) -> bool:
-    """Whether an EXEC can queue its later commands without waiting for this command's reply."""
+    """Whether EXEC can go on to the next command without waiting for this command's reply."""
     if command.place is Place.FANOUT:
         return F.READONLY in command.flags
     return command.place is Place.SHARD and is_reversible(command) and not is_script(command)

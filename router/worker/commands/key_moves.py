@@ -27,7 +27,7 @@ BUSY: Final = REFUSED + b"BUSYKEY Target key name already exists."
 
 
 class Exists(Enum):
-    """The policy for a key that already exists on the target."""
+    """What to do if a key that is being moved already exists on the target shard."""
 
     REFUSE = 0
     REPLACE = 1
@@ -59,7 +59,8 @@ async def move_some(
 ) -> tuple[bool, bool]:
     """Move keys from shard `source` to shard `target` in one transaction.
 
-    Return (whether any key left the source, whether any was refused because the target has it).
+    `exists` says what to do with a key that the target already has. Return (whether any key left
+    the source, whether any was refused because the target has it).
     """
     locks = dict.fromkeys(keys, True)
     with Transaction(context, {source: locks, target: locks}) as transaction:

@@ -60,7 +60,7 @@ class LinkedAppends:
         self._latest: asyncio.Task[None] | None = None
 
     def take(self, session: Session, command: Command, args: list[bytes]) -> bool:
-        """Add an append on a linked key to a group that will run it, and return True.
+        """Queue an append such as TS.ADD to share a transaction with others, and return True.
 
         Return False if the command is not an append, or if the session uses CLIENT TRACKING or is
         pinned to a shard. The caller must then run the command.

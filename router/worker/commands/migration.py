@@ -1,8 +1,8 @@
-"""Implements MIGRATE on the main port: sends keys from any shards to a possibly slow server.
+"""Implements MIGRATE on the main port, where the keys may belong to several shards.
 
-The keys stay locked from when they are read until the transferred ones are deleted. The locks
-block commands on those keys, commands that need all keys, and whatever queues behind either.
-With COPY, the keys are read atomically and then unlocked.
+The keys stay locked from when they are read until the transferred ones are deleted. A slow target
+server therefore blocks commands on those keys, commands that need all keys, and any commands queued
+behind these. With COPY, the keys are read atomically and then unlocked.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ from sessions.cluster.targets import Migration, Value, migrate
 
 
 class LockedKeys:
-    """Locks, reads and deletes the keys of one MIGRATE (sessions.cluster.targets.Source).
+    """Locks, reads and deletes the keys of one MIGRATE.
 
-    Inside an EXEC or a script, the keys are already locked.
+    It implements the `Source` protocol of sessions/cluster/targets. Inside an EXEC or a script, the
+    keys are already locked.
     """
 
     def __init__(self, shards: Shards, *, copy: bool) -> None:

@@ -1,10 +1,12 @@
 """Runs a cross-shard command that computes one result from several keys, such as SUNIONSTORE.
 
 This is the unbatched form of the Compute strategy (protocol/strategies.py). The ordinary handler
-runs on one shard, called *home*, with copies of the other shards' keys. Home is normally the
-destination key's shard. But some commands, such as SINTER, may read only part of a large source,
-and copying it would cost more than the command does in Redis. Then that source's shard is home, and
-the result is sent to the destination. Sources are shrunk before they are copied (reduction.py).
+runs on one shard, called *home*, with copies of the other shards' keys. Where possible, those
+shards first combine or filter their source keys, so that less is copied (reduction.py).
+
+Home is normally the destination key's shard. But a command such as SINTER may read only part of a
+large source, so copying that source would cost more than the whole command does in Redis. In that
+case the large source's shard is home, and the result is sent to the destination's shard.
 """
 
 from __future__ import annotations
@@ -40,8 +42,8 @@ LOCKED_KEYS_MAX: Final = 1024
 async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
     """Run `step`, the final shard request of a command, and return its raw reply.
 
-    If the command is a write that replicates verbatim, replicas get `args`. Otherwise, or if `args`
-    is None, they get the step's own writes.
+    If the command is a write that can be replicated unchanged, replicas get the original command,
+    `args`. Otherwise, or if `args` is None, they get whatever the shard propagates for `step`.
     """
     if args is None or not command.verbatim or F.WRITE not in command.flags:
         return (await shards.execute(command, [step]))[0]
@@ -102,10 +104,11 @@ async def run_with_copies(
 async def duplicate(
     shards: Shards, command: Command, args: list[bytes], source: bytes, target: bytes, event: bytes
 ) -> bytes:
-    """Run a command that duplicates the large key `source` as `target`, and return its raw reply.
+    """Run a cross-shard COPY of the large key `source` to `target`, and return the raw reply.
 
-    The value is copied to the target's shard and stored directly, with the keyspace event `event`.
-    The ordinary handler would copy it a second time, in one blocking step.
+    The value is transferred to the target's shard and stored as it is, firing the keyspace event
+    `event`. The command's own handler is bypassed, because it would copy the value a second time
+    and block the shard meanwhile.
     """
     home = shards.of(target)
     (lent,) = await shards.look([b"SHARDIS.LEND", source])
@@ -154,8 +157,9 @@ async def run_at(
 ) -> bytes | list[bytes]:
     """Copy a command's remote keys to the shard `home`, run it there, and return its raw reply.
 
-    `found` holds the keys that SORT's patterns are known to refer to. If the command needs further
-    keys, return a list of those instead.
+    `sources` are the command's source keys. `found` has the keys that SORT's BY and GET patterns
+    are so far known to refer to. If the SORT needs others too, return a list of those keys instead
+    of a reply, so that the caller can lock them and retry.
     """
     transaction = shards.transaction
     await shards.locate(found)
@@ -199,9 +203,10 @@ async def run_at(
 
 
 def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
-    """Update the LRU or LFU data of keys from their temporary copies, except for the key `but`.
+    """Give keys the LRU or LFU data that their temporary copies got on another shard.
 
-    `usage` is a raw array that alternates key names and their LRU or LFU values.
+    A command accessed the copies, and that must count as an access to the originals. `usage` is a
+    RESP array that alternates key names and LRU or LFU values. The key `but` is skipped.
     """
     words = [bulk(word) for word in items(usage)]
     pairs = [(key, used) for key, used in zip(words[::2], words[1::2], strict=True) if key != but]
@@ -215,11 +220,11 @@ def reduction_of(
     sizes: dict[bytes, Operand],
     target: bytes | None,
 ) -> Reduction | None:
-    """Return the Reduction by which shards can combine their own sources first, or None.
+    """Return how each shard can combine its source keys into one partial result, or None.
 
-    `sizes` has each key's type and size, and `target` is the destination key, if any. Also return
-    None if the command may fail, because only its ordinary handler checks for errors in the right
-    order.
+    `sizes` has each key's type and size, and `target` is the destination key, if any. None means
+    that the command cannot be split this way, or that it may fail: only its ordinary handler checks
+    for errors in the right order.
     """
     reduction = strategy.reduce(args, command.keys[-1].first) if strategy.reduce else None
     if reduction is None:

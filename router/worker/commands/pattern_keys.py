@@ -1,4 +1,7 @@
-"""Copies the keys that SORT's BY and GET patterns name to the shard that sorts, page by page."""
+"""Copies the keys that a SORT reads through BY and GET patterns to the shard running the SORT.
+
+The keys are copied one page at a time.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ PAGE_KEYS_MAX: Final = 1024
 
 
 class PatternKeys:
-    """Copies the keys that a SORT's patterns refer to, to the shard `home` that runs the SORT.
+    """Copies the keys named by a SORT's BY and GET patterns to `home`, the shard that runs it.
 
     `fields` are the hash fields that the patterns read. Each round trip fetches one page of keys
     from each shard, and the worker holds only one round trip's pages at a time.
@@ -31,7 +34,7 @@ class PatternKeys:
         self._pages: list[tuple[int, list[bytes]]] = []  # the shard and keys of each page
 
     def requests(self) -> list[Step]:
-        """Return the requests that fetch the next pages."""
+        """Return a request for the next page of keys from each shard that has keys left to copy."""
         pages = [(shard, self._groups[shard][window]) for shard, window in self._windows.items()]
         return [
             (shard, [b"SHARDIS.GIVE", b"%d" % len(keys), *keys, *self._fields])
@@ -39,10 +42,11 @@ class PatternKeys:
         ]
 
     async def copy(self, replies: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Copy the keys to SORT's shard, a page at a time. `replies` answer the first `requests()`.
+        """Copy the keys that SORT's patterns name to the shard that sorts, in chunks (pages).
 
-        Return the final pages, which the caller sends with the command, and the keys that are too
-        large for a page.
+        The caller has already sent `requests()` once, and passes the `replies`. Return (last pages,
+        keys too large for a page). The last pages are not copied yet: the caller sends them
+        together with the SORT.
         """
         transaction = self._transaction
         large: list[bytes] = []
@@ -59,9 +63,10 @@ class PatternKeys:
             replies = await transaction.look(self.requests())
 
     def settle(self, usages: list[bytes]) -> None:
-        """Apply the copies' LRU or LFU data to the original keys, and delete expired originals.
+        """Update the original keys as if SORT had read them, and not their copies on its shard.
 
-        `usages` has that data for each page, from the reply of the shard that ran the SORT.
+        This sets their LRU or LFU data, and deletes those that have expired. `usages` comes from
+        the shard that ran the SORT, and has that data for each batch (page) of copied keys.
         """
         for (shard, keys), usage in zip(self._pages, usages, strict=True):
             self._transaction.tell(

@@ -231,7 +231,10 @@ async def pop_first(shards: Shards, command: Command, args: list[bytes]) -> byte
 
 
 def per_stream(shards: Shards, command: Command, args: list[bytes]) -> list[list[bytes]]:
-    """Split an XREAD or XREADGROUP into one command per stream, each ending with key and ID."""
+    """Split an XREAD or XREADGROUP into one command per stream, with the same options.
+
+    For example, `XREAD STREAMS a b 0 5` gives `XREAD STREAMS a 0` and `XREAD STREAMS b 5`.
+    """
     positions = shards.positions(command, args)
     return [[*args[: positions[0]], args[at], args[at + len(positions)]] for at in positions]
 
@@ -245,8 +248,8 @@ def merge_streams(replies: list[bytes], resp: int) -> bytes:
 async def read_streams(shards: Shards, command: Command, args: list[bytes]) -> bytes:
     """Run XREAD on streams of several shards.
 
-    Key lookups are counted as in Redis, which looks up each stream for its ID, stopping at the
-    first error, and then again to read it.
+    Keyspace hits and misses are counted as in Redis, which looks up each key twice: once while it
+    parses the IDs, and once to read the entries. An error in the first pass ends the lookups.
     """
     calls = per_stream(shards, command, args)
     keys, ids = [call[-2] for call in calls], [call[-1] for call in calls]

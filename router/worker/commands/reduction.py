@@ -1,12 +1,14 @@
 """Shrinks the source keys of a command like SINTER, and copies them to the shard that runs it.
 
-Each other shard replaces some of its sources with partial results, in one round trip:
+Before the copy, the other shards replace some of their source keys with smaller partial results.
+This takes one round trip, and leaves the stored keys unchanged. There are two methods:
 
-- If the command has a Reduction, the shard *folds* its sources into one value. That value takes
-  the name of the first of them, and the others are dropped from the command.
-- The result of an intersection or a difference is a subset of one source, called the *bound*.
-  The shard *trims* its long sources to the members of the bound. It trims them together if it
-  can fold them, and otherwise one by one.
+- *Folding*: if the command has a Reduction, a shard combines its sources into one value, such as
+  their union. That value stands in for the first of them, and the others are dropped from the
+  command.
+- *Trimming*: the result of an intersection or a difference is a subset of one source, called the
+  *bound*. So a shard can leave out the members of its large sources that are not in the bound.
+  Sources that can be folded are trimmed together, and others one by one.
 """
 
 from __future__ import annotations
@@ -66,10 +68,11 @@ async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, Operand]:
 
 
 def request(scratch: bytes, partials: Partials) -> Args:
-    """Build the command that makes a shard compute partial results from its own source keys.
+    """Build the command that makes a shard compute its share of a command like SINTER.
 
-    `partials` maps each result's name to the commands that compute it. They write to the temporary
-    key `scratch`, whose name must belong to another shard.
+    `partials` maps the name of each partial result to the commands that compute it from the shard's
+    own keys. They write to the temporary key `scratch`. Its name must belong to another shard, so
+    that it cannot clash with a real key.
     """
     args = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
     for key, calls in partials.items():
@@ -79,15 +82,19 @@ def request(scratch: bytes, partials: Partials) -> Args:
 
 
 def results_of(answer: bytes) -> list[bytes]:
-    """Split the reply to a `request` into its results, each in SHARDIS.LEND's format."""
+    """Extract the partial results from a shard's reply to a command built by `request`.
+
+    Each result is a serialized value, in the format that SHARDIS.LEND returns.
+    """
     return items(bulk(items(items(answer)[1])[0]))
 
 
 class Sources:
     """The source keys of one command such as SINTER or ZUNION, to be gathered on one shard.
 
-    `reduction` says how shards can combine their own sources first. It is None unless the command
-    is certain to succeed.
+    `reduction` says how each shard can first combine the sources that it owns. It is None if they
+    cannot be combined, or if the command may fail: only the command's ordinary handler checks for
+    errors in the right order.
     """
 
     def __init__(
@@ -131,7 +138,10 @@ class Sources:
         return False
 
     async def gather(self, home: int, args: list[bytes]) -> list[bytes]:
-        """Copy the needed sources to the shard `home`, and return the command to run there."""
+        """Shrink the source keys on other shards, and copy them to the shard `home`.
+
+        Return the command to run there: `args`, rewritten if some source keys were merged into one.
+        """
         transaction, operands = self.shards.transaction, self.operands
         remote: dict[int, list[int]] = {}
         for at, key in enumerate(self.keys):
@@ -158,10 +168,10 @@ class Sources:
         return self.reduction.final(kept, self.folded) if self.reduction and self.dropped else args
 
     def settle(self, home: int, misses: int) -> None:
-        """Correct keyspace stats and lazy expiry, as if the command had read the original keys.
+        """Count hits and misses and delete expired keys, as if the original keys had been read.
 
-        Call this after the rewritten command has run on shard `home`, with `misses` keyspace
-        misses.
+        The command was rewritten to read partial results instead. Call this after it has run on
+        shard `home`. `misses` is the number of keyspace misses that it had there.
         """
         spared = [self.keys[at] for at in sorted(self.dropped)]
         kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]
@@ -173,10 +183,12 @@ class Sources:
         self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
 
     def _trims(self, indexes: list[int], scratch: bytes) -> Partials:
-        """Return commands that shrink one shard's sources (at `indexes`) before they are copied.
+        """Return {key: commands} that shrink one shard's source keys before they are copied.
 
-        They keep only members of the bound: the source that contains the whole result. Return {} if
-        that is impossible, or not worth copying the bound to that shard.
+        `indexes` are their positions in `self.keys`. The result of an intersection or difference is
+        a subset of one source, `self.bound`, so the commands keep only members of that key. They
+        store their output in the key `scratch`. Return {} if this is impossible, or not worth
+        copying `self.bound` to the shard.
         """
         strategy, operands, bound = self.strategy, self.operands, self.bound
         kinds = KINDS.get(strategy.type)
@@ -213,11 +225,12 @@ class Sources:
         return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
 
     async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
-        """Copy the bound, the source that contains the whole result, to the shards in `targets`.
+        """Copy the *bound* to other shards, so that they can trim their source keys to its members.
 
-        `targets` maps each shard to one of its keys, used as a scratch name. `beside` lists the
-        sources on the bound's shard. For a difference with a large bound, they are subtracted from
-        the bound before it is copied.
+        The bound is a source key that contains the whole result, such as the first key of SDIFF.
+        `targets` maps each receiving shard to one of its keys, used as a scratch name. `beside`
+        lists the source keys on the bound's shard. For a difference with a large bound, the other
+        keys in `beside` are subtracted first, so that less is copied.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]

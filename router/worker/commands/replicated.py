@@ -15,11 +15,13 @@ async def write_as(
 ) -> list[bytes]:
     """Run `writes`, the per-shard parts of the command `whole`, and return their replies.
 
-    Replicas get `whole` if the first write, which counts the changes, has changed anything. If
-    `whole` is None, they get the individual writes.
+    Replicas get `whole` instead of the parts, but only if the first write changes something. That
+    write must therefore count the changes for all of them. If `whole` is None, replicas get the
+    individual writes.
 
-    `sources` are the keys that the command has read. When `whole` is replicated, the expired ones
-    are deleted first, so the transaction's time must not have changed since they were read.
+    `sources` are the keys that the command has read. If `whole` is replicated, any expired sources
+    are deleted first. The transaction's timestamp must therefore be the same as when they were
+    read.
     """
     if whole is None or not shards.context.coordinator.replicated:
         return await write_in_order(shards, writes)
@@ -36,7 +38,10 @@ async def write_as(
 
 
 async def write_in_order(shards: Shards, writes: list[Step]) -> list[bytes]:
-    """Run `writes` and return their replies. Replicas get them in this order, not by shard."""
+    """Run the (shard, command) pairs in `writes`, and return their raw replies.
+
+    Replicas receive the commands in this order, instead of grouped by shard.
+    """
     coordinator = shards.context.coordinator
     if not coordinator.replicated or (len(writes) == 1 and not coordinator.orders_events):
         return await shards.transaction.write(writes)

@@ -1,6 +1,7 @@
 """Answers INFO, ROLE and CONFIG GET in the client's worker (docs/internals/clients.md).
 
-The router still runs these commands inside MULTI and scripts, on a shard's own port, and for the
-sections that INFO ALL leaves out. The router collects stats only when a worker asks, and each
-request says how old the stats may be.
+The router runs these commands instead if they come from a MULTI, a script or a shard's own port. It
+also answers INFO for sections that must be requested by name, such as `debug`.
+
+Workers fetch stats from the router on demand, and each request says how old the stats may be.
 """

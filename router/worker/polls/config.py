@@ -15,7 +15,7 @@ CACHED_ARGUMENT_BYTES_MAX: Final = 1024
 
 
 class ShownConfig(Config):
-    """A Config whose values are already formatted as strings."""
+    """A Config that holds the strings that CONFIG GET shows, instead of parsed values."""
 
     def show(self, name: str) -> str:
         return str(self.values[BY_NAME[name].name])

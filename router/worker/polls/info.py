@@ -61,8 +61,8 @@ class InfoView:
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
         """Return whether `text()` can answer a client's INFO without a `refresh`.
 
-        The stats must include the client's own commands, which all finished before `active_at`.
-        `may_lag` allows slightly outdated stats otherwise. Times are monotonic nanoseconds.
+        `may_lag` allows slightly outdated stats. Even then, they must include the client's own
+        commands, which all finished before `active_at`. Times are monotonic nanoseconds.
         """
         if not self._are_stats_ready(now, active_at, may_lag):
             return False
@@ -91,9 +91,10 @@ class InfoView:
         return counters["processed"]() - counters["info_calls"]() == self._other_calls
 
     def set_status(self, status: Status) -> bool:
-        """Build the Replication section from `status`, for the next call of `text()`.
+        """Build INFO's Replication section from `status`, for the next call of `text()`.
 
-        Return False if the role is not published, so that the router has to answer instead.
+        Return False if the router has not published the server's role in shared memory. The router
+        must then answer the INFO itself.
         """
         role = self._sources.role
         if (state := role.state) is not None:
@@ -106,7 +107,9 @@ class InfoView:
     async def refresh(self, active_at: int, may_lag: bool) -> None:
         """Fetch the stats and key counts that `text()` needs for the INFO calls received so far.
 
-        The arguments are as for `is_ready`. Raises ControlClosed, ControlFailure.
+        The stats must include the client's own commands, which finished before `active_at`
+        (monotonic ns). With `may_lag`, they may otherwise be slightly outdated. Raises
+        ControlClosed, ControlFailure.
         """
         await self._refresh_stats(active_at, may_lag)
         if self._has_keyspace:

@@ -1,6 +1,7 @@
-"""Builds INFO's Keyspace section from key counts that include only whole transactions.
+"""Builds INFO's Keyspace section from key counts that never show a half-applied transaction.
 
-If the shards cannot be locked in time, it falls back to their latest published counts.
+That may require locking the shards. If locking takes too long, it falls back to the counts that the
+shards last published.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ class KeyspaceView:
         self._context = context
 
     def section_now(self) -> bytes | None:
-        """Build the section from shared memory; None if the shards have to be asked."""
+        """Build INFO's Keyspace section from the key counts in shared memory.
+
+        Return None if no consistent counts are available there, so that the shards must be asked.
+        """
         if not self._is_shared:
             return None
         page = self._page

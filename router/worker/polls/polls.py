@@ -87,7 +87,11 @@ class Polls:
         self._may_lag = False
 
     def start(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Answer an INFO, ROLE or CONFIG GET: at once, after a refresh, or through the router."""
+        """Start answering an INFO, ROLE or CONFIG GET.
+
+        Reply immediately if the cached data is fresh enough, otherwise after refreshing it. A call
+        that this worker cannot answer is forwarded to the router.
+        """
         now = time.monotonic_ns()
         if command.id == self._config_id:
             reply = self._config.reply(args, session.resp)
@@ -115,13 +119,16 @@ class Polls:
         answer_now(session, reply)
 
     def _delegate(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Run the command in the router, like any other admin command."""
+        """Forward `command` to the router, instead of answering it from this worker's cache."""
         self._host.spawn(self._host.answer_barrier(session, command, args))
 
     async def _delegate_with_keyspace(
         self, session: Session, command: Command, args: list[bytes]
     ) -> None:
-        """Delegate INFO to the router, but use our key counts, as the router's are not atomic."""
+        """Have the router answer INFO, but replace its Keyspace section with this worker's.
+
+        The router's key counts may include part of a cross-shard transaction.
+        """
         try:
             reply = await self._host.ask_router(session, args, resp=2)
             if not is_error(reply):
@@ -150,10 +157,10 @@ class Polls:
         return topic
 
     def _note(self, session: Session, now: int) -> int:
-        """Count an INFO call, and return a time by which the client's other commands had finished.
+        """Count an INFO call, and return the time from which stats include the client's commands.
 
-        Only commands that left the worker, for a shard or the router, count. Return 0 if the client
-        has sent none.
+        That is the time of the client's first INFO since it last sent a command to a shard or the
+        router, or 0 if it never has. Times are monotonic nanoseconds.
         """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0
@@ -206,7 +213,11 @@ class Polls:
         topic.is_refreshing = False
 
     async def _refresh(self, view: InfoView | None, active_at: int) -> Callable[[int], bytes]:
-        """Refresh the data, and return a function that builds the reply for a RESP version."""
+        """Fetch fresh data for INFO, or for ROLE if `view` is None.
+
+        Return a function that builds the reply for a given RESP version. INFO's stats will include
+        the commands that finished before `active_at`, in monotonic nanoseconds.
+        """
         status: Status | None = None
         if view is None or view.has_status:
             status = await self._role.status()

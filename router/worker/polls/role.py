@@ -27,14 +27,18 @@ ROUTER_LOOKS_MAX: Final = 50
 
 
 def facts_of(status: Status) -> object:
-    """Return the fields of `status` whose changes the replicator reports to the router."""
+    """Return (link state, replica count, good replica count) from `status`, for comparison.
+
+    The replication process notifies the router whenever one of these changes.
+    """
     return status.link.state, len(status.replicas), status.good_replicas
 
 
 class RoleView:
     """A worker's view of the server's replication role, read without asking the router.
 
-    Only the `status` method may wait, and only while a replicator process is running.
+    The role comes from shared memory. Only `status` can involve a wait, because it queries the
+    replicator process if there is one.
     """
 
     def __init__(self, boot: Boot) -> None:
@@ -52,7 +56,7 @@ class RoleView:
 
     @property
     def state(self) -> RoleState | None:
-        """The published role state, or None if the router has to be asked."""
+        """The role state that the router published in shared memory, or None if there is none."""
         if self._bulletin.version[0] != self._version:
             self._version, fields = self._bulletin.read()
             self._state = fields and RoleState.decode(fields)
@@ -80,7 +84,8 @@ class RoleView:
         """Return the replication status, asking the replicator process if there is one.
 
         The replication offset covers all acknowledged writes, unless a process is stuck. Raises
-        OSError or ControlFailure if the router has to answer instead.
+        OSError or ControlFailure if this worker cannot get the status; the caller should then ask
+        the router.
         """
         before = self.state
         status = await self._ask(before) if before is not None and before.replicator else None
@@ -98,10 +103,10 @@ class RoleView:
         return status
 
     async def _let_router_act(self, status: Status) -> None:
-        """Wait briefly until the router has published this replication status.
+        """Wait briefly for the router to publish `status`, which shows that it has acted on it.
 
-        A client that sees a replication link go up or down expects the server to accept or refuse
-        commands accordingly, and the router decides that.
+        The router decides whether commands are accepted or refused. Without this wait, a client
+        could see a replication link go up or down before that change has taken effect.
         """
         facts = facts_of(status)
         for _ in range(ROUTER_LOOKS_MAX):

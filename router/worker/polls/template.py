@@ -17,7 +17,8 @@ added to the field. If the base is None, the counter's value replaces the field.
 class Template:
     """An INFO reply with placeholders for the values that change between replies.
 
-    `sections` are texts, or functions that return them. `live` names the fields to update.
+    Each of `sections` is either the text of an INFO section, or a function that renders the section
+    anew for each reply. In the texts, the fields that `live` names become placeholders.
     """
 
     def __init__(self, sections: Iterable[bytes | Callable[[], bytes]], live: Live) -> None:
@@ -41,7 +42,7 @@ class Template:
         return b"\n%b%%d" % field[group]
 
     def fill(self) -> bytes:
-        """Fill in the current values. O(length)"""
+        """Return the INFO text, with current values in place of the placeholders. O(length)"""
         values = [
             read() if offset is None else max(read() + offset, 0)  # type: ignore[operator]
             for read, offset in self._gaps

@@ -21,9 +21,10 @@ class RelayingMembers:
         self._seen_at: dict[str, float] = {}  # by relay ID
 
     def add(self, relay_id: str, now: float) -> bool:
-        """Record that the replica `relay_id` has relayed a client to this server.
+        """Record that the replica `relay_id` has forwarded a client's connection to this server.
 
-        Return whether the replica is tracked, so that `take_lost` will report its loss.
+        Return True if the replica is now tracked, so that `take_lost` will report its loss. Return
+        False if the ID is empty, or MEMBERS_MAX other replicas are already tracked.
         """
         has_room = relay_id in self._seen_at or len(self._seen_at) < MEMBERS_MAX
         if relay_id and has_room:
@@ -31,9 +32,10 @@ class RelayingMembers:
         return relay_id in self._seen_at
 
     def take_lost(self, present: Collection[str], now: float) -> set[str]:
-        """Forget and return the IDs of relaying replicas that have been absent for ABSENT_SECONDS.
+        """Forget the replicas that have been disconnected for ABSENT_SECONDS; return their IDs.
 
-        `present` holds the IDs of the replicas that are connected now. O(members)
+        Only replicas that relay clients to this server are tracked. `present` holds the IDs of the
+        replicas that are connected now. O(replicas)
         """
         self._seen_at.update((one, now) for one in present if one in self._seen_at)
         lost = {one for one, seen_at in self._seen_at.items() if now - seen_at > ABSENT_SECONDS}

@@ -1,7 +1,8 @@
-"""Handles one worker's connections on `primary-port`, which always leads to the primary.
+"""Handles one worker's connections on `primary-port`, where clients always reach the primary.
 
-A new connection waits, unread, until this server can serve it or relay it to the primary. It counts
-towards maxclients throughout. CLIENT KILL sees only the connections that are served here.
+A primary serves these connections itself, and a replica relays them to its primary. A new
+connection waits, unread, until one of the two is possible. It counts towards maxclients throughout.
+CLIENT KILL sees only the connections that are served here.
 """
 
 from __future__ import annotations
@@ -57,9 +58,10 @@ Route = Address | Literal["serve", "wait"]
 
 
 class PrimaryPort:
-    """Serves one worker's connections on primary-port, or relays them to the primary.
+    """Handles one worker's connections on primary-port, which always leads to the primary.
 
-    `role` returns the replication role that the router last published, or None if there is none.
+    A primary serves them itself, and a replica relays them to its primary. `role` returns the
+    replication role that the router last published, or None if there is none.
     """
 
     def __init__(
@@ -94,7 +96,10 @@ class PrimaryPort:
 
     @property
     def has_clients(self) -> bool:
-        """Whether any connections are waiting or being relayed. Those served here do not count."""
+        """Whether any connection is being relayed to the primary, or is waiting for a primary.
+
+        Connections that this server serves itself do not count.
+        """
         return bool(self._pump or self._waiting)
 
     def disconnect(self) -> None:
@@ -107,9 +112,10 @@ class PrimaryPort:
         self._close_relays()
 
     async def drain(self) -> None:
-        """Disconnect waiting and relayed clients, and wait up to DRAIN_SECONDS for them to close.
+        """Disconnect the clients that are waiting for a primary or being relayed to one.
 
-        The caller must have closed the listeners.
+        Wait up to DRAIN_SECONDS for the connections to close. The caller must already have closed
+        the listening sockets.
         """
         self.disconnect()
         deadline = time.monotonic() + DRAIN_SECONDS
@@ -119,10 +125,11 @@ class PrimaryPort:
     # Following the role
 
     def refresh(self) -> None:
-        """Apply the server's current role: close outdated connections, and wake the waiting ones.
+        """Update the connections on primary-port to match the server's current role.
 
-        After a role change, this must run before any client's command is refused because of it.
-        O(1) unless something has changed.
+        Close those that no longer lead to a writable primary, and wake those that are waiting to be
+        served or relayed. After a role change, this must run before the new role causes any command
+        to be refused. O(1) unless something has changed.
         """
         if (role := self._role()) is None:
             return
@@ -236,10 +243,10 @@ class PrimaryPort:
         return Origin(0, address_of(client.family, peer))
 
     async def _find_primary(self, client: socket.socket, peer: Any, origin: Origin) -> bytes | None:
-        """Serve the client here or relay it to the primary, and return None.
+        """Serve the client here if this server is the primary, or else relay it to the primary.
 
-        If neither is possible, return the error to send. Raises OSError if the client has
-        disconnected.
+        Wait up to primary-port-timeout for either to become possible. Return None on success, or
+        else the error to send. Raises OSError if the client has disconnected.
         """
         deadline = time.monotonic() + self._settings["primary-port-timeout"]
         # A client that gives up waiting may retry elsewhere, so its commands must not run late.
@@ -291,10 +298,10 @@ class PrimaryPort:
         deadline: float,
         is_present: Callable[[], bool],
     ) -> bytes:
-        """Ask the server at `route` to take this client, and start relaying if it accepts.
+        """Connect to the server at `route`, and proxy the client's traffic to it if it agrees.
 
         Return that server's handshake reply. Return b"" if none arrives by `deadline`, if the route
-        changes, or if `is_present` reports that the client has left.
+        to the primary changes, or if `is_present` reports that the client has left.
         """
 
         def is_wanted() -> bool:
@@ -358,8 +365,8 @@ class PrimaryPort:
     ) -> bytes:
         """Read and return one line from `source`, leaving the rest unread. Raises OSError.
 
-        Return b"" if the line is too long, or is incomplete at end of input, at `deadline`, or when
-        `is_wanted` returns False.
+        Return b"" if the line is too long or the connection closes first. Also give up and return
+        b"" once `deadline` passes or `is_wanted()` is False.
         """
         line = b""
         while len(line) < preamble.LINE_BYTES_MAX:

@@ -6,8 +6,10 @@ The handshake comes before any client data, and outside TLS:
     server:  +OK once the primary has taken the connection, or an error
 
 Until +OK, the relay has read nothing from the client, so it can try another server without
-replaying data. It sends relay-id only to a server that has accepted that ID through REPLCONF, which
-version 0.3.0 does not.
+replaying data.
+
+`hops` counts the relays so far, to detect loops. `relay-id` identifies the relaying replica. It is
+sent only if the server has accepted that ID through REPLCONF. Servers of version 0.3.0 never do.
 """
 
 from __future__ import annotations

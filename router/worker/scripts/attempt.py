@@ -34,8 +34,8 @@ FUNCTION: Final = 4
 def begin_script(shards: Shards, declared: int) -> CallLog:
     """Prepare the transaction for a script outside EXEC, and return a new log for its calls.
 
-    `declared` is how many keys the script may use before further ones count as undeclared. No locks
-    are taken yet: they are requested along with the script's first calls.
+    A script that uses more than `declared` + UNDECLARED_KEYS_MAX keys has to lock the whole server.
+    No locks are taken yet: they are requested along with the script's first calls.
     """
     transaction = shards.transaction
     transaction.begin_block()
@@ -47,9 +47,11 @@ def begin_script(shards: Shards, declared: int) -> CallLog:
 
 
 class Attempt:
-    """Runs a script in the current transaction of `shards`, guessing the replies to its calls.
+    """Runs a script speculatively, in the current transaction of `shards`.
 
-    The script is rerun after a wrong guess. Use this class only inside a fiber (calls/fiber.py).
+    To save round trips, the script gets guessed replies to its calls instead of waiting for the
+    shards. It is rerun after a wrong guess. Use this class only inside a fiber, a greenlet that can
+    wait for the shards (calls/fiber.py).
     """
 
     def __init__(self, shards: Shards, log: CallLog, scripts: HostedScripts) -> None:
@@ -66,8 +68,10 @@ class Attempt:
     ) -> list[bytes]:
         """Run one script for each argument list in `group`, and return the raw replies.
 
-        `habits` has the script's usual reply to each command ID; see Guesser. Raises Ungroup if the
-        scripts must run in separate transactions. Also raises NeedsMore, CommandError, ShardLost.
+        `habits` maps command IDs to the replies that the script's calls usually get, so that
+        Guesser can predict a reply instead of waiting for the shard. Raises Ungroup if the scripts
+        must run in separate transactions, and NeedsMore if they need more locks. Also raises
+        CommandError and ShardLost.
         """
         shards, scripts = self.shards, self.scripts
         self.is_group = len(group) > 1
@@ -110,8 +114,9 @@ class Attempt:
     def _run_once(self, guesser: Guesser, group: list[list[bytes]], how: int) -> list[bytes]:
         """Evaluate the script once for each argument list in `group`, and return the replies.
 
-        `how` has the READ_ONLY and FUNCTION flags. If a reply from the shards was guessed wrongly,
-        stop early, with b"" as the last item.
+        `how` has the READ_ONLY and FUNCTION flags. To save round trips, `guesser` answers
+        redis.call with guessed replies. If a guess proves wrong, stop early, with b"" as the last
+        item.
         """
         session, accounts = self.shards.session, self.shards.dispatcher.accounts
         guesser.begin_run()
@@ -125,10 +130,11 @@ class Attempt:
         return replies
 
     def _admit(self, command: Command, args: list[bytes]) -> LockedRoute | None:
-        """Take the script's locks now, unless they can be requested along with its first calls.
+        """Prepare to run the script: take its locks if needed, and do the cluster checks.
 
-        On a cluster node, also check that the script may run here, and return the route that checks
-        its calls. Otherwise return None.
+        Where possible, the locks are instead requested later, along with the script's first calls.
+        On a cluster node, check that the script may run here, and return a LockedRoute that checks
+        its calls against the slot map. Outside a cluster, return None.
         """
         shards, gate = self.shards, self.shards.dispatcher.gate
         in_exec = shards.transaction.is_granted
@@ -149,13 +155,16 @@ class Attempt:
     # For the Guesser
 
     def pause(self) -> None:
-        """Let the worker serve its other clients."""
+        """Suspend the script for one event loop iteration, so the worker can serve others."""
         if self.scripts.is_busy:  # as in Redis, TIME advances only in a busy script
             self.session.now_us = self.shards.dispatcher.rounds.next_time(time.time_ns() // 1000)
         wait(asyncio.sleep(0))
 
     def refusal(self, id: int, args: list[bytes]) -> bytes | None:
-        """Return the error for a script's call that this cluster node may not serve, or None."""
+        """Return the error reply if this cluster node may not run a script's call, else None.
+
+        `id` is the called command's index in the command table.
+        """
         route, command = self.route, self.table.by_id[id]
         assert route is not None
         if route.has_open_slots:
@@ -163,9 +172,9 @@ class Attempt:
         return wait(route.refuse_call(command, args, crosses_slots=self.scripts.crosses_slots))
 
     def run_locally(self, id: int, args: list[bytes], resp: int) -> tuple[bytes, int]:
-        """Run a script's call that needs no shard, such as PING, SELECT or TIME.
+        """Run a command that a script has called and that needs no shard, such as PING or TIME.
 
-        Return its raw reply, and its duration in nanoseconds.
+        `id` is its ID in the command table. Return its raw reply, and its duration in nanoseconds.
         """
         command, reply = self.table.by_id[id], Reply(resp)
         if command.name == "TIME" and not self.session.now_us:

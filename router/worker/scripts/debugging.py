@@ -113,7 +113,7 @@ class Conversation:
 
 
 class ScriptEnds(Exception):
-    """Raised to abort the script when its task is interrupted."""
+    """Aborts the debugged script when the asyncio task that runs it is cancelled or closed."""
 
 
 def is_debugged(session: Session, command: Command) -> bool:

@@ -26,9 +26,10 @@ class Declarations:
         self._found: dict[Name, int | None] = {}
 
     def of_block(self, session: Session, calls: list[list[bytes]]) -> int | None:
-        """Return the combined flags of the scripts in `calls`; see `Barriers.declared_flags`.
+        """Return the combined command flags (WRITE, DENYOOM, STALE) of a MULTI's script calls.
 
-        Return None if the shards must be asked first. The session is resumed once they have
+        Each of `calls` is an EVAL, EVALSHA or FCALL; see `Barriers.declared_flags`. Return None if
+        a script must first be looked up on the shards. The session is resumed once they have
         replied.
         """
         names: set[Name] = set()

@@ -1,9 +1,11 @@
 """Runs a Lua script in the worker, if it cannot run on one shard or be batched with others.
 
-A script runs in a greenlet, and its calls go to the shards in bulk (router/worker/calls). It locks
-the keys that it uses, or the whole server if they are many or it calls a command such as KEYS.
+A script runs in a greenlet, and its redis.call commands are sent to the shards several at a time
+(router/worker/calls). It locks the keys that it uses. It locks the whole server instead if it uses
+many keys or calls a command such as KEYS.
 
-Pipelined calls of one short script form a *group*, which shares a transaction and its round trips.
+When a client pipelines the same short script several times, the runs form a *group*, which shares
+one transaction and its round trips.
 """
 
 from __future__ import annotations
@@ -56,7 +58,10 @@ IDLE_BYTES_MAX: Final = knob("idle-interpreter-bytes", 32 << 20, lowest=0)
 
 @dataclass(slots=True)
 class Profile:
-    """Hints from a script's earlier executions. A wrong profile only costs time."""
+    """What a script's earlier executions suggest about how to lock and run it next time.
+
+    A wrong profile makes the script slower, but never changes its result.
+    """
 
     source: bytes | None = None  # its text or library, which a shard must confirm
     needs_server: bool = False
@@ -78,7 +83,10 @@ class StaleSource(Exception):
 
 
 class ScriptHost:
-    """Owns a worker's Lua interpreters and script profiles."""
+    """Runs Lua scripts in a worker.
+
+    It owns the interpreters, and a `Profile` per script with hints from that script's earlier runs.
+    """
 
     def __init__(
         self, shard_client: ShardClient, new_interpreter: Callable[[], HostedScripts]
@@ -98,16 +106,18 @@ class ScriptHost:
         return sum(one.used for one in self.interpreters)
 
     def beats_copies(self, command: Command, args: list[bytes]) -> bool:
-        """Whether a script is probably cheaper to run in this worker than in a batch of its own.
+        """Whether a script is probably cheaper to run in this worker than on one shard.
 
-        The worker pays for round trips, whereas a batch pays for copying the keys to one shard.
+        In the worker, its calls cost round trips to the shards. On one shard, it would run as a
+        batch of one request, and the other shards' keys would have to be copied there.
         """
         return self._profile(name_of(command, args)).beats_copies
 
     def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
-        """Record the `cost` of copying a script's keys to one shard for a batch, in round trips.
+        """Record a script's copying cost, and return whether to prefer running it in this worker.
 
-        Return whether the script is probably cheaper to run in this worker, given that cost.
+        The alternative is a batch, which copies the script's keys to one shard and runs it there.
+        `cost` is the cost of that copying, expressed in round trips to the shards.
         """
         profile = self._profile(name_of(command, args))
         profile.copy_cost = cost
@@ -209,10 +219,11 @@ class ScriptHost:
     def run_in_block(
         self, shards: Shards, log: CallLog, command: Command, args: list[bytes]
     ) -> bytes:
-        """Run a script that is part of an EXEC, in that EXEC's fiber, and return its raw reply.
+        """Run a script that was queued in a MULTI block, and return its raw reply.
 
-        Unlike `run`, this skips the interpreter semaphore `places`, because scripts that hold it
-        may be waiting for the EXEC's locks.
+        It runs in the EXEC's own fiber (a greenlet). Unlike `run`, this does not wait for
+        `self.places`, the semaphore that limits the number of Lua interpreters. The scripts that
+        hold the semaphore may be waiting for this EXEC's locks.
         """
         name = name_of(command, args)
         if name not in log.sources:
@@ -297,9 +308,10 @@ class ScriptHost:
 
 
 def note_conflict(shards: Shards, profile: Profile) -> None:
-    """Record a script's keys after a lock conflict, so that its next runs lock them up front.
+    """After a lock conflict, save a script's keys in `profile`, for later runs to lock up front.
 
-    The retry also locks the keys of earlier conflicts, instead of restarting for each.
+    The retry of this run also locks all keys saved so far, so that it does not restart once for
+    each of them.
     """
     profile.contended.update(shards.needs.keys)
     if sum(map(len, profile.contended)) > CONTENDED_BYTES_MAX:
@@ -334,7 +346,10 @@ async def source_of(shards: Shards, name: tuple[bytes, bytes]) -> bytes:
 
 
 async def text_of(shards: Shards, digest: bytes) -> bytes:
-    """Fetch a script from any shard that has it, and cache it in the rest. Raises CommandError."""
+    """Return the source of the script with SHA1 `digest`, from any shard that has it.
+
+    Also cache the script on the shards that lack it. Raises CommandError if no shard has it.
+    """
     ask = [b"SHARDIS.SCRIPT", b"EVALSHA", digest]
     answers = await asyncio.gather(*(shards.run(shard, ask) for shard in range(shards.count)))
     if not (found := first_known(answers)):
@@ -352,6 +367,9 @@ async def library_of(shards: Shards, function: bytes) -> bytes:
 
 
 def first_known(answers: Iterable[bytes | BaseException]) -> list[bytes]:
-    """Decode the first SHARDIS.SCRIPT reply that found something; return [] if none did."""
+    """Return [flags, source] from the first shard that knows a script, or [] if none does.
+
+    `answers` are the shards' raw replies to SHARDIS.SCRIPT. Exceptions among them are skipped.
+    """
     known = (one for one in answers if isinstance(one, bytes) and one.startswith(b"*2"))
     return [bulk(item) for item in items(next(known, array([])))]

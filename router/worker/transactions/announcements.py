@@ -1,8 +1,8 @@
-"""Warns all workers before a transaction changes the compaction state of a time series.
+"""Makes all workers run appends to certain time series as transactions, to prevent races.
 
-Such a transaction changes compaction rules, or moves a series to a new bucket. It first
-*announces* the keys in shared memory. Appends to an announced key then run as transactions too.
-See protocol/link_windows.pxd.
+Appends normally skip the transaction. That is unsafe while another transaction changes the series'
+compaction rules, or starts a new compaction bucket. Such a transaction therefore first *announces*
+its keys in shared memory. See protocol/link_windows.pxd.
 """
 
 from __future__ import annotations
@@ -21,19 +21,22 @@ POLL_SECONDS: Final = 0.001
 
 
 def needs_announcement(needs: Needs) -> bool:
-    """Return whether a transaction must call `announce` before it requests its locks.
+    """Return whether a transaction must warn all workers (`announce`) before it takes locks.
 
-    A transaction that locks the whole server cannot restart, so it announces all keys if any time
-    series are linked by compaction rules.
+    It must if `needs.announced` names time series whose compaction state it will change. A
+    transaction that locks the whole server cannot be retried to add a key. So it announces all keys
+    up front, if any time series has a compaction rule.
     """
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 
 
 async def announce(needs: Needs, host: Barriers) -> Announcement:
-    """Make all workers run appends to the keys in `needs.announced` as transactions.
+    """Warn all workers that a transaction will change the time series in `needs.announced`.
 
-    Wait until the workers have sent the commands that they had already routed. Return the
-    announcement, which the caller must retract. Call this before locking.
+    From then on, they run appends to these keys as transactions, instead of as plain commands. Wait
+    until they have sent the commands that they had already routed to a shard.
+
+    Call this before locking. The caller must `retract` the returned announcement afterwards.
     """
     announcement = Announcement(None if needs.mode == EXCLUSIVE else needs.announced)
     grace, polls = GracePeriod(), 0

@@ -69,9 +69,9 @@ class ClientGone(Unanswerable):
 class Transaction:
     """A cross-shard transaction whose requests can be awaited.
 
-    If a shard is unavailable and nothing has taken effect yet, a request raises ShardAbsent.
-    Otherwise it raises ShardLost. That applies during the commit, and also in an EXEC or a script
-    (`begin_block`), whose commands may have had effects outside the shards.
+    When a shard is unavailable, a request raises ShardAbsent if nothing has taken effect yet, and
+    ShardLost if something may have. So ShardLost is raised during the commit. It is also raised in
+    an EXEC or a script (`begin_block`), whose commands may have had effects outside the shards.
     """
 
     def __init__(
@@ -83,10 +83,11 @@ class Transaction:
         *,
         granted: native.Transaction | None = None,
     ) -> None:
-        """Begin a transaction. `locks` is {shard: {key: is exclusive}}.
+        """Begin a transaction. `locks` is {shard: {key: whether its lock is exclusive}}.
 
-        `mode` is the shard-wide lock to take besides the key locks. If `granted` is given, continue
-        that native transaction, which already holds these locks.
+        `mode` adds a lock on each whole shard: none (KEYS_ONLY), SHARED or EXCLUSIVE. If `granted`
+        is given, take over that Cython-level transaction, which already holds these locks, instead
+        of beginning a new one.
         """
         self.context = context
         self.locks = locks
@@ -143,7 +144,7 @@ class Transaction:
         return min(self.locks)
 
     def begin_block(self) -> None:
-        """Run all further commands as part of an EXEC or a script."""
+        """Mark the transaction as an EXEC or a script. Commands such as BLPOP then never block."""
         self.flags |= MULTI
         self._is_block = True
 
@@ -167,9 +168,9 @@ class Transaction:
     # Requests
 
     async def look(self, steps: Sequence[Step] = ()) -> list[bytes]:
-        """Run (shard, command) reads without side effects, and return their raw replies in order.
+        """Run read commands without side effects, and return their raw replies in order.
 
-        They update no stats or LRU data, and delete no expired keys.
+        Each step is (shard, command). They update no stats or LRU data, and delete no expired keys.
         """
         flags = QUIET | NO_TOUCH | self.flags & MULTI
         return in_order(steps, await self._request(by_shard(steps), flags))
@@ -193,7 +194,10 @@ class Transaction:
         return in_order(steps, await self._request(by_shard(steps), self.flags | flags))
 
     def tell(self, steps: Sequence[Step]) -> None:
-        """Send commands that are not part of the commit, and ignore their replies."""
+        """Send commands to shards without waiting for replies. A rollback does not undo them.
+
+        This is for side effects, such as updating a key's LRU data or deleting an expired key.
+        """
         self._send(by_shard(steps), self.flags & ~UNDO | REPLY_OFF)
 
     async def borrow(
@@ -239,8 +243,9 @@ class Transaction:
     async def reserve(self, size: int, *, is_large: bool) -> None:
         """Wait until transit-memory-budget allows copying `size` more bytes between shards.
 
-        Only a copy that `is_large` counts against the budget, unless it may grow a dataset that is
-        close to maxmemory. Above maxmemory, raise the exception from `oom_error`, if that is set.
+        A copy counts against the budget if `is_large` is set, or if it may grow a dataset that is
+        close to maxmemory. If `self.oom_error` is set and memory is above maxmemory, raise the
+        exception that it returns.
         """
         budget, grows = self.context.copy_budget, self.oom_error is not None
         if is_large and not self._has_large_copy:
@@ -253,9 +258,10 @@ class Transaction:
             raise self.oom_error()  # other writes have committed since it was admitted
 
     def give(self, shard: int, command: Command) -> None:
-        """Send a shard a command with copies of other shards' keys, without awaiting a reply.
+        """Send `shard` copies of other shards' keys, without waiting for a reply.
 
-        If the command fails, the transaction's next request reports that.
+        `command` carries the copies; an example is SHARDIS.BORROW. If it fails, the transaction's
+        next request reports the error.
         """
         self._borrowers.add(shard)
         self._send({shard: [command]}, NO_TOUCH | REPLY_OFF)
@@ -298,9 +304,10 @@ class Transaction:
     async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
         """Take the locks, run the transaction's first commands, and return their replies.
 
-        `parts` has the commands for each shard. The transaction's time is known only after the last
-        shard has granted its locks. Reads with the QUIET flag are sent along with the lock
-        requests, and are repeated on any shard that granted its locks at an earlier time.
+        `parts` has the commands for each shard. All shards must run them with the same clock time,
+        which is known only once the last shard has granted its locks. Reads without side effects
+        (the QUIET flag) don't wait for that: they are sent with the lock requests, and repeated on
+        any shard that ran them with an earlier time.
         """
         early = parts if flags & QUIET else {}
         replies = await self._round_trip(early, partial(self._send, early, flags))
@@ -330,34 +337,39 @@ class Transaction:
     # Locks
 
     async def lock(self, send: Callable[[], object]) -> Replies:
-        """Take the locks, and return the replies to the commands that `send` queues behind them.
+        """Take the locks, run some commands in the same round trip, and return their replies.
 
-        Each shard runs those commands as soon as it grants its locks, using its own current time.
+        The callback `send` queues those commands after the lock requests. Each shard runs them as
+        soon as it grants its locks, so they use that shard's own clock.
         """
         return await self._round_trip((), send)
 
     @property
     def waited_ms(self) -> int:
-        """The milliseconds between the first and the last shard granting its locks.
+        """The milliseconds from the earliest shard's lock grant to the latest shard's.
 
-        The first time is read from the expiry clock, and the last from the wall clock.
+        The start is read from the clock that expires keys, which can lag. The end is read from the
+        wall clock.
         """
         first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
         return wall_time(self.time_ms) - first_ms
 
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
-        """Whether a shard granted its locks at the transaction's final time, `time_ms`.
+        """Whether `shard` granted its locks at `time_ms`, the time that all commands must see.
 
-        If so, the commands that it ran at the grant need not be repeated. `is_timeless` says that
-        they do not depend on the exact time, so the same tick of the LRU clock is enough.
+        A shard may run commands as soon as it grants its locks, but `time_ms` is the time of the
+        last shard's grant. If the two times differ, those commands must be repeated. `is_timeless`
+        means that the commands do not depend on the exact time, so the same tick of the LRU clock
+        is enough.
         """
         tick_ms = LRU_TICK_MS if is_timeless else 1
         return self._granted_ms[shard] // tick_ms == self._native.time_ms // tick_ms
 
     async def _acquire(self, send: Callable[[], object]) -> Replies:
-        """Request all locks, call `send` to queue commands behind them, and return the replies.
+        """Request all locks, and return the shards' replies once they have granted them.
 
-        All shards see lock requests in the same order, so waiting cannot deadlock.
+        `send` is called right after the lock requests are queued, so that it can pipeline commands
+        after them. All shards see lock requests in the same order, so waiting cannot deadlock.
         """
         extras: list[Command] = [[b"SHARDIS.ANCHOR"]] if self.locks_late else []
         if self.precheck:
@@ -434,8 +446,9 @@ class Transaction:
     async def write(self, steps: Sequence[Step]) -> list[bytes]:
         """Run (shard, command) steps atomically, and return their raw replies in order.
 
-        This commits, unless `begin_undo` was called: then the writes take effect at `commit`. If
-        their keyspace events must stay in order, the lowest shard publishes them all.
+        This also commits the transaction, unless `begin_undo` was called: then the writes can be
+        rolled back until `commit`. If their keyspace events must stay in order, one shard
+        (`publisher`) publishes them all.
         """
         is_ordered = self.flags & UNDO or len({shard for shard, _ in steps}) > 1
         if not (is_ordered and self.context.coordinator.orders_events):
@@ -449,11 +462,11 @@ class Transaction:
         return [answer[0] for answer in answers]
 
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
-        """Run the writes, commit them unless in undo mode, and return their replies.
+        """Run the writes and return their replies. Also commit, unless `begin_undo` was called.
 
-        The first step's shard is the *leader*, which commits before the others, in two cases: it is
-        the only writer, or it uses values copied from other shards. It could not redo writes that
-        use such copies after a crash.
+        The first step's shard commits before the others (it is the *leader*) if it is the only
+        writer, or if it uses values copied from other shards. Writes that use such copies must
+        commit first, because the shard could not redo them after a crash.
         """
         parts = by_shard(steps)
         first = next(iter(parts), -1)
@@ -470,7 +483,7 @@ class Transaction:
         return in_order(steps, await self._commit(has_leader=leader >= 0))
 
     async def commit(self) -> None:
-        """Commit the writes that have run since `begin_undo`. Without that call, do nothing."""
+        """Commit the writes made since `begin_undo`. Do nothing if `begin_undo` was not called."""
         if self.flags & UNDO:
             self._native.stage_undo()
             await self._commit(has_leader=False)
@@ -506,7 +519,10 @@ class Transaction:
 
 
 def is_repeatable(command: Declaration) -> bool:
-    """Whether the command makes the same change when it runs again."""
+    """Whether replaying the command after a crash would reproduce its change.
+
+    This is false for scripts, and for nondeterministic commands such as SPOP.
+    """
     is_script = F.NO_MANDATORY_KEYS in command.flags
     return not (is_script or isinstance(command.cross, Nondeterministic))
 
@@ -524,7 +540,11 @@ def in_order(steps: Iterable[Step], replies: Replies) -> list[bytes]:
 
 
 def checked(replies: Replies) -> Replies:
-    """Return the replies. Raises ShardLost if a shard has died, or forgotten the transaction."""
+    """Return `replies` unchanged, or raise ShardLost if a shard could not take part.
+
+    That is the case if a shard has died, or replies that it does not know the transaction or has
+    not granted its locks.
+    """
     if any(some and some[-1] in FAILURES for some in replies.values()):
         raise ShardLost
     return replies

@@ -24,7 +24,7 @@ class LockRequester(Protocol):
     """A transaction that is waiting for locks."""
 
     def give_up(self) -> None:
-        """Abort if one of its shards is unavailable."""
+        """Abort this transaction if a shard that it needs is unavailable."""
 
 
 class TransactionContext:
@@ -52,7 +52,7 @@ class TransactionContext:
     def committing(self) -> Iterator[None]:
         """Mark a commit as in flight during the `with` block, so that `end_commits` waits for it.
 
-        The block must last until the outcome is recorded for any shard that has crashed.
+        If a shard crashes during the commit, its outcome must be recorded before the block ends.
         """
         ended = self.host.loop.create_future()
         self.commits.add(ended)
@@ -63,14 +63,21 @@ class TransactionContext:
             ended.set_result(None)
 
     async def end_commits(self) -> bool:
-        """Wait for the commits in flight. Return whether a shard crash has left any in doubt."""
+        """Wait for the commits in flight, and return whether any transaction is newly in doubt.
+
+        A transaction is in doubt if a shard crash has left its outcome unknown. The result covers
+        the time since the last call.
+        """
         if self.commits:
             await asyncio.wait(set(self.commits))
         debts = self.coordinator.debts
         return debts is not None and debts.take_new_doubt()
 
     def give_up(self) -> None:
-        """Abort transactions that wait for unavailable shards, as others may need their locks."""
+        """Abort the transactions that are waiting for an unavailable shard.
+
+        They may hold locks on healthy shards, which would block other requests.
+        """
         if self.dispatcher.absence_of(range(len(self.shard_client.epochs))) is None:
             return
         self.coordinator.give_up()

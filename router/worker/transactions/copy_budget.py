@@ -7,13 +7,14 @@ from collections.abc import Callable, Hashable
 
 
 class CopyBudget:
-    """A FIFO semaphore for the bytes that transactions copy between shards.
+    """A FIFO semaphore that limits the bytes being copied between shards at one time.
 
-    `limit(grows)` returns the budget, or 0 for unlimited. `grows` says whether the copy may be
-    stored, and so grow the dataset.
+    The callback `limit(grows)` returns the limit in bytes, or 0 for none. `grows` is true for a
+    copy that may be stored, and so grow the dataset. A value larger than the limit is copied once
+    no other copy is in flight.
 
-    A transaction waits only while it has no reservation, and only for transactions that already
-    hold all their locks, so this cannot deadlock. A value that exceeds the budget is copied alone.
+    This cannot deadlock: a transaction waits only while it has no reservation, and only for
+    transactions that already hold all their locks.
     """
 
     def __init__(self, limit: Callable[[bool], int]) -> None:
@@ -24,7 +25,7 @@ class CopyBudget:
 
     @property
     def is_near_oom(self) -> bool:
-        """Whether the memory left below maxmemory is less than the configured copy budget."""
+        """Whether less memory is left below maxmemory than copies between shards may use."""
         return self._limit(True) < self._limit(False)
 
     async def reserve(self, owner: Hashable, size: int, *, grows: bool) -> None:

@@ -1,8 +1,11 @@
-"""Runs commands on time series that compaction rules link to other keys (protocol/links.pxd).
+"""Runs commands on time series that have compaction rules, whose keys may be on several shards.
+
+A series' *links* name its compaction source and destinations (see also protocol/links.pxd).
 
 Each command runs on its key's shard, which keeps an undo log for rollback. That shard may first ask
-for the links of other keys, and may return *outputs*: writes to other keys. Both need more locks,
-so the transaction is retried with them. The shards' side is shards/modules/timeseries/peers.py.
+for the links of other keys, and may return *outputs*: writes to other keys. In both cases, the
+transaction is retried with those keys locked too. The code that runs in the shards is in
+shards/modules/timeseries/peers.py.
 """
 
 from __future__ import annotations
@@ -32,9 +35,11 @@ ONE: Final = b"*1\r\n"
 
 
 def follows_links(shards: Shards, command: Command, args: Args) -> bool:
-    """Whether a command may reach other shards through compaction rules, and needs `run_linked`.
+    """Whether a command may reach other shards through time series compaction rules.
 
-    It never does on a cluster node, where keys linked by a rule share a slot.
+    For example, TS.ADD also updates the destinations of the series' rules. Such a command must run
+    through `run_linked`. The result is False on a cluster node, where keys linked by a rule share a
+    slot.
     """
     return (
         F.LINKED in command.flags
@@ -47,9 +52,10 @@ def follows_links(shards: Shards, command: Command, args: Args) -> bool:
 async def run_linked(
     shards: Shards, command: Command, args: Args, run_plain: Callable[[], Awaitable[bytes]]
 ) -> bytes:
-    """Run a command on keys that compaction rules link to other keys, and return its raw reply.
+    """Run a command on time series that have compaction rules, and return its raw reply.
 
-    `run_plain` runs the command as if its keys had no links. Only renames use it.
+    The rules link a series to other keys, which the command may also need. `run_plain` runs the
+    command as if there were no rules; it is called only for a rename.
     """
     if F.WRITE not in command.flags:
         return await _run(shards, READ, args)
@@ -64,7 +70,11 @@ async def run_linked(
 
 
 def single_key_calls(command: Command, args: Args) -> list[Args]:
-    """Split a command into one call per key. Return [] if the arguments do not divide evenly."""
+    """Split a per-key command such as TS.MADD into one call for each key.
+
+    Return [] if the last key lacks some of its arguments. Any other command is returned as a single
+    call.
+    """
     if not isinstance(command.cross, PerKey):
         return [args]
     step = command.keys[0].step
@@ -74,10 +84,10 @@ def single_key_calls(command: Command, args: Args) -> list[Args]:
 
 
 async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
-    """Run time series appends, and return the raw reply of each call.
+    """Run commands that append to time series, such as TS.ADD, and return their raw replies.
 
-    Normally the appends take one round trip, and the writes that they cause in compaction
-    destinations take another. Appends never need to read the links of other keys.
+    Normally the appends take one round trip. A second one writes the resulting samples to the
+    destinations of compaction rules. An append never needs to read another key's rules.
     """
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]
@@ -102,11 +112,11 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
 
 
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
-    """Return the subset of `keys` that hold a time series.
+    """Return the subset of `keys` that hold a time series, before samples are appended to them.
 
     Return None if one of the keys is a compaction destination of another, because the order of the
-    appends then matters. Raises NeedsMore if the destinations of an announced key are not locked
-    yet.
+    appends then matters. Raises NeedsMore, to retry with more locks, if the transaction may change
+    a key's compaction state (announcements.py) but has not locked that key's destinations.
     """
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
@@ -126,10 +136,10 @@ async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
 
 
 async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -> list[bytes]:
-    """Run appends together, apply their compaction writes, and return each append's raw reply.
+    """Run a batch of commands that add samples, such as TS.ADD, and return their raw replies.
 
-    `series` holds the keys that are known to be time series. Their samples are merged into one
-    TS.MADD per shard where possible.
+    The resulting writes to compaction destinations are applied too. `series` holds the keys that
+    are known to be time series. Their samples are merged into one TS.MADD per shard where possible.
     """
     steps = _Steps(shards)
     places = [
@@ -152,9 +162,10 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
 
 
 class _Steps:
-    """Builds a list of (shard, command) steps, merging commands as far as their order allows.
+    """Builds a list of (shard, command) steps. Each command's first argument is its routing key.
 
-    Each command is routed by its first argument, which is a key.
+    `merge` extends a shard's latest command with more arguments instead of adding a step, unless
+    that would break the required order.
     """
 
     def __init__(self, shards: Shards) -> None:
@@ -164,7 +175,7 @@ class _Steps:
         self._open: dict[int, int] = {}  # by shard: the step that may take more arguments
 
     def add(self, command: Args) -> int:
-        """Add a command as a new step, and return the step's index."""
+        """Append (shard of the command's key, `command`) to `self.all`, and return its index."""
         shard = self._shard_of(command[1])
         self._open.pop(shard, None)
         if self._is_ordered:
@@ -173,9 +184,10 @@ class _Steps:
         return len(self.all) - 1
 
     def merge(self, head: Args, arguments: Args) -> int:
-        """Append `arguments` to their shard's latest step, and return that step's index.
+        """Add the command `head + arguments`, and return its index in the list of steps.
 
-        If that step cannot be extended, add a new one that starts with the command prefix `head`.
+        `arguments[0]` is a key, which selects the shard. If the order of commands allows it,
+        `arguments` are appended to the previous command for that shard instead.
         """
         shard = self._shard_of(arguments[0])
         if (place := self._open.get(shard)) is None:
@@ -186,9 +198,11 @@ class _Steps:
 
 
 async def _deliveries(shards: Shards, outputs: Args) -> list[Step]:
-    """Return the steps that apply writes to linked keys, such as compaction destinations.
+    """Return the (shard, command) pairs that carry out the writes listed in `outputs`.
 
-    `outputs` alternates keys and packed commands. Raises NeedsMore if the keys are not locked yet.
+    These are writes that a time series command causes on other keys, such as compaction
+    destinations. `outputs` is [key, packed command, key, packed command, ...]. Raises NeedsMore if
+    the keys are not locked yet.
     """
     keys = dict.fromkeys(outputs[::2], True)
     shards.needs.require(keys)
@@ -217,10 +231,12 @@ def _marks(homes: Iterable[int], sequence: int) -> list[Step]:
 async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
     """Run a time series command on its key's shard, and return its raw reply.
 
-    `wrapper` is READ or WRITE. If the shard asks for the links (compaction rules) of other keys,
-    fetch them and try again. Then apply the command's writes to those keys.
+    `wrapper` is the internal command that runs it there: READ or WRITE. If the shard asks for the
+    compaction rules of other keys, fetch them and try again. Then apply any writes that the command
+    makes to other keys.
 
-    Replicas run the command itself, so SHARDIS.PART markers order it among other shards' writes.
+    Replicas rerun the command itself. SHARDIS.PART markers give it the right place in the
+    replication stream, relative to the writes of the other shards involved.
     """
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])
@@ -258,7 +274,8 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
 async def _rename(shards: Shards, args: Args, run_plain: Callable[[], Awaitable[bytes]]) -> bytes:
     """Rename a key that may have compaction rules, and return the raw reply.
 
-    Detach the rules, call `run_plain` to rename, then reattach them and update the linked keys.
+    Detach the rules, call `run_plain` to do the rename, and reattach them. The series at the other
+    end of each rule is updated with the new name.
     """
     _, old, new = args
     await shards.locate([old, new])

@@ -24,7 +24,7 @@ class NeedsMore(Exception):
 class LockConflict(NeedsMore):
     """A lock requested mid-transaction was refused, so the transaction must be retried.
 
-    It carries no keys, because they have already been added to the transaction's `Needs`.
+    `keys` is empty, because the refused keys are already among those that the retry will lock.
     """
 
     def __init__(self) -> None:
@@ -36,14 +36,20 @@ def is_script(command: Command) -> bool:
 
 
 def is_reversible(command: Command) -> bool:
-    """Whether a rollback leaves no trace of a command, so that its EXEC or script can be rerun."""
+    """Whether a rollback undoes all of a command's effects.
+
+    If so, an EXEC or script that contains the command can safely be retried.
+    """
     if command.place is Place.FANOUT:  # DEBUG and SCRIPT FLUSH have neither flag
         return F.READONLY in command.flags or F.WRITE in command.flags
     return command.name == "INFO" or (command.place is Place.SHARD and command.name != "MIGRATE")
 
 
 def names_all_keys(command: Command, args: list[bytes]) -> bool:
-    """Return whether the arguments name all keys. Scripts and SORT find some only as they run."""
+    """Return whether every key that the command may access appears in its arguments.
+
+    Scripts and SORT (through its BY and GET patterns) can discover more keys as they run.
+    """
     complete = len(args) <= 2 or all(spec.first or spec.keyword for spec in command.keys)
     return complete and not is_script(command)
 
@@ -89,10 +95,10 @@ class Needs:
             raise NeedsMore(keys)
 
     def require_announced(self, keys: set[bytes]) -> None:
-        """Add time series `keys` to the set that is announced to other workers before locking.
+        """Record that the transaction changes the compaction state of the time series `keys`.
 
-        Raises NeedsMore if a key was not announced yet, so that the transaction restarts. See
-        announcements.py.
+        Other workers must be told of such keys before they are locked (see announcements.py). If
+        that has not happened for one of them, raise NeedsMore, so that the transaction restarts.
         """
         is_missing = not keys <= self.announced
         self.announced |= keys

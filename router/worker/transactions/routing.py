@@ -55,9 +55,10 @@ class LockedRoute:
             raise Rejected(TRY_AGAIN)
 
     async def admit_script(self, id: int, args: list[bytes], *, in_exec: bool) -> None:
-        """Raise Rejected unless this cluster node may run the script command `id` with `args`.
+        """Raise Rejected unless this cluster node may serve the keys that a script declares.
 
-        With `in_exec`, only record the script's slot, because `admit_exec` has checked its keys.
+        `id` is the ID of the command, such as EVAL. The keys' slot is remembered for `refuse_call`.
+        With `in_exec`, the check is skipped, because `admit_exec` has already done it.
         """
         request = self._gate.request([(id, args)], self._client)
         if request.keys:
@@ -68,7 +69,7 @@ class LockedRoute:
     async def refuse_call(
         self, command: Command, args: list[bytes], *, crosses_slots: bool
     ) -> bytes | None:
-        """Return the error reply if the script may not call this command, otherwise None.
+        """Check a script's `redis.call` against the cluster rules. Return an error reply or None.
 
         `crosses_slots` means that the script may use keys of several slots.
         """

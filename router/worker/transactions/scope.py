@@ -82,7 +82,7 @@ class Shards(Caller):
     # Transactions
 
     def begin(self, needs: Needs) -> Transaction:
-        """Start a transaction, which the caller must release."""
+        """Start a transaction that will take the locks in `needs`. The caller must release it."""
         self.needs = needs
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
         self.on_abort: list[Callable[[], None]] = []  # undo effects outside the shards
@@ -93,7 +93,10 @@ class Shards(Caller):
         return self.transaction
 
     async def transact(self, needs: Needs, body: Callable[[], Awaitable[T]]) -> T:
-        """Run `body` in a transaction, and again with more locks while it raises NeedsMore."""
+        """Run `body` in a transaction with the locks in `needs`, and return its result.
+
+        Whenever `body` raises NeedsMore, roll back and retry with more locks.
+        """
         async with self.context.semaphore:
             retries = conflicts = 0
             # One more retry is allowed, because a script may also restart with guessing turned off.
@@ -126,10 +129,11 @@ class Shards(Caller):
         raise AssertionError("a command needs more than the whole server")
 
     def _publish_windows(self) -> None:
-        """Make the shards publish the open compaction bucket of each announced time series.
+        """Make the shards publish the open compaction buckets of this transaction's time series.
 
-        Appends within that bucket need no transaction (protocol/link_windows.pxd). Call this after
-        the commit, while the keys are still locked.
+        This covers the series in `needs.announced`. A bucket's time range goes into shared memory,
+        so that workers can send appends within it without a transaction
+        (protocol/link_windows.pxd). Call this after the commit, while the keys are still locked.
         """
         needs = self.needs
         keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
@@ -138,27 +142,31 @@ class Shards(Caller):
             self.transaction.tell([(shard, [b"SHARDIS.WINDOWS", *some]) for shard, some in groups])
 
     def read_time(self) -> int:
-        """Return the time that TIME reports throughout this transaction. It must hold its locks."""
+        """Return the Unix time in microseconds that TIME reports throughout this transaction.
+
+        Call this only once the transaction holds its locks.
+        """
         if not self.time_us:
             time_us = instant_us(wall_time(self.transaction.time_ms))
             self.time_us = self.dispatcher.rounds.next_time(time_us)
         return self.time_us
 
     def check_grants(self) -> None:
-        """Raise NeedsMore to restart the transaction if slow locking has made its time stale.
+        """Raise NeedsMore to restart the transaction if it has waited too long for its locks.
 
-        Only a request's first attempt is checked.
+        A transaction uses one fixed timestamp, which is out of date after a wait of more than
+        LOCK_WAIT_MS_MAX. Only a request's first attempt is checked.
         """
         is_first, self._was_granted = not self._was_granted, True
         if is_first and self.transaction.waited_ms > LOCK_WAIT_MS_MAX:
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """Raise NeedsMore if a lock requested mid-transaction took too long to be granted.
+        """Restart the transaction, by raising NeedsMore, if it waited too long for an extra lock.
 
-        `asked_at` is the event loop's time of the request. A long wait makes the transaction's time
-        stale, so it restarts and takes that lock up front. This happens at most once per client
-        request.
+        `asked_at` is the event loop's time when the lock was requested, in mid-transaction. A
+        transaction's clock is frozen, so a long wait makes it stale. The retry takes that lock up
+        front. This happens at most once per client request.
         """
         waited_ms = (self.host.loop.time() - asked_at) * 1000
         if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
@@ -166,9 +174,10 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def retry_on_oom(self) -> None:
-        """Arrange to retry this EXEC or script if maxmemory is exceeded while it copies a value.
+        """Make this EXEC or script restart if a copy between shards finds maxmemory exceeded.
 
-        It must not fail halfway: as in Redis, only the memory usage at its start may fail it.
+        Other clients' writes may fill the memory while it runs. That must not fail it halfway: as
+        in Redis, maxmemory can reject it only at its start.
         """
         if self.needs.mode != EXCLUSIVE:  # otherwise no other client can write
             self.transaction.oom_error = partial(NeedsMore, {})
@@ -176,8 +185,9 @@ class Shards(Caller):
     def note_command(self, command: Command) -> None:
         """Prepare to run `command` inside an EXEC or a script.
 
-        If a rollback cannot undo the command, make sure that the transaction will not need a retry.
-        For a script, that means raising NeedsMore unless the whole server is locked.
+        If the command cannot be rolled back, rule out anything that could force a retry after it
+        has run. A script might need more locks later, so it must lock the whole server first. If it
+        has not, raise NeedsMore, which restarts it with that lock.
         """
         if not is_reversible(command):
             if self.in_script:
@@ -192,13 +202,16 @@ class Shards(Caller):
         return self.retry_args is not None and self.session.closed
 
     def act_for(self, command: Command) -> None:
-        """Turn client-side key tracking on or off for `command`. Only reads are tracked."""
+        """Set whether the keys that `command` reads are tracked for CLIENT TRACKING.
+
+        They are tracked only if the session has tracking on and the command is read-only.
+        """
         self.tracks = self.session.tracks and F.READONLY in command.flags
 
     # Keys
 
     def positions(self, command: Command, args: list[bytes]) -> list[int]:
-        """Return the indexes in `args` of a command's keys, from the native command table."""
+        """Return the indexes of a command's keys in `args`, or [] if it has none."""
         return self.services.native_table.keys(command.id, args) or []
 
     def keys(self, command: Command, args: list[bytes]) -> list[bytes]:
@@ -218,10 +231,10 @@ class Shards(Caller):
         return groups
 
     async def locate(self, keys: Iterable[bytes]) -> None:
-        """Find the shard of each of `keys` whose slot is migrating, and remember it for `of`.
+        """Find out which shard serves each key in a migrating slot, so that `self.of` is right.
 
-        The keys must be locked. A key belongs to the source shard if it exists there, and otherwise
-        to the target (router/control/topology/shard_ports).
+        The keys must be locked. A key belongs to the migration's source shard if it exists there,
+        and otherwise to the target shard. See router/control/topology/shard_ports.
         """
         unknown = {
             key: target
@@ -250,7 +263,7 @@ class Shards(Caller):
     def touch(self, name: bytes, keys: Iterable[bytes]) -> None:
         """Send the read command `name` for each key, only for its effects on stats, LRU and expiry.
 
-        This makes up for reads by `look`, which has no such effects.
+        Use this for keys that were read with the `look` method, which skips those effects.
         """
         self.transaction.tell([(self.of(key), [name, key]) for key in keys])
 
@@ -262,22 +275,24 @@ class Shards(Caller):
     # Commands for given shards
 
     async def execute(self, command: Command, steps: Sequence[Step]) -> list[bytes]:
-        """Run the (shard, arguments) steps of `command`, and return their raw replies.
+        """Run `steps`, the (shard, arguments) requests that make up `command`.
 
-        They run through `Transaction.write` if `command` is a write, and otherwise as reads.
+        Return their raw replies. If `command` is a write, they are applied atomically, by
+        `Transaction.write`.
         """
         transaction = self.transaction
         return await (transaction.write if F.WRITE in command.flags else transaction.run)(steps)
 
     @cached_property
     def _one_request(self) -> asyncio.Lock:
-        """The lock that serializes concurrent `run` calls into one request at a time."""
+        """The lock that makes concurrent `run` calls in a transaction take turns."""
         return asyncio.Lock()
 
     async def run(self, shard: int, args: Sequence[bytes]) -> bytes:
         """Run one command on a shard, and return its raw reply.
 
-        It runs inside the transaction if that holds its locks, and otherwise on its own.
+        If the transaction has been granted its locks, the command runs as part of it. Otherwise the
+        command runs outside the transaction.
         """
         if self.transaction.is_granted:
             async with self._one_request:

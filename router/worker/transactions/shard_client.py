@@ -27,7 +27,10 @@ class ShardAbsent(CommandError):
 
 
 class Caller:
-    """The client on whose behalf internal commands run. The defaults stand for the worker."""
+    """The client on whose behalf internal commands run.
+
+    The default attribute values are for commands that the worker runs for itself.
+    """
 
     database = 0
     resp = 2
@@ -37,7 +40,10 @@ class Caller:
     flags = PLAIN
 
     def is_abandoned(self) -> bool:
-        """Whether committing is no longer allowed, because a blocked client has disconnected."""
+        """Whether the caller was in a blocking command such as BLPOP, and has disconnected.
+
+        Its transaction must then not commit.
+        """
         return False
 
 
@@ -47,7 +53,8 @@ WORKER: Final = Caller()
 class ShardClient:
     """Sends commands to individual shards, outside transactions.
 
-    The worker's Host keeps `epochs` and `ranges` in step with the topology.
+    `epochs` identifies each shard's current process, and `ranges` says which shard owns which
+    slots. The worker's Host updates both when the topology changes.
     """
 
     def __init__(self, host: Barriers, dispatcher: WorkerDispatcher) -> None:
@@ -87,9 +94,11 @@ class ShardClient:
         return call.reply
 
     def unwatch(self, session: Session, shard: int) -> None:
-        """Schedule dropping a client's watches on a shard, ahead of the client's next WATCH.
+        """Drop a client's watches on a shard, in the next iteration of the event loop.
 
-        This is deferred, because the session may be using the worker's shared RESP parser.
+        If the client sends another WATCH before then, they are dropped first. This cannot be done
+        right away, because the session may be in the middle of using the worker's shared RESP
+        parser.
         """
         if shard >= 0:  # negative for LOST_WATCH
             self.dispatcher.unwatches.add((session.id, shard))
@@ -104,7 +113,10 @@ class ShardClient:
 
 
 class Call:
-    """Collects the reply of an internal session that runs a single command, into a future."""
+    """Collects the output of an internal session that runs one command.
+
+    The future `reply` gets the complete raw reply, or ShardLost if the session closes first.
+    """
 
     def __init__(self, reply: asyncio.Future[bytes]) -> None:
         self.reply = reply

@@ -10,10 +10,10 @@ from sessions.host.barriers import Barriers
 
 
 class TrackingSync:
-    """Keeps every shard informed of the invalidations that this worker's tracking clients need.
+    """Tells every shard which CLIENT TRACKING invalidations this worker's clients need.
 
-    It sends `Trackers.wanted`: whether any client uses tracking, and the BCAST prefixes. A shard
-    that has restarted gets them again.
+    It sends `Trackers.wanted`: whether any client uses tracking, and the BCAST prefixes. It sends
+    them again to a shard that has restarted.
     """
 
     def __init__(self, host: Barriers, shard_client: ShardClient) -> None:
@@ -37,7 +37,10 @@ class TrackingSync:
                 await self._tell_anew(shard)
 
     async def hear_shards(self) -> None:
-        """Ping each available shard, so that its earlier invalidations have arrived on return."""
+        """Wait until the invalidations that the available shards have sent so far arrive.
+
+        This pings each of them: a shard's reply arrives after everything that it sent earlier.
+        """
         shards = range(len(self.shard_client.epochs))
         available = [shard for shard in shards if not self.dispatcher.absence_of([shard])]
         calls = [self.shard_client.call(shard, [b"SHARDIS.NOOP"]) for shard in available]
@@ -53,7 +56,10 @@ class TrackingSync:
             self.host.spawn(self._tell_anew(shard))
 
     async def _tell_anew(self, shard: int) -> None:
-        """Resend the tracking state, and invalidate all keys, as changes may have been missed."""
+        """Tell `shard` again which invalidations our clients need, and flush the clients' caches.
+
+        The flush is necessary because the clients may have missed some invalidations.
+        """
         await self._tell_wanted(shard)
         self.dispatcher.trackers.forget_all()
         self.host.schedule_flush()

@@ -1,7 +1,7 @@
 """Keeps WATCH working across a slot migration.
 
-Before the slot changes owner, clients watch the moving keys in the target shard too. The source
-shard reports changes up to the cutover, the target reports later ones, and EXEC asks both.
+Before a slot changes owner, each watch on one of its keys is duplicated in the target shard. The
+source shard reports changes up to the cutover, the target reports later ones, and EXEC asks both.
 """
 
 from __future__ import annotations
@@ -65,8 +65,8 @@ def follow_moved_keys(shards: ShardClient) -> None:
 async def leave_shard(shards: ShardClient, shard: int) -> None:
     """Drop clients' leftover watches on a shard that has lost its slots and will be removed.
 
-    If the shard saw a watched key change, that client's watches stay, so that removing the shard
-    fails its EXEC. Raises ShardLost.
+    A client keeps those watches if one of its watched keys changed on that shard. Its EXEC then
+    fails once the shard is gone, as it should. Raises ShardLost.
     """
     sessions = [
         session
