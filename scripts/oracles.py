@@ -44,7 +44,10 @@ RELEASES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A program that is never taken from PATH, so its version needs no check."""
+    """A helper program that tests run, such as helm or etcd.
+
+    Only the copy that this script installs is used, never one on PATH, so its version is known.
+    """
 
     program: str
     series: str

@@ -86,7 +86,10 @@ def naming(command: str) -> re.Pattern[str]:
 
 @cache
 def sections() -> dict[str, str]:
-    """Return the text of each section of docs/*.md, keyed by a Markdown list item linking to it."""
+    """Return {link: text} for the sections of docs/*.md.
+
+    Each link is a Markdown list item, such as "- [Page: Heading](../page.md#heading)".
+    """
     found: dict[str, str] = {}
     for page in sorted(DOCS.glob("*.md")):
         if page.stem in ("differences", "configuration", "compatibility"):

@@ -146,10 +146,11 @@ def run(
 
 
 def with_rerun(earlier: dict[str, Any], rerun: dict[str, Any]) -> dict[str, Any]:
-    """Merge the manifest of a partial `rerun` into that of the `earlier` full run.
+    """Return the manifest (run summary) of the `earlier` full run, updated with a `rerun`.
 
-    The result records the commit and machine on which each repeated unit ran. Exit with an error if
-    the two runs differ in suite version, tools or settings.
+    The rerun covers only some test files (units). The result records the commit and machine on
+    which each of those ran. Exit with an error if the two runs differ in suite version, tools or
+    settings.
     """
     for name in ("suite", "tools", "settings"):
         if earlier[name] != rerun[name]:

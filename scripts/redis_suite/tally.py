@@ -63,7 +63,10 @@ def _declared(file: Path) -> list[Declared]:
 
 
 def _results(section: str) -> Iterator[tuple[str, bool]]:
-    """Yield (text that starts with the test's name, whether it passed) for each test run."""
+    """Yield (text, whether it passed) for each test run in `section`, one test file's output.
+
+    The text is the test's name, possibly followed by more output.
+    """
     for verdict, text in UNIT_RESULT.findall(section):
         yield text, verdict == "ok"
     running = []  # tests can be nested

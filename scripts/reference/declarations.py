@@ -54,7 +54,10 @@ def command_lines() -> Iterator[str]:
 
 
 def directive_row(row: re.Match[str]) -> str:
-    """Return a table row of directives.md, with the directive's default and notes filled in."""
+    """Rebuild a table row of directives.md, filling in the directive's default and notes.
+
+    The groups of the match `row` are the directive's name and its hand-written description.
+    """
     name, description = row.groups()
     default, notes = "", []
     if directive := BY_NAME.get(name):
