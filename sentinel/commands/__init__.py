@@ -18,9 +18,10 @@ EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
 def _adapted(command: Command) -> Callable[..., Any] | None:
-    """Return a server command's handler, in a form that the sentinel can call.
+    """Return a server command's handler in a form that the sentinel can call, or None.
 
-    An admin handler takes router components as parameters, so it is wrapped to get the sentinel's.
+    None means that the command has no handler. An admin handler takes the router's components as
+    parameters, so it is wrapped to receive the sentinel's components instead.
     """
     if (handler := command.handler) is None or command.place is not Place.ADMIN:
         return handler
@@ -32,7 +33,8 @@ def _adapted(command: Command) -> Callable[..., Any] | None:
 def sentinel_table() -> CommandTable:
     """Build the sentinel's command table.
 
-    Shared commands keep the server's declaration; a few get another handler.
+    Commands that the server has too, such as PING and CLIENT, reuse the server's declarations. A
+    few of them, such as INFO, get a different handler.
     """
     handlers = {"INFO": info, **server.HANDLERS}
     shared = [

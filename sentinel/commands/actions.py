@@ -111,7 +111,7 @@ async def is_master_down(service: Service, caller: Caller, args: list[bytes], re
 async def simulate_failure(
     service: Service, caller: Caller, args: list[bytes], reply: Reply
 ) -> None:
-    """Exit at the given points of the next failover."""
+    """Make this sentinel crash in the next failover, after the election or after the promotion."""
     service.state.crash_points.clear()
     for word in args[2:]:
         point = text_of(word.lower())

@@ -74,7 +74,7 @@ def _rename(group: Group, old: str, new: str) -> str:
 
 
 def _set_option(state: State, group: Group, option: str, text: str) -> str:
-    """Set one option, and return its value as it may appear in the log."""
+    """Apply one option of SENTINEL SET, and return its value for logging (passwords masked)."""
     name = options.canonical(option)
     if name in options.SCRIPTS and state.settings.deny_scripts_reconfig:
         raise error(SCRIPTS_DENIED)

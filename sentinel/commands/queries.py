@@ -69,10 +69,11 @@ async def primary_address(
 
 @subcommand("LEADER-EPOCH", 3)
 async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Reply with the last epoch voted in, the number of sentinels, and an error text.
+    """Reply with what a server in the group needs to know about this sentinel's elections.
 
-    The text is empty unless a server refuses SHARDIS ELECT from this sentinel, which failovers with
-    min-sync-replicas need.
+    The reply is [latest vote or config epoch, number of sentinels including this one, error text].
+    The text is empty unless a server denies SHARDIS ELECT to this sentinel. Failovers with
+    min-sync-replicas need that command.
     """
     group = group_named(service.state, args[2])
     reply.array(3)

@@ -35,9 +35,10 @@ class SentinelConfig(Config):
 
 
 def load(state: State, path: str, overrides: str = "") -> Config:
-    """Load sentinel.conf into `state`, change to its `dir`, and return the server directives.
+    """Load the sentinel.conf at `path`, and change the working directory to its `dir`.
 
-    `overrides` holds extra config lines. Raises ConfigError, OSError.
+    The `sentinel ...` lines are applied to `state`. The other directives, such as `port`, are
+    returned as a Config. `overrides` holds extra config lines. Raises ConfigError, OSError.
     """
     path, directory = os.path.realpath(path), os.getcwd()
     text = f"{read_text(path)}\n{overrides}"

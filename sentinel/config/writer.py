@@ -23,9 +23,10 @@ Directives = Mapping[str, Sequence[str]]
 class ConfigWriter:
     """Saves the sentinel's state to its config file.
 
-    `directives` returns the current config lines, by name, of the other directives that can change
-    at run time, such as `user`. Those lines are written only after they have changed. Otherwise a
-    needless `user default` line would override a `requirepass` that is added or edited later.
+    Some directives outside that state, such as `user`, can also change at run time. The
+    `directives` callback returns their current lines, by name. These lines are written only once
+    they have changed. Otherwise a needless `user default` line would override a `requirepass` that
+    is added or edited later.
     """
 
     def __init__(self, path: str, directives: Callable[[], Directives]) -> None:

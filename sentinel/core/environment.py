@@ -35,7 +35,10 @@ class Receiver(Protocol):
 
 
 class Environment(Protocol):
-    """The core's I/O interface. No method calls back into the core before it returns."""
+    """The interface through which the sentinel state machine does all its I/O.
+
+    No method calls back into the state machine before it returns.
+    """
 
     def now(self) -> int: ...
 

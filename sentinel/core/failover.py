@@ -42,13 +42,13 @@ def is_due(state: State, group: Group) -> bool:
 
 
 def start(state: State, group: Group, *, forced: bool, coordinated: bool = False) -> bool:
-    """Start a failover by voting for ourselves in the next epoch. Return False if saving fails.
+    """Start a failover by voting for ourselves in the next epoch.
 
-    A `forced` failover needs no votes from other sentinels. A `coordinated` failover hands over the
-    primary role without losing writes.
+    Return False if the vote cannot be saved. A `forced` failover needs no votes from other
+    sentinels. A `coordinated` failover hands over the primary role without losing writes.
 
-    With min-sync-replicas, a forced failover becomes a coordinated one, and so needs votes. A
-    restarted server relies on those votes to learn which elections it may have taken part in.
+    With min-sync-replicas, a forced failover becomes a coordinated one, and so needs votes. The
+    sentinels' votes are how a restarted server learns which elections it may have taken part in.
     """
     if fenced := fencing.applies(state, group):
         forced, coordinated = False, coordinated or forced
@@ -110,9 +110,9 @@ def _select(state: State, group: Group, failover: Failover) -> None:
 def _has_resumed(state: State, group: Group) -> bool:
     """Return whether the primary has restarted and taken its role back, so no failover is needed.
 
-    A primary with sentinel-group does that if none of its replicas is eligible for promotion. The
-    replicas then become eligible as they sync, possibly before the primary has answered our next
-    PING.
+    A restarted server with `sentinel-group` set becomes the primary again if none of its replicas
+    is eligible for promotion. The replicas then sync with it and become eligible. That can happen
+    before it has answered our next PING, while it still seems to be down.
     """
     primary = group.primary
     if not primary.asks_sentinels:

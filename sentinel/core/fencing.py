@@ -36,8 +36,9 @@ RETRY_MS: Final = 50
 def applies(state: State, group: Group) -> bool:
     """Return whether the group's servers enforce min-sync-replicas, and so need a fenced failover.
 
-    A fenced failover stops the servers before it picks a primary; they would refuse any other kind.
-    Only servers that answer are considered, or all servers if none answers.
+    A fenced failover makes the servers stop writing before it picks a new primary. Servers that
+    enforce min-sync-replicas refuse an ordinary failover. Only servers that answer are considered,
+    or all servers if none answers.
     """
     modes = [one.ballot and one.ballot.mode for one in _answering(state, group) or group.servers]
     return Mode.ENFORCING in modes or set(modes) == {Mode.DECIDING}
@@ -46,17 +47,18 @@ def applies(state: State, group: Group) -> bool:
 def can_succeed(state: State, group: Group) -> bool:
     """Return whether an election could pick a primary, judging by the servers' latest INFO.
 
-    If it could not, a failover would only stop the servers without promoting one.
+    An election first makes the servers stop accepting writes, so one that cannot succeed would only
+    cause an outage.
     """
     return _winner(group, _shown(state, group), planned=False) is not None
 
 
 def is_stuck(state: State, group: Group) -> bool:
-    """Return whether the primary answers, but the group has needed an election for STUCK_MS_MAX.
+    """Return whether the group needs a new election, even though its primary is reachable.
 
     That happens if the primary has restarted or stepped down. It also happens if another server has
-    joined a later election, and so refuses to replicate from this primary. Updates
-    `group.stuck_since`.
+    joined a later election, and so refuses to replicate from this primary. The condition must have
+    lasted for STUCK_MS_MAX; this function tracks its start in `group.stuck_since`.
     """
     ballots = _shown(state, group)
     own = ballots.get(group.primary)
@@ -75,9 +77,11 @@ def is_stuck(state: State, group: Group) -> bool:
 
 
 def check_permission(state: State, group: Group, server: Server) -> None:
-    """Periodically test whether `server` accepts SHARDIS ELECT, and set `server.refusal` if not.
+    """Periodically test whether `server` lets this sentinel run SHARDIS ELECT.
 
-    This reveals an ACL rule or rename-command before it makes an election fail.
+    Failovers under min-sync-replicas need that command, so the test reveals an ACL rule or
+    rename-command before it makes one fail. `server.refusal` is set to a message if the command is
+    denied, and to "" otherwise.
     """
     is_due = server.refusal or state.now - server.checked_at >= state.timings.info_period
     if server.ballot is None or not is_due or not server.link.ready:
@@ -94,9 +98,10 @@ def check_permission(state: State, group: Group, server: Server) -> None:
 def collect(
     state: State, group: Group, failover: Failover, on_ballot: Callable[[], None]
 ) -> Server | None:
-    """Ask the servers to stop and report their state (ballot), and return the one to promote.
+    """Ask the servers to stop writing and report their state, and return the one to promote.
 
-    Return None while there is no winner yet. `on_ballot` is called for each ballot that arrives.
+    Return None while there is no winner yet. `on_ballot` is called for each report (ballot) that
+    arrives.
 
     A healthy primary is asked first, so that its replicas can get its last writes. A primary that
     does not answer may keep serving reads for a limited time, its lease. No winner is returned
@@ -165,18 +170,19 @@ def _ask(
 
 
 def _is_unasked(failover: Failover, server: Server) -> bool:
-    """Return whether `server` is connected, with no election request open on that connection.
+    """Return whether `server` is connected and has no SHARDIS ELECT request in flight.
 
-    A request on an earlier connection does not count, because its reply is lost.
+    A request sent on an earlier connection does not count, because its reply will never arrive.
     """
     return server.link.ready and failover.asking.get(server) != server.link.dialed_at
 
 
 def _answering(state: State, group: Group) -> list[Server]:
-    """Return the servers that have sentinel-group set and have answered INFO recently.
+    """Return the servers that use the sentinel-group directive and have answered INFO recently.
 
-    Only replies on the current connection count, because older ones may predate a restart. SDOWN is
-    ignored, because a server that is waiting for its role answers PING with an error.
+    Only replies on the current connection count, because older ones may predate a restart. A server
+    counts even if it is marked SDOWN, because one that is waiting to learn its role answers PING
+    with an error.
     """
     return [
         one

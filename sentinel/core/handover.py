@@ -21,7 +21,7 @@ PAUSE_MS_MIN: Final = 3000
 def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
     """Send FAILOVER TO `chosen` to the primary, unless it has been sent already.
 
-    Each call also makes INFO due on both servers, to track their progress.
+    Each call also schedules an immediate INFO poll of both servers, to track their progress.
     """
     primary = group.primary
     for server in (primary, chosen):
@@ -48,7 +48,7 @@ def request(state: State, group: Group, failover: Failover, chosen: Server) -> N
 
 
 def has_failed(group: Group, failover: Failover) -> bool:
-    """Whether the primary has refused or aborted the FAILOVER."""
+    """Whether the primary has refused or aborted the FAILOVER command from this sentinel."""
     primary = group.primary
     is_current = NEVER < failover.answered_at < primary.reported_at
     return is_current and primary.role == "master" and not primary.is_failing_over

@@ -58,9 +58,10 @@ def _observe(state: State, group: Group) -> None:
 
 
 def _react(state: State, group: Group, reporter: Server | None = None) -> None:
-    """Act on a vote or an INFO reply without waiting for the next tick.
+    """Advance the group's failover right after a vote or INFO reply, not at the next tick.
 
-    `reporter` is the server that sent the INFO reply, or None for a vote.
+    `reporter` is the server that sent the INFO reply, or None for a vote. That server is
+    reconfigured first if necessary. Nothing happens in TILT mode.
     """
     if not state.is_tilted:
         if reporter is not None:

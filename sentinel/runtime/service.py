@@ -123,13 +123,16 @@ class Service(Barriers):
         self.connections.admission.closed(session)
 
     async def find_client(self, client: int) -> None:
-        """Return None: no other process has clients."""
+        """Return None: a sentinel is one process, so there are no others to search for `client`."""
 
     async def tell_wanted(self) -> None:
-        """Do nothing: CLIENT TRACKING is accepted, as in Redis, but has no keys to track."""
+        """Do nothing. In a server, this tells the shards which invalidations clients need.
+
+        A sentinel accepts CLIENT TRACKING, as in Redis, but has no keys to track.
+        """
 
     def tracking_ended(self, gone: int, wanted: bool) -> None:
-        """Do nothing: a sentinel has no keys to track."""
+        """Ignore the end of a client's CLIENT TRACKING: a sentinel has no keys to track."""
 
     def _admit(self) -> int:
         self._admitted += 1
