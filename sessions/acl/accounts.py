@@ -94,9 +94,9 @@ class Accounts:
         return not (self.default.nopass and self.default.enabled)
 
     def may_listen(self, session: ClientInfo, left: list[bytes]) -> bool:
-        """Whether the client's user may still have all of the client's current subscriptions.
+        """Whether all of the client's subscriptions are still permitted after an ACL change.
 
-        `left` lists the channel patterns that the user is still allowed after an ACL change.
+        `left` lists the channel patterns that the client's user may still access.
         """
         if session.subscribed is None:
             return True
@@ -109,10 +109,10 @@ class Accounts:
         )
 
     def apply(self, message: ChangeUsers) -> dict[int, list[bytes]]:
-        """Apply the router's changes to the ACL users.
+        """Add, update and remove ACL users, as the router's `message` describes.
 
-        Return {user number: channels still allowed} for the users who have lost channel
-        permissions.
+        Return the users who have lost access to some pub/sub channels, as {user's numeric ID:
+        channel patterns still allowed}.
         """
         for number in message["removed"]:
             account = self.by_number.pop(number)
@@ -140,8 +140,8 @@ class Accounts:
     def record_login(self, slot: int, client: int, user: int, password: bytes) -> None:
         """Remember the hash of the password that a client logged in with, for `is_revoked`.
 
-        `slot` is the session's index in the dispatcher, `client` is the client ID, and `user` is
-        the user's number.
+        `slot` is the session's index in the dispatcher, not a hash slot. `client` is the client ID,
+        and `user` is the number that identifies the ACL user in all processes.
         """
         if self.by_number[user].nopass:
             self._logins.pop(slot, None)
@@ -151,7 +151,8 @@ class Accounts:
     def is_revoked(self, slot: int, client: int, user: int) -> bool:
         """Whether a client logged in with a password that its user no longer accepts.
 
-        The arguments are as for `record_login`.
+        `slot` is the session's index in the dispatcher, `client` is the client ID, and `user` is
+        the user's number.
         """
         login, account = self._logins.get(slot), self.by_number.get(user)
         if login is None or account is None or login[:2] != (client, user):
@@ -181,7 +182,10 @@ class Accounts:
         return CHANGED % CHANGED_REASONS[verdict]
 
     def limits(self, number: int) -> bool:
-        """Whether the user with this number is restricted, or has been deleted."""
+        """Whether the user with ID `number` may be denied some command, key or channel.
+
+        This is also true of a deleted user.
+        """
         account = self.by_number.get(number)
         return account is None or account.permissions.limited
 
@@ -226,8 +230,9 @@ class Accounts:
     ) -> bytes:
         """Log that the ACL denied a script's call of command `id`, and return the error message.
 
-        `caller` is the ID of the command that started the script, such as EVAL. `verdict` and
-        `subject` are as for `refuse`, and `client_id` and `session` as for `refuse_waiting`.
+        `verdict` is a DENIED_* reason, and `subject` is the denied key or channel, if any. `caller`
+        is the ID of the command that started the script, such as EVAL. `session` is None if the
+        client is connected to another process; the log then identifies it by `client_id`.
         """
         command = self.table.table.by_id[id]
         if verdict == DENIED_COMMAND:

@@ -117,7 +117,10 @@ class Denials:
         add(self.entries, new, self.entries_max)
 
     def hold(self) -> None:
-        """Buffer new denials in `held` until `settle` logs them, so a retry can discard them."""
+        """Buffer new ACL denials in `self.held` instead of logging them, until `settle` is called.
+
+        If a script is rolled back and retried, its denials can then be discarded, not logged twice.
+        """
         self.held = []
 
     def settle(self) -> None:
@@ -126,7 +129,7 @@ class Denials:
             self.log(one)
 
     def take(self) -> list[tuple[Any, ...]]:
-        """Remove and return the entries recorded since the last call."""
+        """Remove and return the ACL LOG entries recorded since the last call, as tuples."""
         taken, self.entries = self.entries, []
         return [astuple(entry) for entry in taken]
 

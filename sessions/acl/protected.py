@@ -1,4 +1,7 @@
-"""Evaluates the no, yes and local settings of directives such as `enable-debug-command`."""
+"""Decides whether a client may use a feature that a directive restricts.
+
+Such a directive, for example `enable-debug-command`, is set to `no`, `yes` or `local`.
+"""
 
 from __future__ import annotations
 

@@ -54,11 +54,12 @@ class Node:
 class Cluster:
     """One process's view of the cluster's nodes, with their slots and their state.
 
-    `nodes` has the fields of a `Node` for each shard. `settings` is the live configuration.
+    Each shard is a node, and each item of `nodes` holds the arguments for one `Node`. `settings` is
+    the live configuration.
 
     `is_node` is true if this process answers as a cluster node, as on a shard's own port. `myself`
-    is the index of that node. On the main port it is the first node, because a client expects to
-    find "myself" in the list.
+    is the index of the node that is reported as "myself". The main port belongs to no node, but
+    reports the first one, because clients expect to find "myself" in the list.
     """
 
     def __init__(
@@ -89,7 +90,7 @@ class Cluster:
     # State
 
     def set_nodes(self, nodes: Sequence[Sequence[Any]]) -> None:
-        """Replace the list of nodes."""
+        """Replace the list of nodes. Each item of `nodes` holds the fields of a Node, in order."""
         self.nodes = [Node(*node) for node in nodes]
         self.by_id = {node.id.encode(): index for index, node in enumerate(self.nodes)}
 
@@ -110,7 +111,8 @@ class Cluster:
     ) -> None:
         """Update the slot owners, and record which nodes are down.
 
-        `ranges` has (first slot, last slot, owner), and `shards` has (index, epoch, is up).
+        Each item of `ranges` is (first slot, last slot, owning shard). Each item of `shards` is
+        (shard, epoch, whether it is up); the epoch is ignored.
         """
         self.ranges = sorted((first, last, shard) for first, last, shard in ranges)
         self.down_since_ms = {
@@ -164,7 +166,10 @@ class Cluster:
     # Addresses
 
     def ip(self, reached: Reached) -> str:
-        """Return the IP address to announce to the client on the connection `reached`."""
+        """Return the IP address to give a client for the nodes of this cluster.
+
+        That is `cluster-announce-ip`, or else the address that the client connected to (`reached`).
+        """
         announced = str(self.settings["cluster-announce-ip"] or "")
         if announced:
             return announced
@@ -226,15 +231,24 @@ class Cluster:
                 return self.ip(reached)
 
     def moved(self, slot: int, owner: int, reached: Reached) -> bytes:
-        """Return the MOVED error for a slot, without the leading dash."""
+        """Return the MOVED error that redirects a client to node `owner`, without the leading "-".
+
+        The address in it depends on `reached`, the address and transport that the client used.
+        """
         return f"MOVED {slot} {self.endpoint(reached)}:{self.port_for(owner, reached)}".encode()
 
     def ask(self, slot: int, target: int, reached: Reached) -> bytes:
-        """Return the ASK error for a migrating slot, without the leading dash."""
+        """Return the ASK error that redirects a client to node `target`, without the leading dash.
+
+        `reached` is the client's connection, which determines the address and port to report.
+        """
         return f"ASK {slot} {self.endpoint(reached)}:{self.port_for(target, reached)}".encode()
 
     def require_own(self, names: Iterable[bytes], reached: Reached) -> None:
-        """Raise CommandError unless the shard channels `names` are in one slot that we own."""
+        """Raise CommandError unless the shard channels `names` are in one slot of this node.
+
+        `reached` says how the client is connected, which determines the address in a MOVED error.
+        """
         if not self.nodes:  # see of_server
             return
         slots = {key_slot(name) for name in names}
@@ -250,7 +264,10 @@ class Cluster:
     # Formats
 
     def describe(self, node: int, reached: Reached, now_ms: int) -> str:
-        """Return a node's line of CLUSTER NODES, without the line ending."""
+        """Return a node's line of CLUSTER NODES, without the line ending.
+
+        `reached` says how the client is connected, which decides the IP address and port shown.
+        """
         known = self.nodes[node]
         address = f"{self.ip(reached)}:{self.port_for(node, reached)}@{self.bus_port(node)}"
         if self.hostname():
@@ -277,7 +294,11 @@ class Cluster:
         return "".join(f"{line}\n" for line in lines).encode()
 
     def info(self, now_ms: int) -> bytes:
-        """Return the text of CLUSTER INFO. The message counts are 0, because there is no bus."""
+        """Return the text of CLUSTER INFO.
+
+        The message counts are 0, because these nodes are shards of one server and use no cluster
+        bus.
+        """
         counts = self.slots_in_state(now_ms)
         fields = {
             "cluster_state": "fail" if self.is_down(now_ms) else "ok",
@@ -293,7 +314,10 @@ class Cluster:
         return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
 
     def write_slots(self, reply: Reply, reached: Reached) -> None:
-        """Write the reply to CLUSTER SLOTS."""
+        """Write the reply to CLUSTER SLOTS.
+
+        `reached` is the client's connection, which determines the addresses and ports to report.
+        """
         found = sorted(
             (first, last, node) for node in self.owners for first, last in self.owned(node)
         )

@@ -1,4 +1,4 @@
-"""Defines constants for a cluster node's internal messages, such as the pub/sub batch limit.
+"""Defines constants for the messages between a cluster node's processes.
 
 The messages themselves are in actors/ipc/messages.py.
 """

@@ -49,7 +49,10 @@ def script_error(refusal: bytes, command: str) -> bytes:
 
 
 class SlotState(IntEnum):
-    """Which commands this node serves in a slot. With UNDECIDED, ask `Routes.refusal` each time."""
+    """Says whether this node serves a slot's commands without further checks.
+
+    For an UNDECIDED slot, such as one that is migrating, ask `Routes.refusal` for each command.
+    """
 
     UNDECIDED = 0
     OWNED = 1  # serves everything
@@ -99,10 +102,11 @@ class Routes:
         return bytes(mask)
 
     def reassigned_since(self, before: ClusterView) -> bytes:
-        """Return a mask with one byte per slot: 1 if the slot's owner in `before` has lost it.
+        """Return one byte per slot: 1 if the slot had an owner in `before` that no longer owns it.
 
-        If this node is a replica and has switched to another primary, the mask also marks all slots
-        that the new primary does not own. That applies only if we report Redis 7.4 or later.
+        If this node is a replica and has switched to another primary, all slots that the new
+        primary does not own are 1 too. That applies only if the server presents itself as Redis 7.4
+        or later.
         """
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)

@@ -1,17 +1,19 @@
-"""Shares a cluster node's routing table (ClusterView) in memory, so that a change wakes no process.
+"""Keeps a cluster node's routing table (ClusterView) in shared memory.
+
+Processes read it when they need it, so an update does not have to wake them.
 
 Contract
 1. Each update is a complete view. A reader may skip any number of updates, and a restarted process
    needs only the latest.
-2. There is one writer at a time. It is the router while it applies an assignment (a change of role
-   or slots that the cluster bus has sent it), and otherwise the bus process. If a writer dies
-   halfway, the previous view stays in force.
+2. There is one writer at a time. Normally that is the cluster bus process. The router writes
+   instead while it applies an assignment: a change of this node's role or slots, sent by the bus.
+   If a writer dies halfway, the previous view stays in force.
 3. When a slot changes owner, subscriptions to its shard channels end. A client can subscribe in
    another node's slot only after ASKING, and doing so sets `asked_for_channel[0]`. Until that flag
    is set, workers are not woken when a slot moves between other nodes. A subscription that races
    with the change counts as made after the change.
 4. While `deletions[0]` is not zero, the keys of lost slots are being deleted, and a worker may be
-   about to send an UNLINK that an older view allowed. So every new view then goes through the
+   about to send an UNLINK that an older view allowed. Every new view must then go through the
    router, which waits for the workers.
 """
 

@@ -109,7 +109,7 @@ class Migration:
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A serialized key to send to the target."""
+    """A key with its expiry time and serialized value, for MIGRATE to send to another server."""
 
     key: bytes
     expire_ms: int  # Unix time in milliseconds, or 0 if the key has no TTL
@@ -128,12 +128,13 @@ class Source(Protocol):
     """Provides the keys that MIGRATE sends."""
 
     async def has_any(self, keys: Sequence[bytes]) -> bool:
-        """Whether any of the keys exists. The check does not count as an access to them."""
+        """Whether any of the keys exists on this server. This does not count as an access."""
 
     async def read(self, keys: Sequence[bytes], older: bool) -> list[Value]:
-        """Serialize the keys that exist. With `older`, use a format that Redis 7.0 reads.
+        """Serialize those of `keys` that exist. With `older`, use a format that Redis 7.0 reads.
 
-        The source must keep the keys unchanged from the first call on, unless MIGRATE has COPY.
+        From the first call on, an implementation must stop other clients from changing the keys
+        being migrated, unless MIGRATE has the COPY option.
         """
 
     async def delete(self, keys: Sequence[bytes]) -> None:
@@ -149,7 +150,7 @@ class Waits(Protocol):
 
 
 class LoopWaits:
-    """Socket I/O that lets the event loop keep running."""
+    """Connects to, writes to and reads from MIGRATE targets without blocking the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -190,7 +191,10 @@ class LoopWaits:
 
 
 class BlockingWaits:
-    """Socket I/O that blocks the whole process."""
+    """Does MIGRATE's socket I/O with blocking calls, for a script that runs in a shard.
+
+    The methods are coroutines, but never suspend: they block the whole process.
+    """
 
     async def connect(self, host: bytes, port: int, timeout_ms: int) -> socket.socket:
         return socket.create_connection((host.decode("latin-1"), port), timeout_ms / 1000)
@@ -251,7 +255,7 @@ class Target:
         self.node: bytes | None = None  # the cached result of `identify`
 
     async def send(self, requests: Sequence[bytes | memoryview], timeout_ms: int) -> None:
-        """Send the requests. Raises Broken."""
+        """Send requests to the target server. Raises Broken on a socket error or timeout."""
         try:
             for piece in pieces(requests):
                 await self._send(piece, timeout_ms)
@@ -390,7 +394,7 @@ def port_number(text: bytes) -> int:
 
 
 class Delivery:
-    """One attempt to send keys to a target, and its outcome."""
+    """One attempt by MIGRATE to send keys to the target server, and its outcome."""
 
     def __init__(
         self, target: Target, migration: Migration, source: Source, *, asking: bool
@@ -403,9 +407,10 @@ class Delivery:
         self.error = b""  # the first error that the target returned
 
     async def run(self, values: Sequence[Value]) -> None:
-        """Send the keys, and record the outcome in `arrived` and `error`. Raises Broken.
+        """Send the keys, and record the outcome in `arrived` and `error`.
 
-        Keys whose payload is too new for the target are sent again in Redis 7.0's format.
+        Keys whose DUMP payload is too new for the target are sent again in Redis 7.0's format.
+        Raises Broken if the connection fails.
         """
         target = self.target
         too_new = await self._exchange(values)
@@ -415,9 +420,10 @@ class Delivery:
         target.database = -1 if self.error else self.migration.database
 
     async def _exchange(self, values: Sequence[Value]) -> list[bytes]:
-        """Send the unexpired keys and read the replies.
+        """Send the unexpired `values` to MIGRATE's target, and read its replies.
 
-        Return the keys that must be sent again in the older payload format.
+        Return the keys that the target rejected because their RDB version is too new for it. They
+        must be sent again in the format that Redis 7.0 reads.
         """
         target, migration = self.target, self.migration
         requests: list[bytes | memoryview] = []

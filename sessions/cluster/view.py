@@ -12,7 +12,10 @@ UNASSIGNED: Final = -1
 
 
 def owner_code(node: int) -> str:
-    """Return the character that encodes a node index, or UNASSIGNED, in `ClusterView.owners`."""
+    """Return the character that stands for `node` in `ClusterView.owners`.
+
+    `node` is a node's index, or UNASSIGNED for a slot without an owner.
+    """
     return chr(node + 1)
 
 
@@ -46,9 +49,10 @@ class ClusterView(NamedTuple):
         return ord(self.owners[slot]) - 1
 
     def is_shared(self) -> bool:
-        """Whether another node may hold some keys, because it owns slots or is importing ours.
+        """Whether other nodes may hold some of the cluster's keys.
 
-        On a replica, the slots of its own primary do not count.
+        That is so if another node owns slots, or if a slot is migrating away from this node. On a
+        replica, the slots of its own primary do not count.
         """
         own = owner_code(self.myself if self.primary == UNASSIGNED else self.primary)
         return bool(self.migrating or self.owners.strip(own + owner_code(UNASSIGNED)))

@@ -156,7 +156,7 @@ def slots(session: Session, args: list[bytes], reply: Reply) -> None:
     **CHANGING,
 )
 def shards(session: Session, args: list[bytes], reply: Reply) -> None:
-    """Show the slots of each shard, and its nodes. O(N) for N nodes."""
+    """List the cluster's shards, each with its slots and nodes. O(N) for N nodes."""
     cluster_of(session).write_shards(reply, session, session.now_us // 1000)
 
 
@@ -168,7 +168,10 @@ def shards(session: Session, args: list[bytes], reply: Reply) -> None:
     **CHANGING,
 )
 def links(session: Session, args: list[bytes], reply: Reply) -> None:
-    """Show the links of the cluster bus: none, as nodes of one server need none. O(1)."""
+    """List the cluster bus links, which is always an empty list. O(1).
+
+    All nodes are shards of one server, so they need no cluster bus.
+    """
     cluster_of(session)
     reply.array(0)
 
@@ -188,7 +191,10 @@ def keyslot(session: Session, args: list[bytes], reply: Reply) -> None:
     **CLUSTER,
 )
 def count_failure_reports(session: Session, args: list[bytes], reply: Reply) -> None:
-    """Return a node's failure report count: always 0, as the router detects failures. O(1)."""
+    """Return a node's failure report count, which is always 0. O(1).
+
+    Nodes do not report each other's failures, because the router detects them.
+    """
     node_of(cluster_of(session), args[2])
     reply.integer(0)
 
@@ -202,7 +208,10 @@ def count_failure_reports(session: Session, args: list[bytes], reply: Reply) -> 
 )
 @command("CLUSTER|SLAVES", arity=3, flags=F.ADMIN | F.STALE, **CHANGING, **CLUSTER)
 def replicas(session: Session, args: list[bytes], reply: Reply) -> None:
-    """List a node's replicas, which is always empty with shard ports. O(1)."""
+    """List a node's replicas. O(1).
+
+    The list is always empty: this handler serves the mode in which each shard is a cluster node.
+    """
     node_of(cluster_of(session), args[2])
     reply.array(0)
 

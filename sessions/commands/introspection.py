@@ -67,7 +67,7 @@ def command_count(session: Session, args: list[bytes], reply: Reply) -> None:
 
 @command("COMMAND|INFO", arity=-2, cross=Local(), tips=UNORDERED, **COMMAND)
 def command_info(session: Session, args: list[bytes], reply: Reply) -> None:
-    """Describe some commands, or all without a name. O(N) for N names."""
+    """Describe the named commands, or all commands if none is named. O(N) for N names."""
     if len(args) == 2:
         _describe_all(session, reply)
         return

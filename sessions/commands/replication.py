@@ -47,7 +47,7 @@ class Handshake:
 
     @property
     def is_replica(self) -> bool:
-        """Whether the peer would count as a replica after PSYNC."""
+        """Whether the peer is a real replica, rather than an RDB-only or backup client."""
         return not (self.rdb_only or self.is_backup)
 
 

@@ -56,7 +56,7 @@ OWN = F.NOSCRIPT | F.LOADING | F.STALE
 def redirections(args: Sequence[bytes]) -> list[int]:
     """Return the client IDs that follow REDIRECT in the arguments of a CLIENT TRACKING.
 
-    These clients must be located before the handler runs.
+    These clients may be in other processes, so the caller finds them before it runs the command.
     """
     numbers = (
         parse_int64(args[at + 1])

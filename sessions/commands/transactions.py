@@ -57,7 +57,10 @@ def exec_(session: Session, args: list[bytes], reply: Reply) -> None:
     **TRANSACTION,
 )  # fmt: skip
 def watch(session: Session, args: list[bytes], reply: Reply) -> None:
-    """Reject WATCH inside MULTI. Otherwise the host handles WATCH. O(1)"""
+    """Reject WATCH inside MULTI. O(1)
+
+    Outside MULTI, the process that serves the client runs WATCH without calling this handler.
+    """
     raise CommandError(WATCH_INSIDE)
 
 

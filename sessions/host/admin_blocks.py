@@ -28,8 +28,8 @@ Some clients add such a command to every MULTI block.
 class Grant(TypedDict):
     """The router's reply to an EXEC that asks for exclusive use of the server.
 
-    If `granted` is false and `error` is empty, the EXEC must repeat its admission checks (see
-    `Readmit`).
+    If it is refused with an empty `error`, conditions may have changed: for example, a client pause
+    may have begun. The EXEC must then repeat the checks that precede every command (see `Readmit`).
     """
 
     granted: bool
@@ -40,10 +40,10 @@ class Grant(TypedDict):
 async def isolated(
     router: ControlLink[ToRouter] | None, clients: ClientControl, session: Session
 ) -> AsyncIterator[None]:
-    """Keep other clients paused during the `with` block, if the session's EXEC has admin commands.
+    """Pause other clients during the `with` block, if the session has queued admin commands.
 
-    Raises CommandError if the router refuses, or Readmit if the EXEC must repeat its admission
-    checks.
+    This wraps an EXEC. Raises CommandError if the router refuses. Raises Readmit if the EXEC must
+    repeat the checks that precede every command, such as the one for CLIENT PAUSE.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:

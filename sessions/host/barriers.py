@@ -109,8 +109,9 @@ class Barriers:
     def begin_wait(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Start a WAIT, bypassing the router if possible.
 
-        The router is needed only to produce errors, and to locate the replicator process, which
-        counts the replicas' acknowledgements.
+        The replicator process counts the replicas' acknowledgements, so WAIT normally goes straight
+        there. It goes to the router if it may be invalid (bad arguments, or this server is a
+        replica), or if this process is not yet connected to the replicator.
         """
         if not session.settings.get("replicaof") and self.acks.bypass_router(session, args):
             self.dispatcher.count_call(session, command.id, 0, args, b"")
@@ -123,16 +124,17 @@ class Barriers:
         return str(await self.control.request({"op": "locate-replicator"}))
 
     async def serve_replica(self, session: Session, args: list[bytes], path: str) -> bytes:
-        """Relay replication traffic for an accepted SYNC or PSYNC, until the connection ends.
+        """Hand a client that sent SYNC or PSYNC to the replication process, listening at `path`.
 
-        `path` is the replicator's socket. Return b"", or an error reply for the client.
+        Return b"" once the connection has ended, or an error reply if the sync could not begin.
         """
         raise NotImplementedError
 
     async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        """Run a command that needs the shards rather than the router, and return its raw reply.
+        """Run a command on the shards that it needs, and return its raw reply.
 
-        Raises CommandError, Unanswerable.
+        This is for commands that the router does not handle. Raises CommandError, or Unanswerable
+        if the command's outcome is unknown.
         """
         raise NotImplementedError
 
@@ -148,10 +150,11 @@ class Barriers:
         raise NotImplementedError
 
     def only_reads(self, args: list[bytes]) -> bool:
-        """Whether an EVAL, EVALSHA or FCALL calls a script that declares no-writes.
+        """Whether an EVAL, EVALSHA or FCALL calls a script that has the no-writes flag.
 
-        This is called while writes are paused. If the script must be looked up first, return False.
-        The paused clients are checked again if it then turns out to be read-only.
+        Such a script may run while writes are paused. If its flags are not known in this process
+        yet, return False and fetch them in the background. If it turns out to be read-only, the
+        paused clients are checked again.
         """
         raise NotImplementedError
 
@@ -186,7 +189,10 @@ class Barriers:
     async def subscribe_inside(
         self, session: Session, command: Command, args: list[bytes]
     ) -> bytes:
-        """Like `subscribe`, but inside an EXEC. Returns the raw reply."""
+        """Run a subscribe or unsubscribe command inside an EXEC, and return its raw reply.
+
+        Returns only once all shards have applied the change.
+        """
         if command.name == "SSUBSCRIBE":  # as in Redis, other pub/sub commands are allowed
             return NOT_INSIDE
         subscriptions = self.dispatcher.subscriptions
@@ -302,10 +308,10 @@ class Barriers:
         args: list[bytes],
         tell: Callable[[], Awaitable[None]] | None = None,
     ) -> bytes:
-        """Run CLIENT TRACKING, and return its raw reply once the shards have been updated.
+        """Run CLIENT TRACKING and return its raw reply.
 
-        The shards are updated only if this process's clients need different invalidations than
-        before. `tell` does that if it is given, and `tell_wanted` otherwise.
+        If the command changes which invalidations this process's clients need, inform the shards
+        before returning. To do so, await `tell()`, which defaults to `self.tell_wanted()`.
         """
         trackers = self.dispatcher.trackers
         routes = {client: await self.route_to(client, session.id) for client in redirections(args)}
@@ -322,9 +328,10 @@ class Barriers:
         """Wait until all invalidations that the shards have sent so far have arrived here."""
 
     async def _receive_invalidations(self, session: Session) -> None:
-        """Wait up to WAIT_SECONDS_MAX for a client's pending invalidations, before answering PING.
+        """Wait for the CLIENT TRACKING invalidations that are on their way to this client.
 
-        The limit keeps PING usable as a liveness check when a process is slow.
+        PING does this so that they arrive before its reply. The wait is limited to
+        WAIT_SECONDS_MAX, so that PING still works as a liveness check when a process is slow.
         """
         sources = [self.spawn(self.hear_shards())]
         if session.id in self.dispatcher.trackers.targets:
@@ -334,14 +341,15 @@ class Barriers:
             source.cancel()
 
     async def tell_wanted(self) -> None:
-        """Tell all shards which invalidations this process's clients need (`Trackers.wanted`)."""
+        """Tell all shards whether any client here uses CLIENT TRACKING, and the BCAST prefixes."""
         raise NotImplementedError
 
     def tracking_ended(self, gone: int, wanted: bool) -> None:
         """Update the shards after a client has stopped using CLIENT TRACKING.
 
-        `gone` is the client's ID if it has disconnected, else 0. `wanted` is true if the set of
-        invalidations that this process needs (`Trackers.wanted`) has changed.
+        `gone` is the client's ID if it has disconnected, else 0. `wanted` is true if this process
+        now needs different invalidations, so that the shards must be sent the new
+        `Trackers.wanted`.
         """
         raise NotImplementedError
 

@@ -49,7 +49,10 @@ class Readmit(Exception):
 
 
 def holds_only_writes(slots: bytes | None) -> bool:
-    """Whether a slot mask for `ClientControl.hold` pauses only writes, and allows reads."""
+    """Whether a pause of slots applies only to writes, so that reads may continue.
+
+    `slots` has each slot's pause state in one byte, or is None if nothing is paused.
+    """
     return slots is not None and WRITES_HELD in slots
 
 
@@ -276,8 +279,9 @@ class ClientControl:
     def _still_paused(self) -> frozenset[Session]:
         """Return the sessions that must stay paused when an EXCLUSIVE pause ends.
 
-        These were already postponed by an earlier pause that is still in force. As in Redis, a
-        postponed command is not retried, or even refused, until its pause is relaxed.
+        An EXCLUSIVE pause stops other clients while an EXEC with admin commands runs. The returned
+        sessions were already waiting because of an earlier pause that is still in force. As in
+        Redis, a waiting command is not retried, or even refused, until its pause is relaxed.
         """
         mode, queue, sessions = self._before_block
         self._before_block = "", [], frozenset()
@@ -286,19 +290,20 @@ class ClientControl:
 
     @property
     def stats(self) -> dict[str, int]:
-        """Return INFO's `paused_clients` while an EXEC with admin commands runs, or else {}.
+        """Return {"paused_clients": count} for INFO during an EXCLUSIVE pause, or else {}.
 
-        Clients that are paused only because of that EXEC are not counted.
+        An EXEC with admin commands uses that pause to hold back all other clients. The count
+        includes only the clients that were already paused before it began.
         """
         if self.mode != EXCLUSIVE:
             return {}
         return {"paused_clients": sum(one.paused for one in self._before_block[2])}
 
     async def _pause(self, message: Pause) -> None:
-        """Apply a pause from the router, and wait for the commands in flight unless "at_once".
+        """Apply a client pause sent by the router, then wait for the commands in flight.
 
         The wait is needed because the reply to CLIENT PAUSE promises that the data has stopped
-        changing.
+        changing. It is skipped if the message has "at_once" set.
         """
         self.set_pause(message["mode"], message["until"])
         if message["mode"] and not message.get("at_once"):
@@ -328,19 +333,21 @@ class ClientControl:
         return slots is None or holds_only_writes(slots) or await self.settle(shard)
 
     async def admit(self) -> None:
-        """Wait until a multi-shard command may start, which is when `hold` pauses no slots.
+        """Delay the start of a multi-shard command while any slots are paused by `hold`.
 
-        Raises Readmit if the command had to wait and a client pause was in force meanwhile. Such a
-        pause does not wait for this command (see `settle`), so the command must be checked again.
+        Raises Readmit if the command was delayed and clients were paused (as by CLIENT PAUSE) in
+        the meantime. Such a pause does not wait for delayed commands (see `settle`), so the caller
+        must check again whether the command may run.
         """
         pauses_ended = self._pauses_ended
         if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):
             raise Readmit
 
     async def slots_released(self) -> bool:
-        """Wait until `hold` no longer pauses any slots. Return whether this task had to wait.
+        """Wait while any slots are paused for a migration. Return whether the caller waited.
 
-        A task that was already running when the slots were paused does not wait.
+        A pause of writes alone does not count. An asyncio task that was already running a command
+        when the slots were paused does not wait either.
         """
         task = asyncio.current_task()
         while self.released is not None and task not in self.begun:
@@ -355,10 +362,11 @@ class ClientControl:
             await asyncio.sleep(POLL_SECONDS)
 
     async def settle(self, shard: int = -1, ignored: Container[Any] = ()) -> bool:
-        """Wait until all running commands have finished, except those blocked on keys. Return True.
+        """Wait until all running commands have finished, except those blocked on keys.
 
         Do not wait for the tasks in `ignored`. If `shard` is not -1, do not wait for commands that
-        run only on other shards either.
+        run only on other shards either. The result is always True, and serves as the
+        acknowledgement to the router.
         """
         # A shard may hand a script or an EXEC back to this process, which continues it as a task.
         # So wait for the shards first, unless slots are paused: such a task then waits in `admit`.

@@ -41,15 +41,17 @@ async def drain(
     alone: bool,
     pipelining: Callable[[], Container[Session]] = set,
 ) -> dict[str, float]:
-    """Stop accepting connections, and close each client between two commands.
+    """Stop accepting connections, and close each client's connection between two commands.
 
-    Return when no client is left, or FAREWELL_SECONDS after the grace period. In the result,
-    "since" is when accepting stopped (time.monotonic), and "late" counts the clients that were
-    still busy when their grace period ended.
+    Busy clients get `grace_seconds` to finish. Return when no client is left, or FAREWELL_SECONDS
+    after that grace period. In the result, "since" is when accepting stopped (time.monotonic), and
+    "late" counts the clients that did not finish in time.
 
-    `alone` means that no other process accepts connections. This process then keeps accepting
-    during the grace period of its blocked and subscribed clients. `pipelining` returns the sessions
-    whose pipelined commands are in a cross-shard batch, and may still be put back in their input.
+    `alone` means that no other process accepts connections. This one then keeps accepting for up to
+    `grace_seconds`, as long as it has blocked or subscribed clients.
+
+    `pipelining()` returns the sessions with pipelined commands in a cross-shard batch. They count
+    as busy, because the batch may put those commands back in their input.
     """
     dispatcher = connections.dispatcher
     deadline = time.monotonic() + grace_seconds

@@ -1,7 +1,8 @@
-"""Decides which commands a process refuses, based on the router's orders and the server's health.
+"""Makes a process refuse commands when the router says so, or when the server is unhealthy.
 
-A fault is a period in which the server is unhealthy, for example because a shard is down. Faults
-are detected without the router; see actors/ipc/health.
+The router says so while the data is loading, for example. A period in which the server is
+unhealthy, such as when a shard is down, is called a fault. Faults are detected without the router;
+see actors/ipc/health.
 """
 
 from __future__ import annotations
@@ -40,9 +41,10 @@ class Scripts(Protocol):
 
 
 def _needs_primary(session: Session) -> bool:
-    """Whether a client is active, and its last command used the dataset.
+    """Whether a client is using the dataset, and so should reconnect to the new primary.
 
-    Reads and WAIT count too, because a client may send them right after a refused write.
+    The client must be recently active or awaiting a reply, and its last command must have used the
+    dataset. Reads and WAIT count too, because a client may send them right after a refused write.
     """
     name = session.last_command_name.upper()
     is_active = session.idle_seconds <= DISMISS_SECONDS or session.blocked or session.unanswered
@@ -70,8 +72,9 @@ def _has_just_read(session: Session) -> bool:
 class Guard:
     """Makes a process refuse commands when the router says so, or when the server is unhealthy.
 
-    The refusals apply to the process's `scripts`, and to its clients if it has a `reactor`.
-    `settings` is the live configuration. `holding` adds the refusals of min-sync-replicas.
+    This applies to the commands that Lua `scripts` call. It also applies to those of clients, if
+    the process serves any through a `reactor`. With `holding`, commands are also refused when
+    min-sync-replicas requires it. `settings` is the live configuration.
     """
 
     def __init__(
@@ -110,7 +113,10 @@ class Guard:
         return bool(self._applied["loading"])
 
     def order(self, refusals: Refuse) -> None:
-        """Apply the refusals that the router has ordered: see router/control/clients/refusals."""
+        """Apply the router's message that says which commands this process must refuse.
+
+        It replaces the previous such message. The sender is router/control/clients/refusals.py.
+        """
         self._ordered = {name: value for name, value in refusals.items() if name != "op"}
         self.refresh()
 
@@ -150,10 +156,11 @@ class Guard:
         self.on_refresh()
 
     def _dismiss_clients(self, dispatcher: Dispatcher) -> None:
-        """Disconnect the clients that use data or await pushes, so that they find the new primary.
+        """Disconnect the clients that need the primary, so that they find the new one.
 
-        Clients ask the sentinels for the primary only when they reconnect. Sentinels tell a former
-        primary to disconnect its clients, but a stuck server may not execute that command.
+        These are clients that use the dataset, subscribe, or have CLIENT TRACKING on. Clients ask
+        the sentinels for the primary only when they reconnect. Sentinels tell a former primary to
+        disconnect its clients, but a stuck server may not execute that command.
         """
         self._dismiss_at = time.monotonic() + DISMISS_SECONDS
         is_replica = bool(self._settings["replicaof"])

@@ -25,8 +25,10 @@ logger = logging.getLogger("shardis")
 class Holding:
     """Holds back a worker's replies until replicas confirm the writes, for min-sync-replicas.
 
-    `worker` is the worker's index, and `settings` is the live configuration. The caller must set
-    `on_change` to a callback that calls `refresh` and updates which commands are refused.
+    `worker` is the worker's index, and `settings` is the live configuration.
+
+    The caller must set the `on_change` callback. That callback must call `refresh`, and then start
+    or stop refusing commands according to `refuses_writes` and `refuses_reads`.
     """
 
     def __init__(
@@ -111,9 +113,11 @@ class Holding:
         self.replies.release()
 
     def _abandon(self, *, in_flight: bool) -> None:
-        """Disconnect the clients with held replies, because another server may be taking over.
+        """Disconnect the clients whose replies are waiting for a replica to confirm writes.
 
-        With `in_flight`, also disconnect those whose pending replies could reveal unconfirmed data.
+        This is done when another server may be taking over. With `in_flight`, also disconnect
+        clients with commands in flight, if their replies could reveal writes that no replica has
+        confirmed.
         """
         if count := self.replies.abandon(in_flight=in_flight):
             logger.warning("Disconnected %d clients with unconfirmed replies", count)

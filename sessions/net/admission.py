@@ -89,10 +89,11 @@ class Admission:
         return None
 
     def admit(self, connection: socket.socket, *, is_main_port: bool = True) -> bytes | None:
-        """Count a new connection towards maxclients. Return None, or the error if there is no room.
+        """Count a new connection towards maxclients, and enable TCP keepalive on it.
 
-        With `is_main_port`, the connection may use the places reserved beyond maxclients
-        (sessions/net/reserve). This also enables TCP keepalive. Raises OSError.
+        Return None, or the error to send if there is no room. With `is_main_port`, it may take one
+        of the extra connections reserved for replicas and sentinels (sessions/net/reserve). Raises
+        OSError.
         """
         keep_alive(connection, int(self.settings["tcp-keepalive"]))
         if self._connect() > self.settings["maxclients"] and not (
@@ -104,9 +105,9 @@ class Admission:
         return None
 
     def evict_from_reserve(self, sessions: Iterable[Session | None]) -> None:
-        """Close the clients admitted beyond maxclients that are not replicas or sentinels.
+        """Disconnect the clients admitted beyond maxclients, except replicas and sentinels.
 
-        They first get some time to identify themselves; see `Reserve.intruders`.
+        Each client first gets a grace period to show that it is one of those (`Reserve.intruders`).
         """
         if not self._reserve.is_used:
             return
@@ -120,7 +121,10 @@ class Admission:
             session.close_after_reply()
 
     def release(self) -> None:
-        """Undo `admit` for a connection that will not be registered."""
+        """Undo `admit`: stop counting a connection towards maxclients.
+
+        This is for a connection that has no session, such as one whose TLS handshake failed.
+        """
         self._disconnect()
 
     def refusal(
@@ -172,7 +176,10 @@ KEEPALIVE_SECONDS_MAX: Final = 32767
 
 
 def keep_alive(connection: socket.socket, seconds: int) -> None:
-    """Enable TCP keepalive, so that the kernel detects dead peers. Raises OSError."""
+    """Enable TCP keepalive, so that the kernel detects dead peers. Raises OSError.
+
+    Probes begin after `seconds` of idle time. Does nothing if that is 0, or for a Unix socket.
+    """
     if seconds and connection.family != socket.AF_UNIX:
         seconds = min(seconds, KEEPALIVE_SECONDS_MAX)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -75,10 +75,11 @@ class Watched:
 
 @dataclass(slots=True)
 class Churn:
-    """Lets a worker whose connections are short-lived accept a few more than its fair share.
+    """Lets a worker with short-lived connections accept a few more than the other workers.
 
-    Exact balancing gains nothing for such connections, and costs a wake-up each. Every accepted
-    connection uses up one unit of `credit`, and only a closed connection restores one.
+    Balancing such connections exactly gains nothing, and would wake another worker for each one.
+    `credit` limits the excess: each accepted connection takes one unit, and each closed connection
+    gives one back.
     """
 
     load: int = 0  # the worker's connection count after the last accept
@@ -150,9 +151,10 @@ class Balancer:
         self._close_bell()
 
     def poll(self) -> None:
-        """Accept waiting connections.
+        """Accept any connections that are waiting in the listen queues.
 
-        Call this periodically, because the worker that the kernel woke for them may have stalled.
+        Call this periodically. The kernel wakes only one worker for a new connection, and that
+        worker may have stalled.
         """
         if self._deadlines[self._index] and not os.path.exists(self._bell_path(self._index)):
             self._close_bell()  # the socket directory was deleted
@@ -175,7 +177,10 @@ class Balancer:
         self._reactor.watch(watched.listener.fileno(), LISTENER_EVENTS, accept)
 
     def _accept(self, watched: Watched) -> None:
-        """Accept connections from a listener, leaving some for less loaded workers to catch up."""
+        """Accept this worker's share of the connections that are waiting on a listener.
+
+        The rest stay in the listen queue for workers that have fewer clients.
+        """
         for _ in range(ACCEPT_BATCH):
             loads = self._loads()
             own = loads[self._index]

@@ -18,9 +18,9 @@ ORPHAN_SECONDS_MAX: Final = 60.0
 
 
 class Orphan:
-    """Stands in for a session's reset connection, so that its remaining commands still run.
+    """Replaces a connection that the client has reset, so that commands already read still run.
 
-    Their replies are discarded. The callback `close` ends the session.
+    Their replies are discarded. Afterwards, `close` is called to end the session.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ CLIENT_FLAGS: Final = F.WRITE | F.READONLY | F.MAY_REPLICATE | F.NO_MANDATORY_KE
 
 
 class Reserve:
-    """One process's reserved connections beyond maxclients."""
+    """Tracks the connections beyond maxclients that one process allows replicas and sentinels."""
 
     def __init__(self) -> None:
         self._entering: WeakSet[socket.socket] = WeakSet()  # admitted, but no session yet
@@ -62,9 +62,11 @@ class Reserve:
     def intruders(self, sessions: Iterable[Session | None], *, has_room: bool) -> list[Session]:
         """Return the sessions to close among those admitted beyond maxclients.
 
-        Replicas and sentinels may stay. Other clients are returned once their grace period ends or
-        they run a data command. `has_room` means that the server is within maxclients again. All of
-        them then become ordinary clients, and none is returned.
+        Replicas and sentinels may stay. Any other such client must go once its grace period ends or
+        it runs a data command.
+
+        If `has_room`, the server is within maxclients again. The extra sessions then become
+        ordinary clients, and the result is empty.
         """
         if has_room:
             self._held.clear()

@@ -1,4 +1,7 @@
-"""Decides whether a worker or a shard busy-polls before it sleeps (sessions/net/fused_loop)."""
+"""Decides how long a worker or a shard busy-polls for input before it sleeps.
+
+The polling itself is in sessions/net/fused_loop.
+"""
 
 from __future__ import annotations
 

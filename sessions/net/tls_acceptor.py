@@ -71,9 +71,10 @@ class TlsAcceptor:
         """Start a TLS handshake at the next unread byte of a non-blocking socket. Raises OSError.
 
         If `refusal` is set, send that error after the handshake and close the connection. Otherwise
-        call `on_session`, if given, with the new session before its first command runs. Only
-        connections without `on_session` count as the main port's, and may exceed maxclients
-        (sessions/net/reserve).
+        call `on_session`, if given, with the new session before its first command runs.
+
+        A connection without `on_session` is treated as a client of the main port. Only such clients
+        may use the connections reserved beyond maxclients (sessions/net/reserve).
         """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         is_main_port = on_session is None

@@ -26,9 +26,10 @@ logger = logging.getLogger("shardis")
 
 
 class Monitors:
-    """The MONITOR state of one process: its recorded commands (`feed`) and its monitor clients.
+    """The MONITOR state of one process: the commands it has recorded, and its monitor clients.
 
-    `flush` sends the sessions' queued output. `dispatcher` is None in a process without clients.
+    Of the constructor's arguments, `feed` records the commands, and `flush` is a callback that
+    sends the clients' queued output. `dispatcher` is None in a process without clients.
     """
 
     def __init__(
@@ -49,7 +50,7 @@ class Monitors:
         self.feed.on_due = lambda: control.notify({"op": "feed-due"})
 
     def set_on(self, on: bool) -> None:
-        """Start or stop recording commands."""
+        """Start or stop recording this process's commands for MONITOR."""
         if self.dispatcher is not None:
             self.dispatcher.set_feed(on)
         self.feed.on = on
@@ -71,7 +72,10 @@ class Monitors:
         return reply
 
     def note(self, session: Session, id: int, database: int, args: list[bytes]) -> None:
-        """Record a command for MONITOR, if the parser did not. `id` is the command's ID."""
+        """Record a command for MONITOR. `id` is its ID in the command table.
+
+        Call this only for a command that was not already recorded when it was parsed.
+        """
         if self.feed.on:
             self.feed.note_arguments(id, session.feed_source, database, args)
             self.feed.settle_all()
@@ -79,13 +83,16 @@ class Monitors:
     def note_exec(
         self, session: Session, commands: list[tuple[int, list[bytes]]], args: list[bytes]
     ) -> None:
-        """Record an EXEC with the arguments `args`, after its `commands`, each (ID, arguments)."""
+        """Record a transaction for MONITOR: first its `commands`, then the EXEC itself.
+
+        Each of `commands` is (command ID, arguments). `args` is the EXEC's own argument list.
+        """
         if self.feed.on:
             session.note_exec(commands, args)
             self.feed.settle_all()
 
     def note_script(self, commands: list[tuple[int, int, list[bytes]]]) -> None:
-        """Record the commands that a script has called, each as (id, database, arguments)."""
+        """Record a script's calls for MONITOR. Each is (command ID, database, arguments)."""
         for id, database, args in commands:
             self.feed.note_arguments(id, b"lua", database, args)
         if commands:

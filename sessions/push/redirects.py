@@ -67,7 +67,7 @@ class RedirectListener:
         return path
 
     async def drain(self) -> None:
-        """Wait until every connected process has sent the invalidations for all writes so far."""
+        """Wait for the invalidations of all writes so far, from every process connected here."""
         requests = [link.start_request({"op": "drain"}) for link in self._links if not link.closed]
         await asyncio.gather(*requests, return_exceptions=True)
 
@@ -153,7 +153,10 @@ class RedirectLink:
 
 
 class RedirectLinks:
-    """This process's connections to the processes that serve its clients' REDIRECT targets."""
+    """Connections that carry invalidations to other processes, for CLIENT TRACKING REDIRECT.
+
+    They are needed when a client of this process redirects to a client of another one.
+    """
 
     def __init__(
         self,

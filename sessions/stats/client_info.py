@@ -14,7 +14,10 @@ class SubscriptionInfo(Protocol):
 
 
 class ClientInfo(Protocol):
-    """The descriptive part of a Session; session.pyi documents the members."""
+    """The members of a Session that describe its client, such as the user name.
+
+    session.pyi documents them.
+    """
 
     @property
     def user(self) -> bytes: ...

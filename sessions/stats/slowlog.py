@@ -53,7 +53,10 @@ def shown(args: Sequence[bytes], lengths: Sequence[int] | None = None) -> list[b
 
 
 def redacted(args: Sequence[bytes]) -> list[bytes]:
-    """Return a copy of `args` with passwords redacted. The router handles CONFIG SET itself."""
+    """Return a copy of a command's arguments with passwords redacted.
+
+    CONFIG SET is not covered, because the router redacts that command's arguments itself.
+    """
     result = list(args)
     name = args[0].lower()
     if name == b"auth":
@@ -122,7 +125,10 @@ class Monitor:
 
     @property
     def least_us(self) -> int:
-        """The shortest duration, in microseconds, for which `note` must be called."""
+        """The shortest command duration, in microseconds, that the slow log or LATENCY records.
+
+        Faster commands need not be passed to `note`.
+        """
         slow = self.slower_than_us if self.slower_than_us >= 0 else NEVER_US
         late = self.threshold_ms * 1000 if self.threshold_ms > 0 else NEVER_US
         return min(slow, late)
@@ -163,11 +169,11 @@ class Monitor:
         fast: bool = False,
         lengths: Sequence[int] | None = None,
     ) -> bool:
-        """Record a slow command. Return whether it entered the slow log. O(shown arguments)
+        """Record a slow command. Return whether it entered the slow log. O(logged arguments)
 
         `client`, `address` and `name` are the client's ID, address and name. `fast` means that the
-        command has the FAST flag, so its latency event is "fast-command". `lengths` is as for
-        `shown`.
+        command has the FAST flag, so its latency event is "fast-command". If `args` is already
+        truncated, `lengths` has the original length of every argument.
         """
         if name == DASHBOARD_CLIENT_NAME and poll_name(args):
             return False
