@@ -17,7 +17,10 @@ from shardis.entry import server
 
 
 def end_with_parent(pipe: int = 0) -> None:
-    """Arrange for this process to receive SIGTERM when the pipe's other end is closed."""
+    """Arrange for this process to receive SIGTERM when its parent exits.
+
+    `pipe` is the descriptor, stdin by default, of a pipe whose write end only the parent holds.
+    """
     fcntl.fcntl(pipe, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGTERM)
     fcntl.fcntl(pipe, fcntl.F_SETFL, fcntl.fcntl(pipe, fcntl.F_GETFL) | os.O_ASYNC)
@@ -30,7 +33,11 @@ def _is_closed(pipe: int = 0) -> bool:
 
 
 def main() -> int:
-    """Run the server in its temporary directory, and return the exit code."""
+    """Run the server, and return its exit code.
+
+    The working directory is a temporary one that `shardis.Server` created. It is removed here if
+    the parent program has exited and cannot remove it.
+    """
     directory, parent = os.getcwd(), os.getppid()
     end_with_parent()
     try:

@@ -26,7 +26,7 @@ def _shardis_process(shardis_directives: dict[str, Directive]) -> Iterator[Serve
 
 @pytest.fixture
 def shardis_server(_shardis_process: Server) -> Server:
-    """A running, empty shardis.Server, shared by all tests in the session."""
+    """A running shardis.Server. All tests share it, and it is flushed before each one."""
     _shardis_process.start()  # a test may have stopped it
     _shardis_process.flush()
     return _shardis_process
