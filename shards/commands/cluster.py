@@ -66,10 +66,10 @@ def get_keys_in_slot(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.HOME", arity=2, flags=F.READONLY | F.INTERNAL, keys=Keys(1, flags="RO"))
 def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply 0 if the key is absent here and its slot is migrating away, otherwise 1. O(1)
+    """Reply 1 if this shard serves the key, or 0 if a slot migration's target shard does. O(1)
 
-    0 means that the migration's target shard serves the key. The caller has locked the key, so the
-    answer stays valid. Only keys of database 0 migrate.
+    The target serves a key that is absent here while its slot is migrating away. The caller has
+    locked the key, so the answer stays valid. Only keys of database 0 migrate.
     """
     slots = ctx.own_slots
     has_gone = (

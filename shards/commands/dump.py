@@ -145,7 +145,10 @@ class OwnKeys:
     cross=Stepwise(),
 )
 def migrate_(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Move keys to another server for a script, blocking the shard. O(N) for N bytes"""
+    """Move keys to another server. O(N) for N bytes
+
+    Only scripts use this handler. It blocks the shard until the transfer ends.
+    """
     migration = Migration.parse(args)
     targets = Targets(BlockingWaits(), lambda seconds, sweep: None)
     if ctx.cluster and (gate := ctx.runner.gate) is not None:

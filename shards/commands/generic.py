@@ -164,9 +164,10 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
 
 
 def copy_for_redis(ctx: Context, request: bytes) -> tuple[list[bytes], int] | None:
-    """Return the RESTORE to send to replicas instead of a cross-shard COPY, and its database.
+    """Return (RESTORE command, target database) to replicate in place of a cross-shard COPY.
 
-    `request` is the COPY in RESP. Return None if replicas can run the COPY itself.
+    This is needed for module types that a Redis replica cannot COPY; otherwise return None.
+    `request` is the COPY command in RESP.
     """
     args = decode(request)
     database = copy_options(args, ctx.databases, ctx.database).database
@@ -377,7 +378,7 @@ def keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def has_expired(ctx: Context, key: bytes) -> bool:
-    """Whether a key that was just listed has expired. This does not count as a read."""
+    """Whether a key has expired or does not exist. The check does not count as a read."""
     expire_ms = ctx.keyspace.expire_ms(ctx.database, key)
     return expire_ms is None or (expire_ms != EXPIRE_NONE and expire_ms < ctx.keyspace.now_ms)
 

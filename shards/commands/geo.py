@@ -77,11 +77,17 @@ def geosearch() -> None:
 )
 @native_only
 def geosearchstore() -> None:
-    """Store the members within a circle or a box. O(n log n + log m)."""
+    """Store the members that lie within a circle or a box in another key.
+
+    O(n log n + log m) for n members near the area and m in the set.
+    """
 
 
 def stored_at(index: int) -> tuple[Keys, ...]:
-    """Return the key specs of a GEORADIUS variant whose options start at `index`."""
+    """Return the key specs of a GEORADIUS variant: its source, STORE and STOREDIST keys.
+
+    The search for those two options starts at the argument `index`.
+    """
     return (
         READ,
         Keys(index, keyword="STORE", flags="OW update"),
@@ -99,7 +105,7 @@ def stored_at(index: int) -> tuple[Keys, ...]:
 )
 @native_only
 def georadius() -> None:
-    """Return or store the members around a position. O(n + log m)."""
+    """Return or store the members around a position. O(n + log m) for n nearby members of m."""
 
 
 @command(
@@ -110,7 +116,7 @@ def georadius() -> None:
 )
 @native_only
 def georadius_ro() -> None:
-    """Return the members around a position. O(n + log m)."""
+    """Return the members within a radius. O(n + log m) for n members near the area, out of m."""
 
 
 @command(
@@ -123,7 +129,10 @@ def georadius_ro() -> None:
 )
 @native_only
 def georadiusbymember() -> None:
-    """Return or store the members around a member. O(n + log m)."""
+    """Return or store the members within a radius of a given member.
+
+    O(n + log m) for n members near the area and m in the set.
+    """
 
 
 @command(
@@ -134,4 +143,7 @@ def georadiusbymember() -> None:
 )
 @native_only
 def georadiusbymember_ro() -> None:
-    """Return the members around a member. O(n + log m)."""
+    """Return the members within a radius of a given member.
+
+    O(n + log m) for n members near that area, and m in the set.
+    """

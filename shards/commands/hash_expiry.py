@@ -34,7 +34,7 @@ def hexpireat() -> None:
 @writing("HPEXPIREAT", arity=-6)
 @native_only
 def hpexpireat() -> None:
-    """Expire fields at a Unix time in milliseconds. O(log N) for each."""
+    """Expire hash fields at a Unix time in milliseconds. O(log N) per field, for N fields."""
 
 
 @writing("HPERSIST", arity=-5)
@@ -70,7 +70,7 @@ def hpexpiretime() -> None:
 @writing("HGETDEL", arity=-5, keys=Keys(1, flags="RW access delete"))
 @native_only
 def hgetdel() -> None:
-    """Return the values of fields and delete them. O(1) for each."""
+    """Delete fields of a hash, and return their values. O(1) per field."""
 
 
 @writing("HGETEX", arity=-5, keys=replace(CHANGE, notes="RW and UPDATE because it changes the TTL"))

@@ -54,7 +54,8 @@ def pfcount() -> None:
     """Estimate the cardinality of the union of HyperLogLogs. O(N) for N keys.
 
     With one key, the estimate is cached in the value, so counting modifies the key. A replica
-    caches it only when its primary does, or their data would differ at equal offsets.
+    caches the estimate only when its primary does. Otherwise the two would hold different data at
+    the same replication offset.
     """
 
 

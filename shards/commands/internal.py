@@ -57,15 +57,15 @@ GIVEN_BYTES_MAX = 192 << 10
 
 @command("SHARDIS.LOCK", arity=-3, flags=READS)
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Lock keys for a transaction, and reply with the time of the grant (protocol/timestamps).
+    """Lock keys for a transaction, and reply with the current time (protocol/timestamps).
 
-    Arguments: `try` or `wait`, a mode, then each key with `w` (exclusive) or `r` (shared). The mode
-    `keys` locks only the keys. `reads` also locks the whole shard against writes, and `alone` locks
-    it exclusively.
+    Arguments: `try` or `wait`; a mode; then each key with `w` (exclusive) or `r` (shared). The mode
+    `keys` locks only the keys. The mode `reads` also locks the whole shard against writes, and the
+    mode `alone` locks the whole shard exclusively.
 
-    The executor takes the locks before it calls this handler. If `try` meets a lock conflict, the
-    executor answers this command and those sent with it with -REFUSED. SHARDIS.RELEASE frees the
-    locks.
+    The executor takes the locks before it calls this handler. With `try`, it does not wait for a
+    conflicting lock, but answers this command and those sent with it with -REFUSED. SHARDIS.RELEASE
+    frees the locks.
     """
     reply.integer(timestamp_of(ctx.keyspace.now_ms, ctx.now_ms))
 
@@ -89,7 +89,8 @@ def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with the next chunk of a large value that SHARDIS.LEND has begun to serialize.
 
-    The argument is the key. The reply is "" after the last chunk. O(1): about 256 KiB
+    The argument is the key. The reply is "" after the last chunk. O(1), because a chunk is about
+    256 KiB.
     """
     parcel = ctx.transaction.lent.get(args[1])
     found = b"" if parcel is None else parcel.next_piece()  # a worker may ask past the end
@@ -110,9 +111,10 @@ def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PRELOG", arity=2, flags=READS)
 def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Log the chunks that SHARDIS.BORROW will receive for a key to the AOF as they arrive. O(1)
+    """Make SHARDIS.BORROW write each chunk of this key's value to the AOF as it arrives. O(1)
 
-    SHARDIS.STORE then need not log the whole value at once. Does nothing if the AOF is off.
+    BORROW receives a value from another shard. SHARDIS.STORE, which later stores that value, then
+    need not log it all at once. Does nothing if the AOF is off.
     """
     if ctx.settings.aof_file is not None:
         ctx.transaction.borrowed[args[1]] = StagedParcel(ctx)
@@ -138,8 +140,8 @@ def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Buffer copies of other shards' keys for this transaction's next SHARDIS.WITH. O(bytes)
 
-    The arguments are strings of serialized keys from SHARDIS.GIVE. SHARDIS.WITH treats them as if
-    they came before the strings in its own arguments.
+    SHARDIS.WITH runs a command with such copies. Each argument here is a batch of serialized keys,
+    as SHARDIS.GIVE returns it. The buffered batches go before those passed to SHARDIS.WITH itself.
     """
     ctx.transaction.given.extend(args[1:])
     reply.ok()
@@ -163,7 +165,8 @@ class Written:
 def logged_as_values(ctx: Context) -> Iterator[None]:
     """Propagate the new values of the keys written in this block, instead of the commands.
 
-    The commands read temporary copies of other shards' keys, so they could not be replayed.
+    This is for commands that read temporary copies of other shards' keys, and so cannot be
+    replayed.
     """
     if not ctx.logs:
         yield
@@ -194,16 +197,17 @@ def log_value(ctx: Context, key: bytes, database: int) -> None:
 def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command with temporary, read-only copies of other shards' keys.
 
-    Arguments: a count, that many strings of serialized keys from SHARDIS.GIVE, then the command.
-    These keys, and those received by SHARDIS.BORROW, are put into this shard's keyspace while the
-    command runs, so handlers need no special case.
+    Arguments: a count N, N strings, then the command. Each string holds several keys, serialized by
+    SHARDIS.GIVE on another shard. These keys, and any sent earlier with SHARDIS.BORROW, are put
+    into this shard's keyspace while the command runs, so handlers need no special case.
 
-    If the command needs more keys, the reply is [[their names]]. Otherwise it is an array of:
+    If the command needs more keys, the reply is [[key, ...]]. Otherwise it is an array of:
 
     1. The command's raw reply.
     2. The name and new LRU or LFU value of each SHARDIS.BORROW key that was accessed.
     3. The number of keyspace misses.
-    4. For each SHARDIS.GIVE string, its accessed keys, packed for SHARDIS.USED.
+    4. For each string, the keys in it that were accessed, packed for SHARDIS.USED. That command
+       updates the LRU or LFU values of the originals.
     """
     at = 2 + int(args[1])
     given = ctx.transaction.given + args[2:at]
@@ -213,10 +217,11 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.INTO", arity=-3, flags=READS)
 def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command that writes a temporary copy of another shard's key, and return the new value.
+    """Run a command that writes to another shard's key, using a temporary copy of the key.
 
-    Arguments: that key, then the command. This shard's data is unchanged. The reply is [the new
-    value in SHARDIS.LEND's format, the command's result in SHARDIS.WITH's format].
+    Arguments: that key, then the command. This shard's data is unchanged. The reply has two
+    elements: the key's new value, serialized as by SHARDIS.LEND, and the command's result, in the
+    format of SHARDIS.WITH's reply.
     """
     changes = ctx.keyspace.changes
     ctx.transaction.borrowed.setdefault(args[1], Parcel())
@@ -232,10 +237,11 @@ def run_lent(
     reply: Reply,
     before_cleanup: Callable[[], None] = lambda: None,
 ) -> None:
-    """Run `command` with temporary copies of other shards' keys, and reply as SHARDIS.WITH does.
+    """Run `command` with temporary copies of other shards' keys. O(keys)
 
-    The copies come from SHARDIS.BORROW and from the SHARDIS.GIVE replies in `given`.
-    `before_cleanup` is called after the command, before the copies are deleted. O(keys)
+    The copies are the serialized keys in `given` (from SHARDIS.GIVE), and those received earlier by
+    SHARDIS.BORROW. `before_cleanup` is called after the command, before the copies are deleted.
+    `with_keys` describes the reply.
     """
     lent = ctx.transaction.borrowed
     inner = Reply(reply.resp)
@@ -278,14 +284,14 @@ def run_lent(
 
 @command("SHARDIS.COPIES", arity=-5, flags=WRITES, keys=Keys(4, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a flag byte per key, as SHARDIS.PROBE does, then copies of the small keys. O(N)
+    """Reply with a byte of flags per key (protocol/probes), then copies of the small keys. O(N)
 
-    The copies are for SHARDIS.SPECULATE on another shard. Arguments:
+    Another shard runs a batch of cross-shard requests on the copies (SHARDIS.SPECULATE). Arguments:
 
     1. The number of bytes after which to stop copying.
-    2. The number of keys, at the start of the list, whose values the batch does not read.
-    3. A byte per key, or "". It marks groups of keys whose values the batch only combines, such as
-       the sources of a PFCOUNT, so that this shard can combine them first (protocol/probes).
+    2. A count N. The batch does not read the values of the first N keys.
+    3. A byte per key, or "". It marks groups of keys that the batch uses only in combination, such
+       as the sources of a PFCOUNT. This shard may then combine them and send a single copy.
     4. The keys.
     """
     reply.bulk(ctx.scripts.lock_queries.copy(args[4:], int(args[1]), int(args[2]), args[3]))
@@ -322,7 +328,9 @@ def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 @native_only
 def put() -> None:
-    """Set a key to the value that a speculatively executed command has computed for it. O(N)
+    """Store the value that a cross-shard command has computed for a key. O(N)
+
+    The command ran speculatively: it was rolled back, and this applies its result.
 
     Arguments: the key, the serialized value (empty to delete the key), the amount to add to the
     dirty counter, and optionally OVERWRITE. With OVERWRITE the key does not count as new, so
@@ -332,25 +340,28 @@ def put() -> None:
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Treat keys that a running transaction has just locked as locked since its start. O(keys)
+    """Make locks that a transaction took late count as held since its start. O(keys)
 
-    Arguments: the transaction's position in the request order that all shards share, then the keys.
-    The reply is 1, or 0 if a later request has used one of the keys and the transaction must
-    restart.
+    Arguments: the transaction's position in the request order that all shards share, then the keys
+    that it has just locked. Reply 1 on success. Reply 0 if a request at a later position has
+    already used one of the keys; the transaction must then restart.
     """
     reply.integer(ctx.scripts.lock_queries.backdate(int(args[1]), args[2:]))
 
 
 @command("SHARDIS.ORDER", arity=-2, flags=READS)
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with three numbers that place this transaction in the order that all shards share.
+    """Reply with three numbers that order this transaction relative to other requests.
+
+    A position is a request's sequence number in the order that all shards share. The numbers are:
 
     1. The position of the first request that waits for the transaction's locks. A single-shard
        request counts only if the transaction is a woken blocking command.
-    2. The latest position at which any of the given keys was used.
+    2. The position of the last request that used any of the given keys.
     3. The Unix time in ms assigned to the first waiting request, if it already has one.
 
-    0 means none. Arguments: the number of shards, then the keys. O(keys + waiting requests)
+    A number is 0 if there is no such request or time. Arguments: the number of shards, then the
+    keys. O(keys + waiting requests)
     """
     reply.array(3)
     for position in ctx.scripts.lock_queries.order(int(args[1]), args[2:]):
@@ -359,16 +370,16 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SPECULATE", arity=-6, flags=READS)
 def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a batch of commands, roll it back, and reply with its results (see protocol/probes).
+    """Run a batch of commands, roll it back, and reply with its replies and writes.
 
-    Arguments:
+    protocol/probes defines the reply, the roles and the flags. Arguments:
 
-    1. The commands' headers.
+    1. The commands' binary headers (CommandHeader structs).
     2. The commands in RESP.
-    3. A role byte per command, such as "inside an EXEC", then any tags for SHARDIS.BEHALF.
+    3. One role byte per command, such as IN_EXEC. Client tags may follow (see SHARDIS.BEHALF).
     4. 1 if keys that the commands do not declare can still be locked, otherwise 0.
-    5. The nonzero flag bytes from SHARDIS.PROBE or SHARDIS.COPIES, as one string.
-    6. The key of each flag byte.
+    5. One byte of flags, such as LARGE, for each key that SHARDIS.PROBE or SHARDIS.COPIES flagged.
+    6. Those flagged keys, in the same order.
     7. The copies of other shards' keys.
     """
     headers, raw, roles, explores, flags = args[1:6]
@@ -379,7 +390,7 @@ def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.NOOP", arity=1, flags=READS)
 def noop(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply OK. The reply shows the worker that it has received this shard's earlier messages."""
+    """Reply OK. A worker that gets this reply has all of this shard's earlier messages too."""
     reply.ok()
 
 
@@ -396,9 +407,10 @@ def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SCRIPTED", arity=-2, flags=WRITES)
 def scripted(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the SORT in the arguments as a script call, for a script that runs in a worker.
+    """Run the SORT in `args[1:]` on behalf of a script that is running in a worker.
 
-    As in Redis, a script's SORT orders the members of a set even with BY nosort.
+    SORT must know that a script called it: as in Redis, it then sorts the members of a set even
+    with BY nosort.
     """
     ctx.scripts.is_hosted = True
     try:
@@ -420,9 +432,10 @@ def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.USED", arity=-2, flags=READS)
 def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Update the LRU or LFU values of keys whose copies were accessed on another shard. O(keys)
+    """Set keys' LRU clocks or LFU counters, after their copies were used on another shard. O(keys)
 
-    Arguments: a packed list of keys and values, then further (key, value) pairs.
+    Arguments: a packed list of keys with their clocks or counters, then any further such pairs as
+    plain arguments.
     """
     set_usages(ctx, args[1])
     for at in range(2, len(args), 2):
@@ -491,9 +504,9 @@ def import_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.EXPORT", arity=2, flags=WRITES, keys=Keys(1, flags="RM DELETE"))
 def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Delete a key that SHARDIS.IMPORT stores on another shard, without telling replicas.
+    """Delete a key that is moving to another shard, where SHARDIS.IMPORT stores it.
 
-    O(1), plus the size of a collection
+    The deletion goes to the AOF, but not to replicas. O(1), or O(N) for a collection of N elements
     """
     with ctx.effects.only(TO_AOF):
         drop(ctx, [*args, b"del"], reply)
@@ -512,14 +525,15 @@ def pop() -> None:
 @command("SHARDIS.PART", arity=-3, flags=WRITES)
 @native_only
 def part_of_command() -> None:
-    """Run this shard's write for a cross-shard command that replicas receive whole. O(the write)
+    """Run this shard's part of a cross-shard command. O(the write)
 
-    Arguments: the command's sequence number in its transaction; the whole command in RESP on one
-    shard, and "" on the others; then this shard's write, if any.
+    Arguments: the command's sequence number in its transaction; the original command in RESP (one
+    shard gets it, and the others get ""); the write to run on this shard, if any.
 
-    Only the AOF gets the write. The replication stream gets a marker instead (protocol/marks.pxd),
-    and the markers are replaced by the whole command when the shards' streams are merged. The
-    command is left out if the write that was sent along with it changed nothing.
+    The AOF gets this shard's write, but replicas must get the original command. So the shard puts a
+    marker in its replication stream (protocol/marks.pxd). When the shards' streams are merged, the
+    markers are replaced by the original command. That command is left out if the shard that carries
+    it ran a write that changed nothing.
     """
 
 
@@ -530,7 +544,7 @@ def part_of_command() -> None:
     keys=Keys(1, -1, flags="RO ACCESS"),
 )
 def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Look up the keys only to trigger lazy expiry. O(keys)"""
+    """Delete those of the keys that have expired, as a normal lookup would. O(keys)"""
     for key in args[1:]:
         ctx.meet(key)
     reply.ok()
@@ -538,9 +552,10 @@ def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.READ", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def note_read(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Record a read of the key for the requesting client's CLIENT TRACKING. O(1)
+    """Mark a key as read by the requesting client, for CLIENT TRACKING. O(1)
 
-    The handler does nothing itself, because the shard tracks the keys of read-only commands.
+    The handler only replies OK, because the shard automatically tracks the keys of every read-only
+    command, including this one.
     """
     reply.ok()
 
@@ -579,9 +594,9 @@ def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.COMMIT", arity=-1, flags=WRITES)
 def commit(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Declare SHARDIS.COMMIT, which runs this shard's stored part of a transaction.
+    """Declare SHARDIS.COMMIT, which runs the commands that a transaction has prepared here.
 
-    The executor carries out the command itself, so this handler is never called.
+    The shard's executor carries out SHARDIS.COMMIT itself, so this handler is never called.
     """
     raise AssertionError("SHARDIS.COMMIT outside of a COMMIT run")
 

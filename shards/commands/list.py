@@ -123,9 +123,9 @@ def llen() -> None:
 )
 @native_only
 def lrange() -> None:
-    """Return the elements in an inclusive range of indexes. O(S+N) for N elements.
+    """Return the elements in an inclusive range of indexes.
 
-    Negative indexes count from the end.
+    Negative indexes count from the end. O(S+N) for N elements that start S from the nearer end.
     """
 
 
@@ -137,7 +137,7 @@ def lrange() -> None:
 )
 @native_only
 def lindex() -> None:
-    """Return the element at an index. O(S), for S nodes from the nearer end.
+    """Return the element at an index. O(S) for S listpack nodes to skip from the nearer end.
 
     The key is looked up first, so an invalid index is not reported for a missing key.
     """
@@ -166,7 +166,7 @@ def lpos() -> None:
 )
 @native_only
 def lset() -> None:
-    """Replace the element at a position. O(S), S nodes away from the nearer end."""
+    """Replace the element at an index. O(S) for the S list nodes between it and the nearer end."""
 
 
 @command(

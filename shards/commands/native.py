@@ -45,6 +45,6 @@ LANES = (
 
 
 def register(lane: NativeLane) -> None:
-    """Add the Cython handlers of all families to `lane`, a shard's table of such handlers."""
+    """Add all Cython command handlers to `lane`, a shard's table of such handlers."""
     for family in LANES:
         family.register(lane)

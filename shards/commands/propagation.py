@@ -1,7 +1,7 @@
 """Helpers that propagate a command's effect when replicas cannot run the command itself.
 
-One example is a FLUSHALL that a cluster client sends to one shard's own port. It flushes only that
-shard, but a replica would apply it to the whole dataset.
+For example, a FLUSHALL that a cluster client sends to one shard's own port flushes only that shard.
+A replica would apply it to the whole dataset, so it gets UNLINKs of that shard's keys instead.
 """
 
 from __future__ import annotations
@@ -75,11 +75,11 @@ def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -
 
 
 def propagate_libraries(ctx: Context) -> None:
-    """Replicate a FUNCTION write from a shard's own port as a FUNCTION RESTORE of all libraries.
+    """Replicate a FUNCTION write, such as FUNCTION LOAD, as a FUNCTION RESTORE of all libraries.
 
-    Cluster clients repeat the write on every shard, so what replicas get must be idempotent. The
-    AOF gets the original command. Does nothing if the write came through a worker, or if the shard
-    is not replicating.
+    Cluster clients send the same write to every shard's own port, so what replicas get must be
+    idempotent. The AOF gets the original command. Does nothing if the write came through a worker
+    instead, or if the shard is not replicating.
     """
     if ctx.effects.replicates and ctx.transaction is None and ctx.cluster:
         with ctx.effects.only(TO_AOF):

@@ -50,21 +50,24 @@ def pfunion() -> None:
 @command("SHARDIS.PFSUMMARY", arity=-2, flags=READS, keys=SOURCES)
 @native_only
 def pfsummary() -> None:
-    """Reply with the packed registers of the union of these HyperLogLogs, for PFCOUNT. O(keys)
+    """Merge this shard's HyperLogLogs for a cross-shard PFCOUNT. O(keys)
 
-    The reply is [the number of keys before the first invalid one, the registers or that key's
-    error]; see `Summary` in protocol/strategies.
+    The arguments are keys. Reply with [number of keys, packed registers of their union]. If a key
+    is invalid, reply with [number of keys before it, its error]. See `Summary` in
+    protocol/strategies.
     """
 
 
 @command("SHARDIS.REDUCE", arity=-2, flags=READS)
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Compute partial results in a scratch key, and reply with each one as SHARDIS.LEND would.
+    """Compute this shard's partial results for a command like SUNION, and reply with them.
 
-    This command runs inside a SHARDIS.INTO for the scratch key. The arguments are the scratch key,
-    then one or more commands that store into it. Each command is preceded by the source key that
-    its result stands in for, and by its argument count. Consecutive commands with the same source
-    key build one result.
+    Arguments: a scratch key, then one or more groups of (source key, argument count, command). Each
+    command stores into the scratch key, and its result replaces that source key in the cross-shard
+    command. Consecutive groups with the same source key build one result.
+
+    Each result is serialized as by SHARDIS.LEND. This command must be wrapped in a SHARDIS.INTO for
+    the scratch key, which makes the writes to that key temporary.
     """
     scratch, at = args[1], 2
     results: list[bytes | int] = []
@@ -96,8 +99,9 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def unmiss(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Subtract the argument from the keyspace_misses stat. O(1)
 
-    An empty partial result is a missing key to the command that reads it. That lookup must not
-    count as a miss, because the source key does exist.
+    In a cross-shard command such as SINTER, a shard may send a partial result in place of a source
+    key. If that result is empty, the command sees a missing key and counts a miss. This undoes such
+    misses, because the source key does exist.
     """
     hits, misses = ctx.keyspace.lookups
     ctx.keyspace.lookups = hits, max(misses - int(args[1]), 0)

@@ -53,9 +53,10 @@ def add_piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.APPLYPIECES", arity=-2, flags=WRITES)
 def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the replicated commands that SHARDIS.ADDPIECE has buffered, as SHARDIS.APPLY does. O(N)
+    """Like SHARDIS.APPLY, but run replicated commands sent in chunks by SHARDIS.ADDPIECE. O(N)
 
-    Arguments: their total length in bytes, and optionally ORDERED.
+    Arguments: the total length in bytes, and optionally ORDERED. With ORDERED, keyspace events and
+    pub/sub messages are returned instead of published.
     """
     reply_outcome(reply, *ctx.replica.apply_pieces(int(args[1]), is_ordered=len(args) > 2))
 
@@ -75,13 +76,19 @@ def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACK", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Serialize a key for SHARDIS.USING; a missing key gives an empty string. O(N)"""
+    """Reply with a key's serialized value, or an empty string if it is missing. O(N)
+
+    SHARDIS.USING takes such values, to run a replicated command on copies of other shards' keys.
+    """
     reply.bulk(pack(ctx, args[1]))
 
 
 @command("SHARDIS.PACKSMALL", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Serialize a key like SHARDIS.PACK, but reply with the integer 0 if it is large. O(1)"""
+    """Reply with a key in serialized form, or with the integer 0 if the key is large. O(1)
+
+    The format is that of SHARDIS.PACK: a missing key gives an empty string.
+    """
     if ctx.replica.operands.is_large(args[1]):
         reply.integer(0)
     else:
@@ -90,11 +97,13 @@ def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKREFERRED", arity=-3, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Serialize a key that a SORT's BY or GET pattern refers to, for SHARDIS.USING.
+    """Serialize a key that a replicated SORT on another shard reads through BY or GET.
 
     If the key is large, leave out whatever the patterns cannot read, such as other hash fields.
-    Arguments: the key; a scratch key name that belongs to another shard; the BY and GET patterns.
-    O(bytes returned)
+    SHARDIS.USING takes the result. O(bytes returned)
+
+    Arguments: the key; a name for a temporary key, which must belong to another shard; the BY and
+    GET patterns.
     """
     _, key, scratch, *patterns = args
     if not ctx.replica.operands.is_large(key):
@@ -130,10 +139,11 @@ def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RESULT", arity=3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set a key to the result that SHARDIS.USING has computed for it on another shard. O(N)
+    """Store the result of a replicated cross-shard command in its destination key. O(N)
 
-    Arguments: the key, and the reply to SHARDIS.USING. That reply holds the keyspace event, the
-    number of changes and the serialized value. An empty value deletes the key.
+    The command has run on another shard, through SHARDIS.USING. Arguments: the key, and the reply
+    to SHARDIS.USING. That reply holds the keyspace event, the number of changes and the serialized
+    value. An empty value deletes the key.
     """
     event, changes, parcel = args[2].split(b" ", 2)
     if parcel:
@@ -180,7 +190,8 @@ def rename_from(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def rename_to(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the value from SHARDIS.RENAMEFROM under the target key of a cross-shard RENAME. O(N)
 
-    Arguments: the target; optionally the source, to publish its `rename_from` event; the value.
+    Arguments: `target [source] value`. If the source key is given, this shard also publishes its
+    `rename_from` event.
     """
     _, target, *sources, parcel = args
     ctx.clear(target)

@@ -175,7 +175,7 @@ def function(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def count_change(ctx: Context) -> None:
-    """Increment the dirty counter after a change to the function libraries, and propagate it."""
+    """Count a change to the function libraries in the dirty counter, and replicate the change."""
     ctx.keyspace.changes += 1
     propagate_libraries(ctx)
 

@@ -116,7 +116,10 @@ def xdel() -> None:
 @command("XDELEX", arity=-5, flags=F.WRITE | F.FAST, keys=DELETE, group="stream")
 @native_only
 def xdelex() -> None:
-    """Delete entries, with a policy for the groups that refer to them. O(groups) for each."""
+    """Delete stream entries, with a choice of how to treat consumer groups' references to them.
+
+    O(consumer groups) per entry.
+    """
 
 
 @command(
@@ -128,7 +131,7 @@ def xdelex() -> None:
 )
 @native_only
 def xackdel() -> None:
-    """Acknowledge entries in a group and delete them. O(groups) for each."""
+    """Acknowledge stream entries in a consumer group, and delete them. O(groups) per entry."""
 
 
 @command(
@@ -481,7 +484,7 @@ def autoclaim_options(args: list[bytes]) -> tuple[int, StreamId, int, Claim]:
     tips=("nondeterministic_output",),
 )
 def xautoclaim(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Claim idle pending entries, starting at an ID. O(C log(P)) for a COUNT of C."""
+    """Claim idle pending entries, starting at an ID. O(COUNT * log(P)), with P pending."""
     key, group, consumer = args[1:4]
     try:
         idle_ms, start, count, claim = autoclaim_options(args)

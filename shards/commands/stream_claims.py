@@ -24,9 +24,10 @@ class ClaimWait:
 
 
 def watch(ctx: Context, key: bytes, group: bytes, idle_ms: int) -> None:
-    """Register a client that may block in XREADGROUP CLAIM on this group. O(1)
+    """Record that a client may block in XREADGROUP CLAIM on this stream and group. O(1)
 
-    `wake_claimers` retries the client once a pending entry has been idle for `idle_ms`.
+    `wake_claimers` retries the group's blocked clients once a pending entry has been idle for
+    `idle_ms`.
     """
     if ctx.serving is not None:
         wait = ctx.serving.claim_waits.setdefault((ctx.database, key, group), ClaimWait(idle_ms))
@@ -36,7 +37,7 @@ def watch(ctx: Context, key: bytes, group: bytes, idle_ms: int) -> None:
 def wake_claimers(ctx: Context, now_ms: int) -> None:
     """Retry the clients blocked in XREADGROUP CLAIM if a pending entry has been idle long enough.
 
-    Call this on every cron tick. Clients that still find nothing call `watch` again.
+    Call this on every cron tick. A client that still finds nothing registers again, with `watch`.
     """
     waits = ctx.serving.claim_waits
     for (database, key, group), wait in list(waits.items()):

@@ -28,7 +28,10 @@ def open_producers(ctx: Context, key: bytes) -> Producers:
 
 @command("XCFGSET", arity=-2, flags=F.WRITE | F.FAST, keys=UPDATE, group="stream")
 def xcfgset(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set how long a stream remembers idempotent IDs, and how many. O(N) for N dropped."""
+    """Set how long a stream remembers the IDs given to XADD IDMP, and how many per producer.
+
+    Changing either limit forgets all those IDs. O(N) for N IDs forgotten.
+    """
     producers = open_producers(ctx, args[1])
     given: dict[bytes, int] = {}
     for index in range(2, len(args), 2):
@@ -50,7 +53,10 @@ def xcfgset(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("XIDMPRECORD", arity=5, flags=F.WRITE | F.DENYOOM | F.FAST, keys=UPDATE, group="stream")
 def xidmprecord(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Attach an idempotent ID to an entry, as a rewritten AOF of Redis 8 does. O(maxsize)"""
+    """Record the producer and idempotent ID of an existing entry, to detect duplicate XADDs.
+
+    Redis 8 emits this command when it rewrites an AOF. O(records per producer)
+    """
     key, producer, token = args[1:4]
     id = strict_id(args[4])
     if not producer or not token:

@@ -45,7 +45,10 @@ def entry_of(record: bytes) -> StreamId:
 
 
 class Producers:
-    """Reads and updates one stream's XADD IDMP deduplication records. Valid for one command."""
+    """Reads and updates the records by which a stream detects duplicate XADDs (the IDMP option).
+
+    An instance must not be used after the command that created it.
+    """
 
     def __init__(self, ctx: Context, view: StreamView, key: bytes) -> None:
         self.ctx = ctx
@@ -69,9 +72,10 @@ class Producers:
         return None
 
     def add(self, producer: bytes, token: bytes, id: StreamId) -> None:
-        """Record that `producer` added entry `id` with the idempotent ID `token`. O(maxsize)
+        """Record that `producer` added entry `id` with the idempotent ID `token`. O(self.maxsize)
 
-        Also drops some expired records, and the producer's oldest ones beyond `maxsize`.
+        Also drops some expired records. If the producer would have more than `self.maxsize`
+        records, its oldest ones are dropped too.
         """
         self._count(added=1)
         own = RECORD + sized(producer)
@@ -92,8 +96,9 @@ class Producers:
     def deduplicate(self, producer: bytes, token: bytes) -> StreamId | None:
         """If an XADD is a duplicate, count it and return the original entry's ID, else None.
 
-        `token` is the XADD's idempotent ID. Counting the duplicate is a write, so a WAIT or WAITAOF
-        after a retried XADD also covers the original entry. O(log n)
+        `token` is the XADD's idempotent ID. The updated duplicate count is propagated like any
+        write. A WAIT or WAITAOF after a retried XADD therefore waits for the original entry too.
+        O(log n)
         """
         original = self.find(producer, token)
         # Redis 8 propagates a new entry with its ID, and a duplicate with "*". An XADD that gets
@@ -104,10 +109,10 @@ class Producers:
         return original or self.view.last_id
 
     def configure(self, duration: int, maxsize: int) -> bool:
-        """Keep records for `duration` seconds, and at most `maxsize` per producer. O(n)
+        """Remember idempotency IDs for `duration` seconds, up to `maxsize` per producer. O(n)
 
-        Changing either limit drops all records. Return False if the same limits were already
-        stored, so that nothing was written.
+        Changing either limit forgets all the IDs. Return True if the limits were written, or False
+        if the same ones were already stored.
         """
         name = SETTINGS + LIMITS.pack(duration, maxsize)
         if self._names(name, 1):

@@ -15,9 +15,10 @@ if TYPE_CHECKING:
 
 
 class References:
-    """Applies the DELREF or ACKED policy to one stream's entries. Valid for one command.
+    """Deletes a stream's entries under the DELREF or ACKED policy. Valid for one command.
 
-    Checking an entry is O(groups).
+    DELREF also removes an entry from the consumer groups' pending lists. ACKED deletes it only if
+    every group has read and acknowledged it. Checking an entry is O(groups).
     """
 
     def __init__(self, view: StreamView, policy: bytes) -> None:
@@ -30,10 +31,10 @@ class References:
             self.last_deletable = min(group[3] for group in groups)
 
     def release(self, id: StreamId) -> bool:
-        """Return whether the policy allows deleting entry `id`.
+        """Prepare to delete entry `id`, and return whether the ACKED or DELREF policy allows that.
 
-        ACKED allows it once every group has read and acknowledged the entry. DELREF always does,
-        and removes the entry from the groups' pending lists here.
+        ACKED allows it once every group has read and acknowledged the entry. DELREF always allows
+        it, and this call then removes the entry from the groups' pending lists.
         """
         if self.policy == b"ACKED":
             return id <= self.last_deletable and not any(
@@ -44,14 +45,15 @@ class References:
         return True
 
     def trim(self, length: int, below: StreamId | None, limit: int) -> tuple[int, StreamId]:
-        """Delete the oldest entries that the policy allows, until only `length` entries are left.
+        """Delete the oldest entries that the DELREF or ACKED policy allows, down to `length`.
 
         If `below` is given, delete only entries with lower IDs. Return the number of entries
         deleted, and the ID of the last one (LOWEST if there is none).
 
-        A nonzero `limit` caps the number deleted: as in Redis, trimming stops before a node whose
-        entries could exceed it. Trimming also stops after the first node that has more entries than
-        are left to delete, even if the policy has kept some of them.
+        As in Redis, trimming goes one listpack node at a time. With a nonzero `limit`, it stops
+        before a node that could take the number deleted above `limit`. It also stops after a node
+        with more entries than were left to delete. If the policy kept some of those, more than
+        `length` entries may remain.
         """
         view = self.view
         max_deleted = view.max_deleted_id

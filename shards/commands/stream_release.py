@@ -76,7 +76,10 @@ def parse_release(args: list[bytes]) -> Release:
 
 @command("XNACK", arity=-7, flags=F.WRITE | F.FAST, keys=UPDATE, group="stream")
 def xnack(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Release pending entries, so that any consumer can claim them at once. O(log(P)) for each."""
+    """Release pending entries, so that any consumer can claim them at once.
+
+    O(log P) per entry, for P pending entries in the group.
+    """
     key, group = args[1:3]
     view = open_group(ctx, key, group, write=True)
     release = parse_release(args)

@@ -66,9 +66,10 @@ def given_expiry(now_ms: int, name: bytes, options: dict[bytes, Any]) -> tuple[b
 
 
 def expiry_of(expiry: tuple[bytes, int] | None, options: dict[bytes, Any]) -> int:
-    """Return the Unix time in ms from `expiry`, a result of `given_expiry`.
+    """Return the expiry to store for a key: a Unix time in ms, EXPIRE_KEEP or EXPIRE_NONE.
 
-    If `expiry` is None, return EXPIRE_KEEP if `options` has KEEPTTL, otherwise EXPIRE_NONE.
+    `expiry` is the (option name, time) pair that `given_expiry` returned. If it is None, the result
+    is EXPIRE_KEEP if `options` has KEEPTTL, otherwise EXPIRE_NONE.
     """
     return expiry[1] if expiry else EXPIRE_KEEP if b"KEEPTTL" in options else EXPIRE_NONE
 
@@ -377,7 +378,7 @@ def unconditional_msetex(args: list[bytes], part: list[bytes]) -> list[bytes]:
 )
 @native_only
 def msetex() -> None:
-    """Set several keys with one expiry, optionally if all or none exist. O(N) for N keys."""
+    """Set several keys with one expiry; NX if none exist, XX if all do. O(N) for N keys."""
 
 
 @command(

@@ -23,7 +23,10 @@ def digest() -> None:
 )
 @native_only
 def delex() -> None:
-    """Delete a key, or a string that passes a comparison. O(N) for N bytes compared."""
+    """Delete a key, optionally only if its string value meets a condition such as IFEQ.
+
+    O(N) for N bytes compared.
+    """
 
 
 @command(

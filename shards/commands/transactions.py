@@ -43,10 +43,10 @@ def watch_now() -> None:
 
 @command("SHARDIS.UNCHANGED", arity=2, flags=F.READONLY | F.INTERNAL)
 def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Check a client's watched keys, given its ID. Reply 0 if one has changed or expired. O(keys)
+    """Reply 0 if a key that a client watches has changed or expired. O(keys)
 
-    Otherwise reply with the earliest expiry time of the keys in Unix ms, or INT64_MAX if none has a
-    TTL.
+    Otherwise reply with the earliest expiry time of its watched keys in Unix ms, or INT64_MAX if
+    none has a TTL. The argument is the client's ID.
     """
     reply.integer(ctx.watches.hold_until(int(args[1])))
 
@@ -59,9 +59,10 @@ def unwatch() -> None:
 
 @command("SHARDIS.DISCARD", arity=-2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Undo the changes to Lua state made by a speculative run that will not commit.
+    """Undo the changes to Lua state made by scripts whose transaction will not commit.
 
-    Arguments: the run's transaction ID, then the names of the functions that it called.
+    The scripts ran speculatively, and may have changed state such as the random number generator.
+    Arguments: the transaction ID, then the names of the functions that were called.
     """
     ctx.scripts.discard_speculation(int(args[1]), args[2:])
     reply.ok()
@@ -72,8 +73,9 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def anchor() -> None:
     """Reply with this transaction's position in the request order that all shards share. O(1)
 
-    Also pin the time of all earlier positions (actors/ipc/timeline), so that no earlier request
-    runs with a later time than the transaction. This matters for keys that it locks afterwards.
+    Also set the timestamp of all earlier requests now (actors/ipc/timeline). Otherwise one that has
+    yet to run could see a later time than this transaction. That matters if the transaction later
+    locks a key that such a request has used.
     """
 
 
@@ -85,7 +87,8 @@ def calls() -> None:
     protocol/calls.pxd describes the encoding of the commands and of the reply. Arguments:
 
     1. The encoded commands.
-    2. A limit in bytes on their replies plus memory growth, or 0 for no limit.
-    3. The transaction's position from SHARDIS.ANCHOR, or CALLS_WITH_LOCKS if it is not known yet.
+    2. A limit in bytes on the size of their replies plus their memory growth, or 0 for no limit.
+    3. The transaction's position in the request order that all shards share, as SHARDIS.ANCHOR
+       reports it. The constant CALLS_WITH_LOCKS (-1) means that it is not known yet.
     4. Optionally the TIME that the script has read (or 0), followed by more keys to lock first.
     """

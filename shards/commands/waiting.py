@@ -24,8 +24,9 @@ WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # as in shards.lane.hand
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add a blocked client to the wait queues of its keys, unless one of the keys exists. O(keys)
 
-    Arguments: the type that the client waits for; a `Terms` struct (actors/ipc/delegations) that
-    lets this shard serve the client without its worker, or ""; the keys.
+    Arguments: the data type that the client waits for, the terms, and then the keys. The terms are
+    "" or a `Terms` struct (actors/ipc/delegations), which lets this shard serve the client without
+    going through its worker.
 
     The reply is 0 if the client was queued, and 1 if a key exists. It is 2 instead of 1 if there is
     only one key and other clients are still blocked on it.
@@ -46,9 +47,9 @@ def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def xpeek() -> None:
     """Check whether an XREAD or XREADGROUP would block, without running it. O(keys)
 
-    Arguments: the key count, the group, the consumer, the keys, then the read command. The reply is
-    1 if the read would not block. Otherwise it is a status line that lists XREAD's IDs, in which
-    `$` is replaced by the stream's last ID.
+    Arguments: the key count, the group (empty for XREAD), the consumer, the keys, then the read
+    command. The reply is 1 if the read would not block. Otherwise it is a simple string of XREAD's
+    IDs, separated by spaces, with each `$` replaced by the stream's last ID.
     """
 
 
@@ -57,28 +58,30 @@ def xpeek() -> None:
 def xblock() -> None:
     """Add a client to the wait queues of its streams if its XREAD would block. O(keys)
 
-    The arguments are those of SHARDIS.XPEEK. If the XREAD would block, also run it for its side
-    effects, and reply 0. Otherwise reply 1.
+    Arguments: the key count, the group, the consumer, the keys, then the XREAD. Reply 1, without
+    running the XREAD, if it would not block. Otherwise run it only for its side effects, queue the
+    client, and reply 0.
     """
 
 
 @command("SHARDIS.XBLOCKGROUP", arity=-9, flags=F.WRITE | F.INTERNAL | F.NOSCRIPT, keys=STREAMS)
 @native_only
 def xblockgroup() -> None:
-    """Like SHARDIS.XBLOCK, but for XREADGROUP. O(keys)
+    """Add a client to the wait queues of its streams if its XREADGROUP would block. O(keys)
 
-    This is a write command, because the read may create the consumer. The group and the consumer
-    are at the same argument positions as in XCLAIM, which is where slot migration looks for them.
+    It works like SHARDIS.XBLOCK, but is a write command, because the read may create the consumer.
+    The group and the consumer are at the same argument positions as in XCLAIM, which is where slot
+    migration looks for them.
     """
 
 
 @command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
 def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Prepare to receive the element of a blocked BLMOVE straight from the source's shard. O(1)
+    """Let a blocked BLMOVE's source shard send its element straight to this shard. O(1)
 
-    Arguments: the move's transaction ID, its `Terms` struct (actors/ipc/delegations), and the
-    target key. The target is not locked. This shard accepts the element only as long as the target
-    is a list or does not exist.
+    Arguments: the move's transaction ID; a packed `Terms` struct that describes the client and its
+    command (actors/ipc/delegations); the target key. The target is not locked. This shard accepts
+    the element only as long as the target is a list or does not exist.
     """
     _, id, terms, key = args
     ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
@@ -87,10 +90,11 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Remove this transaction's blocked client from all wait queues, and reply 0. O(keys)
+    """Remove a blocked client from all wait queues, and reply 0. O(keys)
 
-    If one of the given keys exists, or this shard has already reserved keys for the client, leave
-    the client queued and reply 1.
+    The ID of the current transaction identifies the client. If one of the given keys exists, or
+    this shard has already woken the client and reserved keys for it, leave the client queued and
+    reply 1.
     """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])
@@ -103,17 +107,17 @@ def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply OK once the blocked clients that this shard has already woken have been served.
 
-    The handler does nothing. The command is sent as a lock request, which queues behind the woken
-    clients of all workers. O(locked keys)
+    The handler itself does not wait. The command is sent with a lock request, and that request
+    queues behind the woken clients of all workers. O(locked keys)
     """
     reply.ok()
 
 
 @command("SHARDIS.WAKING", arity=2, flags=FLAGS)
 def waking(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply 1 if a woken client has yet to pop from a key in slot `args[1]`, otherwise 0.
+    """Reply 1 if a blocked client is being served from a key in slot `args[1]`, otherwise 0.
 
-    O(locked keys)
+    That is the case if the key has data for the client, but is still locked. O(locked keys)
     """
     reply.integer(bool(ctx.serving.locked_awaited_keys(int(args[1]))))
 
@@ -130,17 +134,21 @@ def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
-    """Parse SHARDIS.WAIT's arguments into (a WANTED value, the consumer group or None, keys)."""
+    """Parse SHARDIS.WAIT's arguments into (type code, consumer group or None, keys).
+
+    The code, from WANTED, says whether the client waits for a list, a sorted set or a stream.
+    """
     wants = WANTED[args[0]]
     return (wants, args[2], args[4:]) if args[1] == b"GROUP" else (wants, None, args[2:])
 
 
 @command("SHARDIS.REQUEUE", arity=-7, flags=FLAGS)
 def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Put a blocked client back into the wait queues, ahead of the clients that blocked later.
+    """Queue a blocked client again after a slot migration, ahead of those that blocked later.
 
     Arguments: its transaction ID, its database, when it began to wait (in ns), then the arguments
-    of SHARDIS.WAIT. The client is not woken until SHARDIS.TURN RESUME. O(keys + later waiters)
+    of SHARDIS.WAIT. The client is not woken until the worker unpauses it with SHARDIS.TURN RESUME.
+    O(keys + later waiters)
     """
     id, database, since_ns = map(int, args[1:4])
     ctx.serving.register(id, ctx.transaction.link, database, *awaited(args[4:]), since_ns)
@@ -149,10 +157,11 @@ def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TURN", arity=-2, flags=FLAGS)
 def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Pause, resume or end the wait of this transaction's blocked client. O(keys)
+    """Pause, resume or end a blocked client's wait. O(keys)
 
     PAUSE keeps the client queued but stops waking it, RESUME undoes that, and END removes it from
-    the queues. If transaction IDs follow PAUSE or RESUME, those clients are affected instead.
+    the queues. A client is identified by the ID of the transaction that queued it, by default the
+    current one. PAUSE and RESUME may be followed by other IDs to use instead.
     """
     if args[1] == b"END":
         ctx.serving.unregister(ctx.transaction.id)

@@ -158,7 +158,7 @@ def zrevrange() -> None:
 )
 @native_only
 def zrangebyscore() -> None:
-    """Return the members of a range by score. O(log n + m)."""
+    """Return the members with scores in a range. O(log n + m) for m of n members."""
 
 
 @command(
@@ -180,7 +180,7 @@ def zrevrangebyscore() -> None:
 )
 @native_only
 def zrangebylex() -> None:
-    """Return the members in a lexicographic range. O(log n + m)."""
+    """Return the members in a lexicographic range. O(log n + m) for m of n members."""
 
 
 @command(
@@ -243,7 +243,7 @@ def zremrangebyrank() -> None:
 )
 @native_only
 def zremrangebyscore() -> None:
-    """Remove the members of a range by score. O(log n + m)."""
+    """Remove the members with scores in a range. O(log n + m) for m of n members."""
 
 
 @command(
@@ -255,7 +255,7 @@ def zremrangebyscore() -> None:
 )
 @native_only
 def zremrangebylex() -> None:
-    """Remove the members in a lexicographic range. O(log n + m)."""
+    """Remove the members in a lexicographic range. O(log n + m) to remove m of n members."""
 
 
 # Popping
@@ -306,7 +306,10 @@ def zmpop() -> None:
 )
 @native_only
 def bzmpop() -> None:
-    """Like ZMPOP, but block while all the sorted sets are empty. O(k + m log n)."""
+    """Like ZMPOP, but block while all the sorted sets are empty.
+
+    O(k + m log n) for k keys, with m of n members popped.
+    """
 
 
 @command(
@@ -330,7 +333,10 @@ def bzpopmin() -> None:
 )
 @native_only
 def bzpopmax() -> None:
-    """Pop the highest member of the first non-empty sorted set, or block for one. O(log n)."""
+    """Pop the highest-scoring member of the first non-empty sorted set, or block if all are empty.
+
+    O(log n) for n members in the set.
+    """
 
 
 # Random members and scans
@@ -412,7 +418,7 @@ def zunionstore() -> None:
 )
 @native_only
 def zinter() -> None:
-    """Return the intersection of sorted sets. O(n k)."""
+    """Return the intersection of sorted sets. O(n k) for k sets, the smallest with n members."""
 
 
 @command(
@@ -425,7 +431,7 @@ def zinter() -> None:
 )
 @native_only
 def zinterstore() -> None:
-    """Store the intersection of sorted sets. O(n k)."""
+    """Store the intersection of sorted sets. O(n k) for k sets, the smallest with n members."""
 
 
 @command(
@@ -437,7 +443,10 @@ def zinterstore() -> None:
 )
 @native_only
 def zintercard() -> None:
-    """Return the size of the intersection of sorted sets. O(n k)."""
+    """Return the size of the intersection of sorted sets.
+
+    O(n k) for k sets, with n members in the smallest.
+    """
 
 
 @command(
@@ -449,7 +458,7 @@ def zintercard() -> None:
 )
 @native_only
 def zdiff() -> None:
-    """Return the first sorted set minus the others. O(n)."""
+    """Return the first sorted set minus the others. O(n) for n members in all the sets."""
 
 
 @command(

@@ -30,10 +30,11 @@ VERSION: Final = re.compile(rb"(\d{1,3})\.(\d{1,2})\d?\.")
 
 
 def json_rules_after(base: RdbLoader, keyspace: Keyspace, *, is_import: bool = False) -> int:
-    """Return the JSON path rules for replaying the commands that follow the AOF base `base`.
+    """Return how to interpret JSON paths when replaying the commands after an AOF's base file.
 
-    The result is a set of protocol/json_rules flags. If Redis wrote the base, `is_import` selects
-    Redis's rules instead of ours.
+    Redis and shardis interpret some paths differently. The result is a bitmask of
+    protocol/json_rules flags. It selects Redis's behaviour only if Redis wrote the base and the AOF
+    is being imported (`is_import`), rather than loaded by a server as its own data.
     """
     aux = dict(base.aux)
     version = aux.get(b"redis-ver", b"")

@@ -129,10 +129,11 @@ class AofRewrite:
             release_preallocated(self._next[0])
 
     def cut(self, generation: Generation | None, second: int) -> None:
-        """Switch logging to the incr file from `prepare`, if any, at the rewrite's snapshot point.
+        """At the rewrite's snapshot point, switch logging to the new incr file.
 
-        The file starts with the header of `generation`. `second` is its timestamp annotation: a
-        Unix time later than everything logged so far, and the same for all shards.
+        Do nothing if `prepare` did not create one. The file starts with a timestamp annotation for
+        `second`, and the header that all shards log for `generation`. `second` is a Unix time that
+        is later than everything logged so far, and the same for all shards.
         """
         if self._next is None:
             return
@@ -147,7 +148,10 @@ class AofRewrite:
         self._writer.log.flush()
 
     def begin_base(self) -> Path:
-        """Return the temporary path to write the new base file to. Call this after `cut`."""
+        """Return the temporary path to write the new AOF base file to.
+
+        Call this after `cut` has switched logging to the new incr file.
+        """
         directory = self._files.make_directory(self._next_root)
         self._rewritten = self._files.manifest.increment_sequence + (not self._writer.on)
         self._base = directory / f"{UNFINISHED}{os.getpid()}.aof"
@@ -181,7 +185,7 @@ class AofRewrite:
             self._finished = manifest
 
     async def discard_base(self) -> None:
-        """Delete the new base and its manifest, after the rewrite has failed in any shard."""
+        """Delete the new AOF base file and its manifest, after the rewrite failed in any shard."""
         async with self._finishing:
             left = [self._base, self._base.with_suffix(COMMANDS)]
             manifest, self._finished = self._finished, None

@@ -106,9 +106,9 @@ class AofWriter:
             self.log.timestamps = bool(changes["aof-timestamp-enabled"])
 
     def flush(self) -> bool:
-        """Write the buffered AOF data to the file, recording any change of the slot map too.
+        """Write the buffered data to the AOF. Return False if that fails or the AOF is off.
 
-        Return False if the write fails or the AOF is off.
+        If the slot map has changed, that is noted in the AOF now, instead of with the next write.
         """
         self.log.record_slot_map()
         return self.on and self.log.flush()
@@ -231,9 +231,10 @@ class AofWriter:
         return self.write_error or self.space_error or self.sync_error
 
     def report_error(self) -> None:
-        """Pass the current disk error to `on_error`, or "" if there is none.
+        """Call `on_error` with the current disk error's message, or with "" if there is none.
 
-        Reporting "" also clears an error left by this shard's previous process.
+        Reporting "" lets clients write again, even if the error was reported before this shard
+        restarted.
         """
         self._runner.set_disk_full(bool(self.space_error))
         self.on_error(os.strerror(self.error) if self.error else "")
@@ -247,8 +248,8 @@ class AofWriter:
     def _space_changed(self, problem: int) -> None:
         """Record that the disk has become full, or has free space again.
 
-        `problem` is the errno, or 0 if there is free space. A full disk may still have the space
-        that the AOF reserved earlier.
+        `problem` is the errno, or 0 if there is free space. AOF writes may still succeed on a full
+        disk, because they use space that was reserved earlier.
         """
         if problem:
             self._log_error(problem)
@@ -259,9 +260,10 @@ class AofWriter:
             self.report_error()
 
     def _write_ended(self, problem: int) -> None:
-        """Record that an AOF write has failed with errno `problem`, or 0 if writes work again.
+        """Record that an AOF write has failed, or that writes work again.
 
-        A failure under `appendfsync always` exits the process.
+        `problem` is the errno, or 0 if writes work again. A failure under `appendfsync always`
+        exits the process.
         """
         if problem == 0:
             logger.info("AOF write error looks solved, shardis can write again.")

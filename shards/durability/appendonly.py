@@ -93,9 +93,9 @@ class AppendOnly:
     async def record_groups(self, groups: KeyGroups) -> None:
         """Record new key groups in the AOF manifest of a one-shard server. Raises OSError.
 
-        Key groups are rules that give keys an implied hash tag by prefix. A server that has shrunk
-        to one shard keeps the multi-shard AOF layout. If it grows again, the manifests of all its
-        shards must record the same key groups.
+        Key groups are rules that give keys an implied hash tag by prefix. They matter even with one
+        shard, because a server that has shrunk to one keeps the multi-shard AOF layout. If it adds
+        shards again, this manifest must have the same key groups as theirs.
         """
         files = self.files
         manifest = files.manifest.copy()
@@ -142,7 +142,11 @@ class AppendOnly:
         return True
 
     async def _reshard(self) -> None:
-        """Reshard the AOFs if the shard count or the key groups have changed. Raises LoadError."""
+        """Redistribute the keys among the shards' AOFs, if they now belong on other shards.
+
+        That happens when the shard count or the key groups (rules that hash keys by prefix) have
+        changed since the AOFs were written. Raises LoadError.
+        """
         files = self.files
         read = partial(read_manifest, name=files.manifest.name)
         try:
@@ -245,7 +249,10 @@ class AppendOnly:
         return b"".join(pieces)
 
     def apply(self, changes: dict[str, Any]) -> None:
-        """Apply a CONFIG SET. `values` already has the new values."""
+        """Apply the directives that a CONFIG SET has changed to the AOF.
+
+        The caller must already have stored the new values in the shard's configuration.
+        """
         self.writer.configure(changes)
         if changes.get("appendonly") is False:
             self.writer.stop()

@@ -1,8 +1,8 @@
 """Logs the AOF annotations that let recovery keep the shards' AOFs consistent with each other.
 
-There are two kinds. A generation header marks a point that all shards log together. A pending redo
-("debt") records a crashed shard's part of a committed transaction. `LogHistory.redo` runs that part
-after the shard restarts.
+There are two kinds. A generation header is written to every shard's AOF at the same point, such as
+a server start. A pending redo ("debt") holds the writes of a committed transaction that a crashed
+shard missed. `LogHistory.redo` runs those writes after the shard restarts.
 """
 
 from __future__ import annotations
@@ -40,12 +40,18 @@ class LogHistory:
 
     @property
     def shards(self) -> int:
-        """The number of shards whose AOFs must be recovered together; 0 without a generation."""
+        """The number of shards whose AOFs must be recovered together.
+
+        It is 0 if the AOF is off, or if the server has only one shard.
+        """
         return len(self.generation.checkpoint) if self.generation else 0
 
     @property
     def is_durable(self) -> bool:
-        """Whether the latest generation header has been fsynced."""
+        """Whether the AOF has been fsynced past its latest generation header.
+
+        That header is a marker that all shards log together, so that recovery can align their AOFs.
+        """
         return self._log.synced >= self._header_end
 
     @property
@@ -55,11 +61,11 @@ class LogHistory:
         )
 
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
-        """Log the header that starts an AOF generation, which all shards begin together.
+        """Log a generation header: a point that all shards mark in their AOFs together.
 
-        If `generation` is None, mark the AOF as independent of other shards instead. The mark is
-        logged only if the AOF has an earlier header: one that this process logged, or one in the
-        loaded files (`was_sharded`).
+        If `generation` is None, instead log an annotation that the AOF is independent of other
+        shards from here on. That is done only if the AOF has an earlier header: either this process
+        logged one, or the loaded files had one (`was_sharded`).
         """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
@@ -78,18 +84,18 @@ class LogHistory:
     def guard_format(self) -> None:
         """Log a marker that makes older shardis versions refuse to load this AOF.
 
-        Does nothing if the AOF has no generation, if the marker is already logged, or while a live
-        upgrade may still roll back.
+        Does nothing if the AOF is off, if there is only one shard, if the marker is already logged,
+        or while a live upgrade may still roll back.
         """
         if self.generation and not self._is_guarded and not self._board.may_roll_back:
             self._is_guarded = True
             self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
-        """Log the parts of a committed transaction that crashed shards must redo when they restart.
+        """Log the writes that crashed shards missed, so that they can redo them on restart.
 
-        `release` is the SHARDIS.RELEASE command that carries those parts. Call this before the
-        transaction's writes become visible.
+        The writes belong to a committed transaction, and `release` is the SHARDIS.RELEASE command
+        that carries them. Call this before the transaction's writes become visible.
         """
         for debt in debts_in(release) if self.generation else ():
             for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):

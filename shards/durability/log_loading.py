@@ -105,10 +105,11 @@ def replayable_sizes(paths: Sequence[Path]) -> list[int]:
 
 
 def _is_complete(first: Path) -> bool:
-    """Whether an AOF's first file is known to be completely written.
+    """Whether an AOF's first file is known not to have been cut short by a power failure.
 
-    A base file is fsynced before it is used. So is the beginning of a single-file AOF, so one that
-    contains only zeros was not left by a power failure.
+    That is true of a base file, which is fsynced before it is used. It is also true of a
+    single-file AOF that contains only zeros: the start of such a file is fsynced too, so a power
+    failure cannot explain the zeros.
     """
     if first.name.endswith(".incr.aof"):
         return False
@@ -146,7 +147,7 @@ class LogLoading:
 
     @property
     def is_from_redis(self) -> bool:
-        """Whether the end of the loaded AOF may have been written by Redis rather than shardis."""
+        """Whether Redis, rather than shardis, may have been the last to write the loaded AOF."""
         return self._json_rules != SHARDIS_0_2
 
     async def load(self) -> None:
@@ -159,10 +160,11 @@ class LogLoading:
                 self._runner.set_slots(self._own_slots)
 
     def _serve_all_slots(self) -> None:
-        """Make the shard accept keys of all slots for the replay, and remember the slots it owns.
+        """Make the shard accept keys of any slot during the replay.
 
-        Each logged command had all its keys on this shard, wherever their slots are now. This is
-        repeated before each replay step, because the slot map may change in between.
+        A logged command's keys were all on this shard when it ran, but their slots may have moved
+        since. The slots that the shard really owns are saved, for `load` to restore. Call this
+        before each replay step, because the slot map may change between steps.
         """
         if (slots := self._runner.context.own_slots) is not None:
             self._own_slots = slots

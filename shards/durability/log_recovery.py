@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Recovered:
-    """The recovery results that a shard needs after replaying its AOF."""
+    """What a shard learns by replaying its AOF, such as the transactions that it must redo."""
 
     generation: Generation | None = None
     is_released: bool = False  # the AOFs are in a format that does not record the slot map
@@ -59,7 +59,8 @@ class LogRecovery:
     async def run(self, ask: Callable[[Recovering], Awaitable[Any]]) -> Recovered:
         """Wait until this shard's AOF is repaired and fsynced. Raises LoadError.
 
-        `ask` sends a request to the router, which may tell this shard to repair all AOFs.
+        `ask` sends a request to the router and returns its answer. The router may choose this shard
+        to repair the AOFs of all shards.
         """
         answer = await ask({"op": "recover"})
         if "lead" in answer:

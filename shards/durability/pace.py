@@ -1,13 +1,13 @@
 """Paces a shard's snapshot: full speed while the shard is idle, part of the time under load.
 
-    pace = Pace(now, commands)
+    pace = Pace(now, commands)                     `commands` counts the commands run so far
     step_us = pace.next_step_us(now, commands)     work on the snapshot for this long,
     pace.ended(now)
     await asyncio.sleep(pace.pause_seconds)        then serve clients for a while
 
-Steps are short, because a command that arrives during a step waits for the step to end. That delays
-every active writer, since each is waiting for a reply. A step's time budget grows with the time
-since the previous step, so a shard that starts its steps late does not save more slowly.
+Steps are short, because the shard runs no commands during a step, so every active writer has to
+wait for it to end. A step's time budget grows with the time since the previous step, so a shard
+that starts its steps late does not save more slowly.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ SERVED_MIN: Final = 20
 class Pace:
     """Decides how long each step of a snapshot may take, and how long to pause between steps.
 
-    `now` is monotonic time in seconds, and `commands` is the shard's total of processed commands.
+    In all methods, `now` is the monotonic time in seconds, and `commands` is the number of commands
+    that the shard has processed so far.
     """
 
     def __init__(self, now: float, commands: int) -> None:
@@ -37,7 +38,10 @@ class Pace:
         self.is_busy = True
 
     def next_step_us(self, now: float, commands: int) -> int:
-        """How long the next step may take, in microseconds."""
+        """Return how long the snapshot's next step may take, in microseconds.
+
+        `commands` is the number of commands run so far. Its growth shows whether the shard is busy.
+        """
         if now - self._counted >= SERVED_SECONDS:
             self.is_busy = commands - self._commands >= SERVED_MIN
             self._commands = commands
@@ -47,10 +51,10 @@ class Pace:
         return max(1, min(int((now - self._ended) * SHARE * 1e6), STEP_US_MAX))
 
     def ended(self, now: float) -> None:
-        """Record the end of a step."""
+        """Record that a step of snapshot work ended at `now`."""
         self._ended = now
 
     @property
     def pause_seconds(self) -> float:
-        """How long clients are served before the next step."""
+        """How long to pause the snapshot between two steps, so that clients are served."""
         return PAUSE_SECONDS if self.is_busy else 0

@@ -46,7 +46,10 @@ class PeerSync:
         self._in_flight: set[int] = set()
 
     def postpone_own(self, now: float) -> None:
-        """Move this shard's fsync deadline one interval ahead, so peers do not fsync for it."""
+        """Set the deadline for this shard's next AOF fsync to INTERVAL_MS after `now`.
+
+        Other shards fsync this shard's AOF themselves if it misses the deadline.
+        """
         self._board.set_sync_due(self._index, int(now * 1000) + INTERVAL_MS)
 
     def sync_overdue(self, shards: int, now: float) -> None:
@@ -68,7 +71,8 @@ class PeerSync:
     def _start(self, shard: int, on_done: Callable[[], object]) -> None:
         """Start an fsync of another shard's AOF, and call `on_done` when it succeeds or fails.
 
-        After a failure the AOF stays overdue. The shard that owns the AOF reports the error.
+        After a failure, that AOF still counts as unsynced. Reporting the error is left to the shard
+        that owns it.
         """
         sequence, directory = self._board.published(shard), self._directory_of(shard)
 

@@ -71,11 +71,11 @@ def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own
 
 
 class Resharding:
-    """Runs one shard's part in resharding the AOFs.
+    """Does one shard's share of converting the AOFs to a new shard count or new key groups.
 
-    `numbers` holds the shard's index, the new shard count and the old shard count. `ask` sends a
-    request to the router, and is None if there is only one shard. `cut` creates a snapshot, and
-    `slots_of` returns a new shard's slot mask.
+    `numbers` is (this shard's index, new shard count, old shard count). `ask` sends a request to
+    the router, and is None if there is only one shard. `cut` takes a snapshot of the loaded data.
+    `slots_of(i)` returns the mask of the slots that shard i will own.
     """
 
     def __init__(
@@ -139,7 +139,7 @@ class Resharding:
         return self._loading.progress() if self._loading is not None else None
 
     async def _together(self, step: str) -> None:
-        """Wait until all shards have reached this step."""
+        """Wait until all shards have reached the resharding step named `step`."""
         if self._ask is not None:
             await self._ask({"op": "together", "step": step})
 
@@ -153,7 +153,11 @@ class Resharding:
         return directory, read_manifest(directory, self._name)
 
     def _settle(self) -> None:
-        """Resolve in-doubt transactions in the old AOFs, and create an empty working directory."""
+        """Prepare to convert the existing AOFs to the new shard layout.
+
+        Resolve their in-doubt transactions, and create an empty directory for the intermediate
+        files.
+        """
         if self._before == 1:
             directory, manifest = self._old(0)
             take_over_old_file(self._directory, directory, manifest)
@@ -222,7 +226,11 @@ class Resharding:
             os.close(descriptor)
 
     def _join(self) -> None:
-        """Merge the RDB files that `_split` wrote for this shard into the base of its new AOF."""
+        """Create the base file of this shard's new AOF, and its manifest.
+
+        The base merges one RDB file per old shard, in which `_split` put the keys that now belong
+        here.
+        """
         made = self._directory / BEING_MADE / "new"
         directory = log_directory(made, self._folder, self._index, self._shards)
         directory.mkdir(parents=True, exist_ok=True)

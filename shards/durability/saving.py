@@ -131,9 +131,11 @@ class Saving:
     def hold(self, alone: bool, position: int = 0) -> asyncio.Future[None]:
         """Pause the shard for a snapshot, and return a future that resolves once it is paused.
 
-        `alone` pauses all commands; otherwise reads continue. A nonzero `position` delays the pause
-        until that point in the order that all shards share. This is not a coroutine, because
-        `release` may be called for the very next control message.
+        If `alone` is true, all commands are paused; otherwise only writes are. A nonzero `position`
+        delays the pause until that point in the request order that all shards share.
+
+        This is not a coroutine, because the very next control message may call `release`, before a
+        task would have started.
         """
         assert self.granted is None, "the router saves one thing at a time"
         granted = self.granted = asyncio.get_running_loop().create_future()
@@ -157,7 +159,7 @@ class Saving:
         return granted
 
     def release(self) -> None:
-        """Resume the paused commands."""
+        """End the pause that `hold` requested for a snapshot, so that commands run again."""
         if self.granted is not None:
             self.granted.cancel()
             self.granted = None
@@ -189,10 +191,11 @@ class Saving:
         position: Position | None = None,
         stamp: Sequence[tuple[bytes, bytes]] = (),
     ) -> dict[str, Any]:
-        """Start writing a snapshot to `path` in the background. `saved` waits for the outcome.
+        """Start writing a snapshot to `path` in the background. Await `saved` for the outcome.
 
-        With `keep` the shard stays paused; otherwise it resumes now. The other options are passed
-        to `cut`. Return the change counter, key count and slot ranges at the snapshot point.
+        If `hold` has paused the shard, it resumes now, unless `keep` is true. `is_base` (the file
+        is an AOF base), the replication `position` and the extra fields in `stamp` are stored as
+        RDB aux fields. Return the change counter, key count and slot ranges as of the snapshot.
         """
         assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
         changes = self.keyspace.changes
@@ -220,10 +223,11 @@ class Saving:
     def export(
         self, path: Path, position: Position | None, only_functions: bool
     ) -> list[tuple[int, int, int]]:
-        """Start streaming a snapshot to the replicator's socket at `path`, and resume the shard.
+        """Start streaming a snapshot to the replicator's socket at `path`.
 
-        `position` is the replication position to record. If it is None, the aux fields and
-        functions are left out. `only_functions` leaves out all keys.
+        The router has paused the shard for the snapshot, and this call resumes it. `position` is
+        the replication position to record. If it is None, the aux fields and functions are left
+        out. `only_functions` leaves out all keys.
 
         Return (database, keys, keys with a TTL) for each database that has keys to send, or [] if
         the socket cannot be opened.
@@ -349,7 +353,7 @@ class Saving:
     # Loading
 
     async def load(self, loading: Loading) -> None:
-        """Load files in steps, so that the process stays responsive. Raises LoadError."""
+        """Load the RDB files of `loading`, regularly yielding to other tasks. Raises LoadError."""
         self.executor.runner.refresh_time()
         while True:
             delay_us = int(self.values["key-load-delay"])
@@ -361,7 +365,10 @@ class Saving:
         self.expired = loading.expired
 
     async def reload(self, message: Reload) -> dict[str, Any]:
-        """Run DEBUG RELOAD: replace the data in memory with the files on disk."""
+        """Run DEBUG RELOAD: replace the data in memory with the files on disk.
+
+        Return a dict whose "error" is "" on success.
+        """
         if message["flush"]:
             for database in range(int(self.values["databases"])):
                 self.keyspace.flush(database)

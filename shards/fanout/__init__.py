@@ -1,1 +1,1 @@
-"""Forwards DEBUG from the process that holds the client's connection to those that run it."""
+"""Forwards DEBUG subcommands from the client's process to the processes that must run them."""

@@ -37,7 +37,10 @@ def pack(reply: Reply, tables: Iterable[Figures]) -> None:
 
 
 def unpack(reply: bytes) -> list[Figures]:
-    """Decode the statistics from a raw reply, which must not be an error."""
+    """Parse the hash table statistics in a shard's raw SHARDIS.HTSTATS reply.
+
+    The reply must not be an error.
+    """
     found: list[Figures] = []
     for item in elements(reply) or []:
         size, members, used, longest, *lengths = map(int, item.partition(b"\r\n")[2].split())
@@ -46,9 +49,10 @@ def unpack(reply: bytes) -> list[Figures]:
 
 
 def text(tables: Pair, full: bool) -> bytes:
-    """Return the DEBUG HTSTATS text for the main tables, and their rehashing targets if any.
+    """Format hash table statistics as DEBUG HTSTATS does.
 
-    `full` adds the chain length statistics.
+    `tables` has the statistics of the main table and of its rehashing target, which is shown only
+    during a rehash. `full` adds the chain length statistics.
     """
     main, target = tables
     return _text(0, main, full) + (_text(1, target, full) if target[0] else b"")

@@ -2,10 +2,11 @@
 
 The router (the control process) directs a move with the messages below, from
 router/control/topology/slot_migration. Quoted words are message fields, and -> marks the reply.
+To seal slots is to stop serving them on the source, so that the target can take them over.
 
     source  slots-fit       -> how many of the listed slots, from the first, fit in "bytes"
-            slots-blocked   -> how many blocked commands the move would return to workers, and how
-                            many keys they wait for
+            slots-blocked   -> how many blocked commands the workers would have to resend to the
+                            target, and how many keys they wait for
             slots-leave     start tracking changes in these slots. "keys" is the approximate number
                             of keys per slots-read; 0 means as many as fit
             slots-read      write up to "bytes" of keys to shared memory (actors/ipc/passage): first
@@ -22,8 +23,9 @@ router/control/topology/slot_migration. Quoted words are message fields, and -> 
                             they are the last ones, and the slots are then served. "until" is as
                             above. With "indexed", reply once search has indexed the keys
                             -> how many bytes to send next time; 0 if the copy must start over
-            slots-received  -> the memory that the imported keys use, which maxmemory ignores so far
-            slots-charge    count that memory, after the source has discounted it (slots-credit)
+            slots-received  -> the memory of the imported keys, which maxmemory does not count yet
+            slots-charge    count it towards maxmemory, after slots-credit has told the source to
+                            stop counting its own copies
     both    slots-unseal    undo the seal: the source serves the slots again, the target hides them
             topology        assign the slots to the target; the source deletes their keys in the
                             background
@@ -133,7 +135,10 @@ def named(slots: bytes) -> list[int]:
 
 
 def document_keys(items: bytes) -> Iterator[bytes]:
-    """Yield the database 0 keys that these migration items change, for search to index."""
+    """Yield the keys that the search indexes must reread after importing `items`.
+
+    `items` is serialized slot migration data. Only keys in database 0 are yielded.
+    """
     offset = 0
     while offset < len(items):
         database, key, kind, _, offset = item(items, offset)
@@ -191,11 +196,14 @@ class Leaving:
 
     @property
     def is_listed(self) -> bool:
-        """Whether every key has been sent once, so that only changes remain."""
+        """Whether the initial copy is complete, so that only later changes remain to be sent."""
         return self.listed and (self.unfinished is None or self.is_again)
 
     def left_bytes(self) -> int:
-        """Estimate the bytes left to send, excluding keys that the scan has not reached. O(1)"""
+        """Estimate the bytes left to send for changed keys and for keys in flight. O(1)
+
+        Keys that the initial copy has not reached yet are not counted.
+        """
         weighed = sum(
             self.keyspace.memory_usage(database, key) or len(key)
             for database, key in islice(self.changes.keys, WEIGHED_MAX)
@@ -207,9 +215,9 @@ class Leaving:
         return left + sum(map(len, self.parts)) + self.following.waiting_bytes
 
     def left_slots(self) -> list[int]:
-        """Return the slots with changed keys still to send. O(1)
+        """Return the migrating slots that still have changed keys to send. O(1)
 
-        With WEIGHED_MAX or more such keys, return all the migrating slots instead.
+        To bound the cost, return all the migrating slots if WEIGHED_MAX or more keys have changed.
         """
         keys = [key for _, key in islice(self.changes.keys, WEIGHED_MAX)]
         if len(keys) == WEIGHED_MAX:
@@ -303,9 +311,10 @@ class Leaving:
         return self.locks.has_whole or self.locks.is_locked(key)
 
     def _send_large(self, database: int, key: bytes) -> Iterator[bool]:
-        """Serialize a large key into the send buffer (`cargo`), yielding after each chunk.
+        """Serialize a large key into the send buffer, `self.cargo`, one chunk at a time.
 
-        A locked key is queued for later instead.
+        Yields True after each chunk, which tells the caller that work was done. A locked key is
+        queued for later instead.
         """
         changes, cargo, following = self.changes, self.cargo, self.following
         if self._is_locked(key):
@@ -344,10 +353,10 @@ class Moving:
     `owned` is the shard's slot mask, or None if it owns all slots. `moved(slot, session)` builds
     the redirection error for a client on the shard's own port.
 
-    At the cutover, the source stops serving the slots and the target starts, before the topology
-    changes. Each shard records its step in `passage`, a shared memory buffer, and only then checks
-    the deadline against `clock`. So after the deadline, `passage` tells the router whether the
-    cutover happened.
+    At the cutover, the source stops serving the slots and the target starts serving them. The
+    topology changes only afterwards. To cut over, each shard first sets a flag in `passage` (shared
+    memory). It then checks the deadline against `clock`, and clears the flag if it is too late. So
+    after the deadline, the flags tell the router whether the cutover happened.
     """
 
     def __init__(
@@ -398,9 +407,10 @@ class Moving:
 
     @property
     def kept(self) -> bytes | None:
-        """A mask of the slots that may have keys here, or None if this shard has them all.
+        """One byte per slot, nonzero if the slot may have keys here. None means all slots.
 
-        A slot that is migrating key by key is marked GIVES on its source and TAKES on its target.
+        While a slot is being migrated one key at a time, its byte is GIVES on the source shard and
+        TAKES on the target shard.
         """
         if not self._open:
             return self.owned
@@ -423,11 +433,14 @@ class Moving:
 
     @property
     def _sealed(self) -> list[int]:
-        """The outgoing slots that this shard has stopped serving, before the topology changes."""
+        """The outgoing slots that this shard no longer serves, but still owns until the cutover."""
         return self._leaving.slots if self._leaving is not None and self._leaving.sealed else []
 
     def open(self, slots: Mapping[int, bool]) -> None:
-        """Set the slots that are migrating (True) or importing (False) key by key."""
+        """Set which slots are being migrated one key at a time, as with CLUSTER SETSLOT.
+
+        `slots` maps each to True if it is leaving this shard, or False if it is arriving.
+        """
         self._open = dict(slots)
         self._tell_runner()
 
@@ -523,10 +536,10 @@ class Moving:
     # The source
 
     async def _fit(self, slots: list[int], room: int, indivisible_max: int) -> int:
-        """Return how many leading `slots` have keys that fit in `room` bytes in total.
+        """Return how many of `slots`, from the first, fit together in `room` bytes.
 
-        Also stop at a slot with a value that cannot be sent in parts of at most `indivisible_max`
-        bytes. O(keys in those slots), but yields to the event loop between time slices.
+        Counting also stops at a slot with a value that cannot be split into chunks of at most
+        `indivisible_max` bytes. O(keys in those slots), but yields to the event loop regularly.
         """
         until = time.perf_counter() + STEP_SECONDS
         for count, slot in enumerate(slots):
@@ -574,10 +587,10 @@ class Moving:
         }
 
     def _seal(self, message: ReadSlots) -> bool:
-        """Stop serving the outgoing slots for the cutover, and return True.
+        """Try to stop serving the outgoing slots, so that they can change owner.
 
-        Return False instead if keys are locked or still unsent, or the message's deadline has
-        passed.
+        Return whether that succeeded. It fails if keys are locked or still unsent, or if the
+        message's deadline has passed.
         """
         leaving = self._leaving
         if leaving is None or leaving.changes.is_void or not leaving.is_done:
@@ -602,16 +615,17 @@ class Moving:
         return True
 
     def _let_go(self, slots: bytes, *, handed_over: bool = False) -> None:
-        """Mark watched keys in the mask `slots` as changed, and end their client tracking.
+        """Invalidate WATCH and CLIENT TRACKING for the keys of slots that leave this shard.
 
-        `handed_over` means that the workers' clients already watch those keys on the target shard,
-        so only the watches of clients on the shard's own port are marked. O(such keys)
+        `slots` has one byte per slot, nonzero for those that leave. `handed_over` means that the
+        workers have already moved their clients' watches to the target shard. Then only the watches
+        of clients on this shard's own port are invalidated. O(watched and tracked keys)
         """
         self._executor.watches.leave_slots(slots, handed_over=handed_over)
         self._executor.tracking.leave_slots(slots)
 
     def _stay(self) -> None:
-        """End the outgoing migration that `slots-leave` began, if any."""
+        """Stop migrating slots away from this shard, if such a migration is in progress."""
         self._unseal()
         self._tell_search([])
         if self._leaving is not None:
@@ -738,7 +752,7 @@ class Moving:
         return True
 
     def _give_up_parcel(self) -> None:
-        """Discard the partly received large value, if any."""
+        """Discard a large value that was arriving in chunks from another shard, if there is one."""
         if self._parcel is None:
             return
         with self._incoming:
@@ -819,9 +833,10 @@ class Moving:
         return self._keyspace.type(0, key, counted=False) is not None
 
     async def forget_others(self, ask_router: Callable[[ToRouter], Awaitable[Any]]) -> None:
-        """After a load, delete the keys that a key-by-key slot migration has put on another shard.
+        """After a restart from a snapshot, delete the loaded keys that another shard now holds.
 
-        The router says which keys those are. O(keys in the migrating and importing slots)
+        A slot that is migrating key by key may have moved some keys since the snapshot. The router
+        says which ones. O(keys in the migrating and importing slots)
         """
         for slot, gives in list(self._open.items()):
             for database in self._keyspace.slot_databases(slot):
@@ -837,7 +852,10 @@ class Moving:
                             self._keyspace.clear(database, key)
 
     def _forget(self, slots: Iterable[int]) -> None:
-        """Delete the keys of these hidden slots in the background."""
+        """Delete the keys of `slots` in the background.
+
+        The slots must already be hidden from clients, because this shard does not own them.
+        """
         begins = not self._doomed
         self._doomed.extend(slots)
         if begins and self._doomed:

@@ -38,7 +38,7 @@ class Hearing:
     # For Subscriptions
 
     def hearing_shards(self) -> list[int]:
-        """Return the shards that must be told of subscription changes."""
+        """Return the connected shards, which must all be told when subscriptions change."""
         return list(self.links)
 
     def send_subscriptions(
@@ -46,8 +46,9 @@ class Hearing:
     ) -> None:
         """Send the encoded subscription changes `entries` to a shard.
 
-        The shard acknowledges them with the request ID `number`, unless that is 0. If `since_ns` is
-        not 0, it also sends the messages published to these subscriptions since that time.
+        `number` is the request ID for the shard to acknowledge, or 0 for no acknowledgement. If
+        `since_ns` is not 0, the shard also sends back the matching messages that were published
+        since that time.
         """
         epoch, link = self.links[shard]
         link.post(subscribe_message(epoch, number, entries, since_ns))
@@ -55,13 +56,19 @@ class Hearing:
     # Links
 
     def up(self, shard: int, epoch: int, link: Any) -> None:
-        """Register the connection to a shard that has started. `epoch` counts its starts."""
+        """Register `link` as the pub/sub connection to a shard that has just started.
+
+        `epoch` is the number of times that the shard has started, so above 1 it means a restart.
+        """
         self.links[shard] = epoch, link
         self.unread[shard] = 0
         self.subscriptions.shard_up(shard, epoch > 1)
 
     def install(self, topology: Topology) -> None:
-        """Disconnect from shards that have died, and connect to those that are up."""
+        """Update the pub/sub connections to the other shards to match `topology`.
+
+        Disconnect from shards that have died or restarted, and connect to those that are up.
+        """
         present = {shard for shard, _, _ in topology.shards}
         gone = [(shard, 0, False) for shard in self.links.keys() - present]
         for shard, epoch, up in (*topology.shards, *gone):
@@ -78,7 +85,8 @@ class Hearing:
     def look(self, shard: int) -> None:
         """Read the pub/sub messages that `shard` has sent, and deliver them to subscribers.
 
-        Messages that other shards published earlier are fetched and delivered first.
+        To keep messages in publication order, any earlier ones from other shards are fetched and
+        delivered first.
         """
         self._take(shard)
         if self.subscriptions.order:

@@ -27,11 +27,13 @@ NULL = b"$-1\r\n"
 
 
 class LockedKeys:
-    """Reads, locks and deletes the keys of one MIGRATE (a `Source` of sessions/cluster/targets).
+    """Locks, reads and deletes the keys of one MIGRATE on this shard.
 
-    `call` runs a command on this shard, and `copy` is MIGRATE's COPY option. Inside an EXEC,
-    `record` collects the transaction's writes, and no keys are locked because the EXEC has locked
-    the whole shard. Otherwise `record` is None.
+    It implements `Source` in sessions/cluster/targets. `call` runs a command on this shard, and
+    `copy` is MIGRATE's COPY option.
+
+    `record` collects the writes of the enclosing EXEC, and is None outside one. Inside an EXEC no
+    keys are locked, because the EXEC has locked the whole shard.
     """
 
     def __init__(
@@ -74,7 +76,7 @@ class LockedKeys:
         self.call([b"DEL", *keys], RESP, self.record)
 
     def release(self) -> None:
-        """Unlock the keys, if they are locked."""
+        """Unlock the keys that `read` locked, if any."""
         if self.ticket is not None:
             self.executor.unlock(self.ticket)
             self.host.schedule_flush()

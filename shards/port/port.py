@@ -57,10 +57,11 @@ Replies are immediate here, so polling again is cheaper than a loop iteration.
 def without(
     ranges: Sequence[tuple[int, int, int]], dropped: bytes, node: int
 ) -> list[tuple[int, int, int]]:
-    """Return the (first, last, owner) slot ranges without the slots that `node` has unassigned.
+    """Return the (first, last, owner) slot `ranges`, minus the slots marked in `dropped`.
 
-    `dropped` has one byte per slot, and marks the slots that were removed with CLUSTER DELSLOTS or
-    a related command; see router/control/topology/shard_ports/slot_assignment.py. O(slots)
+    `dropped` has one byte per slot. It marks the slots that `node` treats as unassigned after
+    CLUSTER DELSLOTS or a related command; see
+    router/control/topology/shard_ports/slot_assignment.py. O(slots)
     """
     found = []
     for first, last, owner in ranges:
@@ -158,10 +159,11 @@ class ShardPort(Barriers):
         self.refresh()
 
     def _close_connections_to(self, port_offset: int) -> None:
-        """Close the client connections to the plain and TLS ports at offset `port_offset`.
+        """Close the client connections to `port + port_offset` and `tls-port + port_offset`.
 
-        This shard inherited them from a removed node, whose ports a new node now reuses. If they
-        stayed open, clients would follow a MOVED to the new node on their old connection, forever.
+        This shard inherited those connections from a removed node, and a new node now reuses the
+        ports. A client that is redirected to the new node would otherwise reuse its old connection,
+        reach this shard again, and get MOVED forever.
         """
         bases = self.cluster.settings["port"], self.cluster.settings["tls-port"]
         ports = tuple(f":{base + port_offset}" for base in bases if base)
@@ -360,7 +362,7 @@ async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> 
 async def run_inside(
     port: ShardPort, session: Session, id: int, args: list[bytes], record: Gathering
 ) -> bytes:
-    """Run one queued command for `execute`, and return its raw reply.
+    """Run one of the commands queued in a MULTI, as part of EXEC, and return its raw reply.
 
     `id` is the command's ID in the command table, and `record` collects the EXEC's writes.
     """
@@ -395,7 +397,10 @@ async def run_inside(
 
 
 class Node:
-    """Presents this node to DEBUG as a single shard: see shards.fanout.debug.Targets."""
+    """Makes a DEBUG command sent to a shard's own port see that shard as the whole server.
+
+    It implements shards.fanout.debug.Targets.
+    """
 
     def __init__(self, port: ShardPort, session: Session, record: Gathering | None = None) -> None:
         self.port = port
@@ -416,7 +421,7 @@ class Node:
         return await self.run(0, args[0])
 
     def slots_of(self, shard: int) -> bytes:
-        """Return this node's slot mask, one byte per slot."""
+        """Return this node's slots as a mask with one byte per slot. `shard` is ignored."""
         return self.port.owned
 
     async def ask_router(self, args: list[bytes]) -> bytes:

@@ -20,9 +20,10 @@ FLUSHED_SECONDS_MAX = 1.0
 
 
 class FlushGate:
-    """Delays replies after FLUSHALL until the empty snapshot is saved, on a one-shard server.
+    """Delays replies after FLUSHALL until a snapshot of the now empty dataset is saved.
 
-    With several shards, the worker delays the reply instead.
+    This keeps a restart from undoing an acknowledged FLUSHALL. It applies only to a server with one
+    shard; with several, the worker delays the reply instead.
     """
 
     def __init__(
@@ -60,7 +61,10 @@ class FlushGate:
             task.add_done_callback(partial(self._let_go, held))
 
     async def _await_save(self) -> None:
-        """Wait for the empty snapshot, so that a restart cannot undo an acknowledged FLUSHALL."""
+        """Ask the router to save a snapshot after FLUSHALL, and wait up to FLUSHED_SECONDS_MAX.
+
+        Without that snapshot, a restart could undo an acknowledged FLUSHALL.
+        """
         with contextlib.suppress(ControlClosed, ControlFailure, TimeoutError):
             async with asyncio.timeout(FLUSHED_SECONDS_MAX):
                 await self.router.ask({"op": "save-flushed"})
@@ -72,9 +76,10 @@ class FlushGate:
                 self.scheduler.wake(number)
 
     def release(self) -> None:
-        """Stop waiting for the snapshot, and let the delayed replies go out.
+        """Send the replies held since a FLUSHALL, without waiting for the empty snapshot any more.
 
-        A transaction that blocks the save may itself be waiting for one of those replies.
+        This avoids a deadlock: a transaction that blocks the save may itself be waiting for one of
+        those replies.
         """
         for flush in self.flushes:
             flush.cancel()

@@ -46,7 +46,8 @@ class Indexing:
     async def load(self, waits: Callable[[], bool]) -> None:
         """Build the search indexes from the loaded keys, and wait until they are complete.
 
-        Return early once `waits()` is False; the rest is then built in the background.
+        `waits()` says whether the caller still wants to wait. Once it is False, return early and
+        leave the rest to be built in the background.
         """
         self._has_all_keys = True
         catalog, started = self._catalog, time.monotonic()
@@ -76,9 +77,9 @@ class Indexing:
         catalog.has_all_keys = lambda: self._has_all_keys
 
     def _wake(self) -> None:
-        """Schedule a time slice of indexing, and tell the workers which indexes are being built.
+        """Schedule some indexing work, and tell the I/O workers which indexes are being built.
 
-        The workers are told at once, so that even the very next query waits for those indexes.
+        The workers are told immediately, so that even the next query waits for those indexes.
         """
         assert self._catalog is not None
         self._page.set_index_builds(self._shard, self._catalog.build_mask())

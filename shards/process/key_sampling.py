@@ -38,7 +38,7 @@ class KeySampling:
         self._always = False
 
     def keep(self, always: bool) -> None:
-        """Set whether sampling continues without requests (the `key-survey` directive)."""
+        """Set whether to keep sampling even when no client asks for the results (`key-survey`)."""
         self._always = always
         if always and self._survey is None:
             self._start()
@@ -68,7 +68,7 @@ class KeySampling:
         }
 
     def _owned(self, busiest: list[tuple[float, int, bytes]]) -> list[tuple[float, int, bytes]]:
-        """Return the entries of `busiest` whose key belongs to this shard.
+        """Return the (operations per second, database, key) entries whose key this shard owns.
 
         The others are temporary copies of other shards' keys, or keys whose slot has migrated.
         """
@@ -76,7 +76,11 @@ class KeySampling:
         return [entry for entry in busiest if owned is None or owned[key_slot(entry[2])]]
 
     def cron(self) -> None:
-        """Advance the sampling, or stop it if unused. Called a few times a second."""
+        """Sample more keys and update the statistics. Called a few times a second.
+
+        Stop sampling if no client has asked for the results in KEPT_SECONDS, unless `key-survey` is
+        `always`.
+        """
         if self._survey is None:
             return
         now = time.monotonic()

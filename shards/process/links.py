@@ -72,9 +72,9 @@ class ShardLinks:
         return None
 
     def await_members(self) -> None:
-        """After a shard restart, delay commands until peers resend their pub/sub subscriptions.
+        """After a restart, delay commands until the other processes resend their subscriptions.
 
-        The delay is at most MEMBERS_SECONDS.
+        Otherwise their pub/sub clients would miss messages. The delay is at most MEMBERS_SECONDS.
         """
         if self.boot.epoch > 1 and len(self.links) > 1:
             self.executor.await_members([number for _, number in self.links.values()])
@@ -83,8 +83,8 @@ class ShardLinks:
     def link_all(self, topology: Topology) -> None:
         """Listen for every worker in `topology`, and close the links of peers that have left it.
 
-        If this shard has its own port, also listen for the other shards' ports, which subscribe to
-        pub/sub messages here.
+        If shards have their own client ports (cluster mode), also listen for the other shards. They
+        subscribe to this shard's pub/sub messages on behalf of their clients.
         """
         present = {worker for worker, _ in topology.workers}
         present.update(PORTS + shard for shard, _, _ in topology.shards)
@@ -98,7 +98,10 @@ class ShardLinks:
                     self._link(PORTS + shard, epoch)
 
     def link_port(self, hearing: Hearing) -> None:
-        """Connect our own port to every shard, so that its clients receive published messages."""
+        """Let the clients on this shard's own TCP port receive pub/sub messages from all shards.
+
+        `hearing` manages the connections that carry those messages.
+        """
         index = self.boot.index
 
         def carry(sender: MemoryLink, data: bytes) -> None:
@@ -117,9 +120,10 @@ class ShardLinks:
         hearing.install(self.boot.topology)
 
     def _connect_port(self, shard: int, epoch: int) -> SocketLink:
-        """Open and return the link on which our port receives pub/sub messages from `shard`.
+        """Open and return a link that brings pub/sub messages from `shard` to this shard's clients.
 
-        Unlike a worker, the port needs no second link for bulk data.
+        Those are the clients of this shard's own port in cluster mode. `epoch` identifies the
+        current run of `shard`. Unlike a worker, the port needs no second link for bulk data.
         """
         index, own_epoch = PORTS + self.boot.index, self.boot.epoch
         link = ZmtpLink(link_path(self.boot.directory, shard, epoch, index, own_epoch), False)
@@ -132,11 +136,11 @@ class ShardLinks:
         link.close()
 
     def _link(self, worker: int, epoch: int, turn: int = 0) -> None:
-        """Listen for connections from a worker, and close the links to its earlier processes.
+        """Listen for connections from a worker, replacing any earlier links to it.
 
-        `epoch` is the worker's start count. If that process already has links, they are kept,
-        unless `turn` (a reconnection count) is nonzero. Replacing links discards the messages in
-        flight.
+        `epoch` identifies the worker's current process. `turn` counts that process's reconnections.
+        If `turn` is 0 and the process is already linked, do nothing. Replacing links discards the
+        messages in flight.
         """
         if known := self._epoch_of(worker):
             if known == epoch and not turn:
@@ -161,9 +165,9 @@ class ShardLinks:
         self.scheduler.add_links(main, bulk, number)
 
     def _epoch_of(self, worker: int) -> int:
-        """Return the epoch (start count) of the peer process that we listen for, or 0 if none.
+        """Return the epoch (start count) of `worker` that our link is for, or 0 if no link.
 
-        This includes a peer whose link is waiting for the socket directory to be recreated.
+        A link counts even while it is waiting for the socket directory to be recreated.
         """
         return (self.links.get(worker) or self._deferred.get(worker, (0, 0)))[0]
 
@@ -205,7 +209,10 @@ class ShardLinks:
         """Disconnect a dead worker, and return the transactions that it left open.
 
         Each is (ID, commit number, time in ms), with a commit number of 0 if it has not committed.
-        First take over `parts`, the unfinished requests recovered from the worker's intent log.
+        `epoch` says which run of the worker died.
+
+        `parts` are requests that the worker recorded in its intent log but may not have delivered.
+        This shard takes them over first.
         """
         self.executor.catch_up()
         self.executor.adopt(parts)

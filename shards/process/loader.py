@@ -38,7 +38,7 @@ logger = logging.getLogger("shardis")
 
 
 class Loader:
-    """Loads a shard's data, while the shard keeps answering the control process."""
+    """Loads a shard's AOF or snapshot at startup, while the shard keeps answering the router."""
 
     def __init__(
         self,
@@ -76,7 +76,10 @@ class Loader:
         self._final_progress: dict[str, Any] | None = None
 
     async def load(self, indexing: Indexing) -> None:
-        """Load the persisted data. Exits the process if that fails."""
+        """Load the persisted data, then have `indexing` build the search indexes from it.
+
+        Exits the process if loading fails.
+        """
         publishing = asyncio.create_task(self._publish_memory())
         await self._load()
         await indexing.load(lambda: self._is_first_load and self.values["search-wait-on-load"])
@@ -122,7 +125,10 @@ class Loader:
         return True
 
     async def has_definitions(self) -> bool:
-        """Whether this shard's functions and search indexes still match the other shards'."""
+        """Whether this shard has the same function libraries and search indexes as the others.
+
+        The router asks this of a new shard, because they may have changed while it was joining.
+        """
         definitions = await self.router.ask({"op": "libraries"})
         return definitions is None or definitions == current_definitions(self.runner.context)
 
@@ -164,7 +170,10 @@ class Loader:
             os._exit(LOAD_FAILED)
 
     def _validate(self) -> None:
-        """Check that the data files belong together. Raises LayoutError, OSError."""
+        """Check that the AOF or snapshot files to load form one complete, consistent set.
+
+        Raises LayoutError, OSError.
+        """
         names = Names(self.saved_in[1], self.values["appenddirname"], self.values["appendfilename"])
         root = self.files.root if self.from_aof else Path(self.saved_in[0])
         with contextlib.suppress(ManifestError):  # loading reports it, in Redis's words

@@ -319,7 +319,7 @@ class ShardProcess:
         self.router.notify({"op": "ready"})
 
     def _needs_disk(self) -> bool:
-        """Whether clients wait on the disk: for an AOF fsync, or in a pause for a snapshot."""
+        """Whether clients are waiting for an AOF fsync, or are paused for a snapshot."""
         return self.appendonly.log.is_awaited or self.saving.ticket is not None
 
     def _before_port_output(self) -> None:
@@ -487,7 +487,7 @@ class ShardProcess:
     def _load_scripts(self, texts: list[bytes], *, flush: bool) -> list[tuple[bytes, bytes]]:
         """Cache the scripts `texts` on this shard, after emptying the cache if `flush` is set.
 
-        This applies the SCRIPT LOAD and SCRIPT FLUSH that members of a replication group share.
+        This is how SCRIPT LOAD and SCRIPT FLUSH take effect on every server of a replication group.
         Return (digest, b"") for each script that was loaded, and (b"", error) for each that failed.
         """
         host, results = self.runner.context.scripts, []
@@ -518,10 +518,11 @@ class ShardProcess:
         self._set_open_slots(states, closing)
 
     def _set_open_slots(self, states: Sequence[Sequence[int]], closing: int) -> None:
-        """Apply CLUSTER SETSLOT: set the slots that are migrating or importing key by key.
+        """Apply CLUSTER SETSLOT: set which slots are migrating or importing.
 
-        `states` is as for `ShardPort.set_open_slots`. `closing` is a slot whose keys are moving
-        back to its owner, or -1.
+        Each of `states` is (node, slot, other node, flag). The flag is true if the node is
+        migrating the slot, and false if it is importing it. `closing` is a slot whose keys are
+        moving back to its owner, or -1.
         """
         self.moving.open(
             {slot: bool(gives) for node, slot, _, gives in states if node == self.boot.index}

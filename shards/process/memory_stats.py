@@ -47,7 +47,7 @@ class MemoryStats:
         self._others = resident_bytes(os.getpid()) - figures["arena"] - figures["mapped"]
 
     def indexes(self) -> list[tuple[Index, Index]]:
-        """Return the statistics of each database's key table and expiry table."""
+        """Return the memory use of each database's hash tables, as (key tables, expiry tables)."""
         started = time.monotonic()
         if started >= self._indexes_until:
             measure = self._keyspace.index_figures

@@ -1,6 +1,7 @@
-"""Connects a shard to Redis Cluster when the whole server is one node (`cluster-member server`).
+"""Connects a shard to the Redis Cluster that this server has joined.
 
-The shard follows changes of the cluster's slot map, and relays pub/sub to and from other nodes.
+It is used with `cluster-member server`, where all the shards together form one cluster node. The
+shard follows changes of the cluster's slot map, and relays pub/sub to and from other nodes.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ logger = logging.getLogger("shardis")
 class ShardNode:
     """Connects a shard to the cluster bus process, by way of the router.
 
-    The router subscribes to all of the shard's pub/sub messages, over a connection like a worker's.
-    So messages for other nodes are treated like those for a worker: they wait for the AOF, are
-    withdrawn by a rollback, and are dropped if the router falls too far behind.
+    To forward pub/sub to other nodes, the router subscribes to all of the shard's messages as if it
+    were a worker. The same rules therefore apply as for a worker: a message waits for the AOF, is
+    withdrawn by a rollback, and is dropped if the router falls too far behind.
     """
 
     def __init__(
@@ -81,9 +82,10 @@ class ShardNode:
         self._scheduler.serve_more()
 
     def _declares_writes(self, args: list[bytes]) -> bool:
-        """Whether the script or function that `args` calls has declared flags without no-writes.
+        """Whether the script or function that `args` calls is declared as one that may write.
 
-        Return False for an unknown script, or one without a shebang.
+        It is if its flags lack `no-writes`. Return False for an unknown script, or one without a
+        shebang.
         """
         return F.WRITE in command_flags([flags_of_call(args, self._scripts.flags_of)])
 

@@ -23,10 +23,10 @@ DOCUMENTS_PER_STEP: Final = 5000
 
 
 class Regrouping:
-    """Moves a shard's keys to their new slots when the key groups change.
+    """Moves a shard's keys to their new slots when the key groups (prefix rules) change.
 
-    `record_groups` writes the new key groups to the AOF manifest. A shard that is forked during a
-    change has nothing to move, because it loads its keys under the new rules.
+    The callback `record_groups` writes the new rules to the AOF manifest. A shard that starts
+    during a change has nothing to move, because it loads its keys under the new rules.
     """
 
     def __init__(
@@ -53,10 +53,10 @@ class Regrouping:
         return ""
 
     def _relink(self) -> Iterator[int | None]:
-        """Move keys and indexed documents to their slots under the new key groups, in steps.
+        """Reassign keys and indexed documents to slots, after the key group rules have changed.
 
-        Yields None after each step, and finally the number of keys moved. The first step runs after
-        all commands that were routed with the old key groups.
+        This works in short steps. It yields None after each step, and finally the number of keys
+        moved. The first step runs after all commands that were routed with the old rules.
         """
         replica = self._context.replica
         # Locks and the staged keys of a full sync may have the old slots.

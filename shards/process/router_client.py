@@ -51,7 +51,10 @@ class RouterClient:
         told.add_done_callback(lambda _: note(None))
 
     def resend_aof_gap(self) -> None:
-        """Repeat a `report_aof_gap` that this shard's previous process died before completing."""
+        """Tell the router again that writes are missing from the AOF, if a crash intervened.
+
+        Does nothing unless this shard's previous process died during `report_aof_gap`.
+        """
         if self.boot.notes.read(ROOM_FOR_WORKERS + self.boot.index) == LOG_LOST:
             self.report_aof_gap()
 

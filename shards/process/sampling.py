@@ -18,7 +18,10 @@ BURSTS_MAX: Final = 2 * BURSTS_PER_TICK
 
 
 class Sampling:
-    """Samples requests in short, spaced bursts, so that it costs well under 1% of a CPU."""
+    """Samples a shard's requests, so that `shards auto` can choose the shard count.
+
+    Sampling runs in short bursts with pauses in between, so it costs well under 1% of a CPU.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, runner: Runner) -> None:
         self._loop = loop
@@ -28,9 +31,10 @@ class Sampling:
         self._pause = 0.0
 
     def answer(self, message: TakeSample) -> dict[str, Any]:
-        """Return the requests sampled since the last call, and `message["keys"]` random keys.
+        """Return the requests sampled since the last call, and a random sample of stored keys.
 
-        Each call also starts or prolongs the sampling.
+        `message["keys"]` is how many keys to sample. Each call also starts or prolongs the sampling
+        of requests.
         """
         self._bursts_left = BURSTS_MAX
         self._pause = message["tick"] / BURSTS_PER_TICK

@@ -1,4 +1,4 @@
-"""Reports a shard's stats to the control process, and applies CONFIG RESETSTAT."""
+"""Reports a shard's stats to the router, and applies CONFIG RESETSTAT."""
 
 from __future__ import annotations
 
@@ -82,7 +82,10 @@ class StatsReporter:
         return None
 
     def statistics(self) -> dict[str, Any]:
-        """Return the reply to {"op": "stats"}, a ShardStats (router/control/stats/stats)."""
+        """Return this shard's stats, as the reply to the router's "stats" request.
+
+        `ShardStats` in router/control/stats/stats.py describes the fields.
+        """
         keyspace, search = self.keyspace, self.runner.context.search
         self.runner.refresh_time()
         self.executor.serving.delegates.drop_served()

@@ -73,10 +73,11 @@ class ShardReplica:
         self._large_part.append(piece)
 
     def apply_pieces(self, length: int, *, is_ordered: bool) -> Outcome:
-        """Run the replicated commands that `add_piece` has buffered, and return their outcome.
+        """Run the replicated commands that `add_piece` has buffered.
 
-        With `is_ordered`, keyspace events and pub/sub messages are returned instead of published.
-        Raises CommandError unless exactly `length` bytes are buffered.
+        Return (replies, unpublished messages, failures), as `run_replicated` does. With
+        `is_ordered`, keyspace events and pub/sub messages are not published, but returned for the
+        caller to publish in order. Raises CommandError unless exactly `length` bytes are buffered.
         """
         part, self._large_part = self._large_part, Assembly()
         if len(part) != length:

@@ -61,12 +61,15 @@ def bf_add() -> None:
 @command("BF.MADD", arity=-3, **WRITES)
 @native_only
 def bf_madd() -> None:
-    """Add items, and return which were new. O(layers x hashes) for each."""
+    """Add items to a Bloom filter, and return which were new. O(sub-filters x hashes) per item."""
 
 
 @command("BF.INSERT", arity=-4, **WRITES)
 def bf_insert(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Add items, with options for a new filter. O(layers x hashes) for each."""
+    """Add items to a Bloom filter, creating it with the given options if it is missing.
+
+    O(sub-filters x hash functions) per item.
+    """
     options, items = parse_insert(ctx.settings, args)
     view = Filter.open(ctx, args[1], write=True)
     if not (view.exists or options.creates):
@@ -133,9 +136,10 @@ def bf_debug(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("BF.SCANDUMP", arity=3, tips=("dont_cache",), **READS)
 def bf_scandump(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the next cursor and chunk: first the shape, then the bitmaps. O(chunk)
+    """Return the next cursor and chunk of a Bloom filter's dump. O(chunk)
 
-    A cursor is one more than the number of bitmap bytes returned so far.
+    The first chunk holds the filter's dimensions, and the rest hold its bitmaps. A cursor is one
+    more than the number of bitmap bytes returned so far.
     """
     view = existing(ctx, args[1])
     shape, cursor = view.shape, parse_int64(args[2])

@@ -15,7 +15,10 @@ RANGES: Final = {b"MAXITERATIONS": (1, 65535), b"BUCKETSIZE": (1, 255), b"EXPANS
 
 
 class Options(NamedTuple):
-    """The parameters of a new cuckoo filter: the capacity, then the options in RANGES order."""
+    """The capacity, MAXITERATIONS, BUCKETSIZE and EXPANSION of a new cuckoo filter.
+
+    The fields after `capacity` must be in the same order as the keys of RANGES.
+    """
 
     capacity: int
     kicks_max: int

@@ -1,4 +1,4 @@
-"""Reads the CBOR form of a document, which Redis 8.8 writes to RDB files."""
+"""Decodes JSON documents from CBOR, the binary format that Redis 8.8 uses in RDB files."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ TYPED_ARRAYS: Final = {  # the little-endian tags of RFC 8746, and their struct 
 
 
 class _TagDecoders(dict[int, Callable[[Any, bool], Any]]):
-    """Decodes every CBOR tag as a typed array, in place of the library's own decoders.
+    """Maps CBOR tags to decoders that accept typed arrays of numbers and reject all other tags.
 
-    With the library's decoders, shared references could expand without bound.
+    This overrides the CBOR library's decoders, which could expand shared references without bound.
     """
 
     def __missing__(self, tag: int) -> Callable[[Any, bool], Any]:

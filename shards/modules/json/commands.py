@@ -43,7 +43,10 @@ def float_type(argument: bytes) -> bytes:
 
 
 def input_format(argument: bytes) -> bytes:
-    """Validate a FORMAT argument. Both accepted formats mean that the value is JSON text."""
+    """Return the argument of a FORMAT option. Raises CommandError unless it is JSON or STRING.
+
+    Both formats mean that the value is JSON text.
+    """
     if argument not in (b"JSON", b"STRING"):
         raise CommandError(b"ERR wrong format")
     return argument
@@ -107,7 +110,10 @@ def check_triplets(ctx: Context, args: list[bytes], reply: Reply) -> None:
     **{**GROWS, "keys": Keys(1, -1, 3, flags="RW access update")},
 )
 def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set several values, or after an error none. Null if one had no place to go. O(values)"""
+    """Set several JSON values. If the command fails, none of them is set. O(values)
+
+    A value is skipped if its path neither exists nor can be created. The reply is then null.
+    """
     applied: list[bytes] = []
     for number, (key, path, value) in enumerate(validate_triplets(ctx, args, write=True)):
         document = open_document(ctx, key, write=True)
@@ -213,7 +219,10 @@ def mget(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("JSON.DEL", arity=-2, **SHRINKS)
 @command("JSON.FORGET", arity=-2, **SHRINKS)
 def delete(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Delete the values at a path, and the key if that empties it. O(path + values)"""
+    """Delete the values at a path. Delete the key too if its document becomes empty.
+
+    O(path + values)
+    """
     path = path_for_write(ctx, args[1], optional_path(without_surplus(ctx, args, 3)))
     document = open_document(ctx, args[1], write=True)
     count = 0

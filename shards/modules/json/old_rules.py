@@ -1,9 +1,11 @@
-"""Replays JSON writes from a primary or an AOF with the path rules of the server that ran them.
+"""Replays JSON writes with the path semantics of the server version that first ran them.
 
-Versions of Redis and shardis interpret some paths differently; protocol/json_rules lists how. Our
-own AOFs do not say which version logged a command, so loading one always follows the rules of
-shardis 0.2.0. A write that depends on any other rules is logged as its result (a JSON.SET or
-JSON.DEL), which means the same to every version.
+This applies to writes from a primary or an AOF. Versions of Redis and shardis interpret some paths
+differently; protocol/json_rules lists how.
+
+Our own AOFs do not say which version logged a command, so they are always loaded with the rules of
+shardis 0.2.0. If a write depends on other rules, we log its result instead, as a JSON.SET or
+JSON.DEL that means the same to every version.
 """
 
 from __future__ import annotations
@@ -46,10 +48,13 @@ AS_IN_REDIS: Final = (
 
 
 def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
-    """Return a write's path as interpreted by the server version that first ran the write.
+    """Return the JSON path to use for a write command, which may be a replayed one.
 
-    The returned path has `old_steps` set if the write's result must be logged instead of the
-    command. `may_miss` means that Redis logs the command even if this path matches nothing.
+    Redis and shardis versions interpret some paths differently. A write from a primary or an AOF
+    follows the version that originally ran it. If the write must be logged as its result rather
+    than as the command, the returned path has `old_steps` set (see `log_write`).
+
+    `may_miss` means that Redis logs the command even if this path matches nothing.
     """
     if not path.source:
         return path
@@ -86,7 +91,10 @@ def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, 
 
 
 def keeps_empty_root(ctx: Context) -> bool:
-    """Whether the key stays when JSON.DEL removes the root's last child."""
+    """Whether a JSON.DEL that leaves the document empty keeps the key, instead of deleting it.
+
+    Older Redis versions keep it, so the answer depends on whose writes are being replayed.
+    """
     rules = ctx.settings.old_json_rules
     keeps, uncertain = bool(rules & KEEPS_EMPTY_ROOT), rules >> UNCERTAIN_SHIFT
     if uncertain & (SHARDIS_0_2 if keeps else KEEPS_EMPTY_ROOT):
@@ -95,11 +103,12 @@ def keeps_empty_root(ctx: Context) -> bool:
 
 
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
-    """Return the flags of protocol/json_rules that reproduce a write replayed from Redis.
+    """Work out how the Redis that ran a write read its path, and return that as rule flags.
 
-    The flags that `rules` marks as uncertain are deduced from what the path matches in the
-    document. Unless `may_miss` is set, flags under which it matches nothing are ruled out. Raises
-    CommandError if the remaining combinations of flags give different results.
+    The flags (protocol/json_rules) describe differences between RedisJSON versions. `rules` says
+    which surely apply, and which may. Each possible combination is tried on the document. Those
+    under which the path matches nothing are ruled out, unless `may_miss` is set. Raises
+    CommandError if the remaining ones match different values.
     """
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
@@ -119,9 +128,9 @@ def _unknown(reason: str) -> CommandError:
 
 
 def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
-    """Return `path` as Redis parses it under the `rules` flags.
+    """Return `path` as Redis would interpret it, or None if that makes no difference for `key`.
 
-    Return None if that parse matches the same places as `path` does.
+    `rules` has the compatibility flags (protocol/json_rules) of the Redis version to imitate.
     """
     steps = steps_under(path, rules)
     theirs = path._replace(steps=steps, old_steps=steps)
@@ -131,7 +140,10 @@ def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | Non
 
 
 def _holder(places: list[Address]) -> bytes:
-    """Return the JSONPath of an array or object that contains all the addresses in `places`."""
+    """Return the JSONPath of an array or object that contains all the values at `places`.
+
+    Each place is the tuple of member names and array indexes that leads to a value.
+    """
     levels = zip(*(place[:-1] for place in places), strict=False)
     shared = takewhile(lambda parts: len(set(parts)) == 1, levels)
     text = "$" + "".join(json.dumps([parts[0]]) for parts in shared)
@@ -154,9 +166,10 @@ def _as_in_shardis(ctx: Context, key: bytes, path: Path) -> Path:
 
 
 def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
-    """Return the addresses that a path matches in a key's document.
+    """Return the locations that a path matches in a key's document.
 
-    If it matches nothing, return the address of the member that JSON.SET would add, if any.
+    Each is a tuple of member names and array indexes. If the path matches nothing, return the
+    location of the member that JSON.SET would add, if any.
     """
     if (document := find_document(ctx.keyspace, ctx.database, key)) is None:
         return []
@@ -167,9 +180,10 @@ def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
 
 
 def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
-    """Raise CommandError if a JSON.DEL replayed from Redis matches an array element twice.
+    """Raise CommandError if the path of a JSON.DEL from Redis matches an array element twice.
 
-    Redis may remove other elements too in that case.
+    This applies only to replayed commands that Redis ran first, as when it is the primary. Redis
+    may also have deleted elements that the path did not match, so its result is unknown.
     """
     if not ctx.settings.old_json_rules & REDIS_RULES:
         return
@@ -184,9 +198,10 @@ def warn_once(message: str) -> None:
 
 
 def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
-    """Build a JSON.SET or JSON.DEL with the same effect as the write just made at `path`.
+    """Build a JSON.SET or JSON.DEL that reproduces the result of a write to `path` in `key`.
 
-    O(size of the value at `path.scope`)
+    Call this after the write. The JSON.SET stores the current value at `path.scope`, the prefix of
+    the path that contains all its matches. O(size of that value)
     """
     document = find_document(ctx.keyspace, ctx.database, key)
     if document is None:
@@ -195,10 +210,11 @@ def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
 
 
 def log_write(ctx: Context, key: bytes, path: Path, has_repeats: bool = False) -> None:
-    """Propagate a write's result instead of its command, if other versions may replay it wrongly.
+    """Propagate a write as a plain JSON.SET or JSON.DEL if other versions may replay it wrongly.
 
-    That applies if `path.old_steps` is set, or with `has_repeats` (a value was matched twice). Call
-    this after the change, with the path that `path_for_write` returned.
+    That can happen if they read the path differently (`path.old_steps` is set), or if the path
+    matched a value twice (`has_repeats`). Call this after the change, with the path that
+    `path_for_write` returned.
     """
     if (path.old_steps or has_repeats) and ctx.logs:
         ctx.propagate(result_of(ctx, key, path))

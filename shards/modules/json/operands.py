@@ -40,7 +40,7 @@ GROWS: Final[dict[str, Any]] = {**SHRINKS, "flags": F.WRITE | F.DENYOOM}
 
 
 def optional_path(args: list[bytes], at: int = 2, extra: int = 0) -> Path:
-    """Compile the path at `args[at]`, which defaults to the legacy root.
+    """Compile the path at `args[at]`, or "." (the root in legacy path syntax) if it is omitted.
 
     Raises CommandError if more than `extra` arguments follow the path.
     """
@@ -50,9 +50,10 @@ def optional_path(args: list[bytes], at: int = 2, extra: int = 0) -> Path:
 
 
 def without_surplus(ctx: Context, args: list[bytes], count: int) -> list[bytes]:
-    """Return `args`, truncated to `count` arguments if the command is being replayed.
+    """Return `args`, truncated to `count` arguments if the command comes from an AOF or a primary.
 
-    Redis ignores surplus arguments and propagates them. Here they are an error only from a client.
+    Redis ignores surplus arguments but still propagates them, so replay must accept them. If a
+    client sends them, they are kept, so that the command fails.
     """
     return args[:count] if ctx.replaying else args
 
@@ -71,9 +72,9 @@ def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
 
 
 def parse_scalar(ctx: Context, text: bytes) -> Any:
-    """Parse a JSON argument that the caller expects to be a number or a string.
+    """Parse a JSON argument that should be a number or a string. The caller checks the type.
 
-    Return None for a large array or object, without parsing it.
+    A large array or object would be rejected anyway, so return None for it without parsing it.
     """
     if any(outline.depth for outline in outlines_if_large(ctx, [text])):
         return None
@@ -81,7 +82,7 @@ def parse_scalar(ctx: Context, text: bytes) -> Any:
 
 
 class Update:
-    """A write to each of a path's matches that has one of the given JSON types.
+    """A write to the values at a JSON path. Values whose type is not in `types` are skipped.
 
     A value that the path matches twice is changed twice.
     """
@@ -120,10 +121,11 @@ class Update:
     def fold(
         self, read: Callable[[Match], Result], step: Callable[[Result], Result]
     ) -> tuple[dict[Address, Result], list[Result]]:
-        """Compute a new state for each match to be updated, without changing the document.
+        """Compute the result of updating each match, without changing the document.
 
-        `read` gives a match's initial state, and `step` is applied once for each time it matched.
-        Return the final states by address, and a list of the state after each step.
+        `read` gives a match's starting value, such as a number or an array's length. `step` updates
+        that value, once for each time that the path selects the match. Return the final values by
+        address, and the result of every step in order.
         """
         states = {address: read(match) for address, match in self.matches.items()}
         history = []

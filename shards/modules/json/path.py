@@ -36,7 +36,10 @@ class Descent(NamedTuple):
 
 
 class Clamped(NamedTuple):
-    """A negative index that selects the first element if the array is too short."""
+    """A negative array index that stops at the first element if it reaches too far back.
+
+    For example, `[-5]` selects the first element of an array of three.
+    """
 
     offset: int
 
@@ -54,7 +57,10 @@ class Filter(NamedTuple):
 
 
 class Query(NamedTuple):
-    """A path in a filter. As a condition, it holds if it matches anything."""
+    """A path inside a JSONPath filter, such as `@.price` in `$[?(@.price > 5)]`.
+
+    Used alone as a condition, it is true if it matches at least one value.
+    """
 
     is_absolute: bool
     steps: tuple[Step, ...]
@@ -143,7 +149,10 @@ def _compile(raw: bytes) -> Path:
 
 
 def steps_under(path: Path, rules: int) -> tuple[Step, ...]:
-    """Compile a path's `source` into steps, under the given flags of protocol/json_rules."""
+    """Recompile a path's text as another Redis or shardis version would, and return its steps.
+
+    `rules` holds that version's compatibility flags (protocol/json_rules).
+    """
     is_short = len(path.source) <= CACHED_PATH_BYTES_MAX
     return (_steps_cached if is_short else _steps_under)(path.source, rules)
 

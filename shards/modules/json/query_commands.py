@@ -43,9 +43,11 @@ def select(document: Document, path: Path, no_match: bytes = errors.NO_PATH) -> 
 def select_typed(
     document: Document, path: Path, wanted: bytes, no_match: bytes, wrong_type: bytes
 ) -> list[Match | None]:
-    """Like `select`, with None for each match that is not of the `wanted` type.
+    """Return a path's matches, with None in place of each that is not of the `wanted` type.
 
-    For a legacy path, such a match raises the error `wrong_type`.
+    For a legacy path (one without `$`), only the first match counts. The error `wrong_type` is
+    raised if it has another type. If there is no match, the error `no_match` is raised, unless that
+    is empty.
     """
     found = [match if match.type == wanted else None for match in select(document, path, no_match)]
     if path.is_legacy and found == [None]:
@@ -84,7 +86,7 @@ def strlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("JSON.OBJKEYS", arity=-2, **READS)
 def objkeys(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the names in the objects at a path. O(path + reply)"""
+    """Return the member names of each JSON object that a path matches. O(path + reply)"""
     path, document = optional_path(args), open_document(ctx, args[1])
     if document is None and not path.is_legacy:
         raise CommandError(errors.NO_KEY)

@@ -1,4 +1,7 @@
-"""Builds JSON command replies: one result per match for a JSONPath, but one for a legacy path."""
+"""Builds the replies of JSON commands.
+
+A JSONPath gets an array with one result per match. A legacy path gets a single result.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,10 @@ def _write_double(reply: Reply, number: float) -> None:
 
 
 def write_answers(reply: Reply, path: Path, answers: Sequence[Answer]) -> None:
-    """Reply with all answers or, for a legacy path, with the first answer or null."""
+    """Reply with an array of `answers`, which has one result per match of `path`.
+
+    For a legacy path (one without a leading `$`), reply with only the first result, or null.
+    """
     write(reply, next(iter(answers), None) if path.is_legacy else answers)
 
 

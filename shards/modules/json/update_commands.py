@@ -171,7 +171,7 @@ def arrinsert(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def replicated_pop(args: list[bytes]) -> list[bytes]:
     """Return a replayed JSON.ARRPOP's arguments, without any FORMAT option or invalid index.
 
-    Redis propagates both, but neither affects the write there.
+    Redis ignores both when it pops, but still sends them to its replicas and its AOF.
     """
     if len(args) > 3 and args[2].upper() == b"FORMAT" and parse_int64(args[3]) is None:
         args = args[:2] + args[4:]
@@ -208,7 +208,10 @@ def arrpop(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("JSON.ARRTRIM", arity=5, **SHRINKS)
 def arrtrim(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Keep only a range of the arrays at a path. O(path + removed values + elements that shift)"""
+    """Trim each array at a path to a range of its elements.
+
+    O(path + removed values + elements that shift)
+    """
     path = compile_path(args[2])
     start, stop = (int64(argument, errors.BAD_INTEGER) for argument in args[3:])
     update = Update(ctx, args[1], path, ARRAYS, errors.NO_ARRAY)

@@ -38,8 +38,9 @@ def outermost(addresses: Iterable[Address]) -> list[Address]:
 
 
 def targets(document: Document | None, path: Path, condition: bytes = b"") -> list[Address]:
-    """Return the distinct addresses that JSON.SET would write: the matches, or else a new member.
+    """Return the distinct locations that JSON.SET would write, as tuples of keys and indexes.
 
+    These are the matches of `path` or, if it has none, the object member that it would create.
     `condition` is NX, XX or empty. The result is [] if the condition is not met.
     """
     if document is None:
@@ -62,7 +63,11 @@ def targets(document: Document | None, path: Path, condition: bytes = b"") -> li
 def plan_set(
     ctx: Context, document: Document | None, path: Path, value: Any, condition: bytes = b""
 ) -> list[Address]:
-    """Return the addresses at which to set a value. Raises CommandError if it cannot be set."""
+    """Return the addresses at which JSON.SET would write `value`, without writing it.
+
+    `document` is None if the key is missing. `condition` is NX, XX or empty, and the result is []
+    if it is not met. Raises CommandError if the value cannot be set.
+    """
     addresses = outermost(targets(document, path, condition))
     if document is None or addresses == [()]:
         admit_document(ctx, value)
@@ -82,9 +87,10 @@ def apply_set(
 
 
 def merge(document: Document, addresses: list[Address], patch: Any) -> None:
-    """Apply a merge patch (RFC 7386) at each address.
+    """Apply a JSON merge patch (RFC 7386) to the value at each address in the document.
 
-    As in Redis, a member that does not exist yet is set to the unmodified patch.
+    If there is no value at an address, the patch itself is stored there, nulls included, as in
+    Redis.
     """
     document.admit((address, patch) for address in addresses)
     for address in deepest_first(addresses):

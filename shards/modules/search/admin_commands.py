@@ -82,9 +82,10 @@ def apply_change(ctx: Context, args: list[bytes]) -> None:
 
 
 def note_failure(ctx: Context, args: list[bytes], error: CommandError) -> list[bytes] | None:
-    """Record, for INFO, that a failed replayed command left an index missing or incomplete.
+    """Record that an index is missing or incomplete because replaying the command `args` failed.
 
-    Return a command that propagates this record, or None if the failure needs no record.
+    INFO reports these records. Return an internal command that makes the same record on replicas
+    and in the AOF, or None if the failure needs no record.
     """
     command, name, reason = args[0].upper(), args[1], error.message
     if command == RESTORE:
@@ -154,7 +155,10 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT._RESTOREIFNX", arity=4, **ADDS)
 @definition_change
 def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Create an index from Redis's binary definition, unless it exists. O(its size)"""
+    """Create an index from Redis's binary definition, unless it exists. O(its size)
+
+    The equivalent FT commands are propagated instead of this one.
+    """
     from shards.modules.search.schema.serialized import restore_commands
 
     if ctx.replaying and args[1] == SKIPPED:
@@ -193,7 +197,10 @@ def alter(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT._DROPINDEXIFX", arity=-2, **DROPS)
 @definition_change
 def drop_index(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Drop an index, and with DD its documents. O(documents)"""
+    """Drop an index. With the DD option, also delete its documents. O(documents)
+
+    Return the command to propagate, or None if there was nothing to drop.
+    """
     return drop(ctx, args, b"DD")
 
 
@@ -201,7 +208,10 @@ def drop_index(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT._DROPIFX", arity=-2, **DROPS)
 @definition_change
 def drop_with_documents(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Drop an index, and without KEEPDOCS its documents. O(documents)"""
+    """Drop an index, and delete its documents unless KEEPDOCS is given. O(documents)
+
+    Return the command to propagate, or None if there is nothing to do.
+    """
     return drop(ctx, args, b"KEEPDOCS")
 
 
@@ -242,7 +252,10 @@ def list_idle_indexes(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("FT._ALIASADDIFNX", arity=3, **ADDS)
 @definition_change
 def add_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Give an index another name. O(1)"""
+    """Add an alias for an index. O(1)
+
+    Return the command to propagate, or None if there is nothing to do.
+    """
     if is_conditional(args) and exists(ctx, args[1]):
         return None
     index = alias_target(ctx, args[2])
@@ -253,7 +266,7 @@ def add_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT.ALIASUPDATE", arity=3, **ADDS)
 @definition_change
 def update_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Add an alias, or point it at another index. O(1)"""
+    """Add an alias, or point it at another index. Return the command to propagate. O(1)"""
     index = alias_target(ctx, args[2])
     ctx.search.set_alias(args[1], index, may_replace=True)
     return [b"FT.ALIASUPDATE", *args[1:]]
@@ -271,7 +284,10 @@ def alias_target(ctx: Context, name: bytes) -> Index:
 @command("FT._ALIASDELIFX", arity=2, **REMOVES)
 @definition_change
 def delete_alias(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Remove an alias. O(1)"""
+    """Remove an index alias. O(1)
+
+    Return the command to propagate, or None if FT._ALIASDELIFX finds no such alias.
+    """
     if ctx.search is None or args[1] not in ctx.search.aliases:
         if is_conditional(args):
             return None
@@ -294,7 +310,10 @@ def list_aliases(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("FT.SYNUPDATE", arity=-4, **ADDS)
 @definition_change
 def update_synonyms(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Add terms to a synonym group. O(terms)"""
+    """Add terms to a synonym group. O(terms)
+
+    Return the command to propagate.
+    """
     index = find_index(ctx, args[1], info.UNKNOWN_INDEX)
     ctx.search.update_synonyms(index, *parse_update(args))
     return [b"FT.SYNUPDATE", index.definition.name, *args[2:]]

@@ -23,9 +23,10 @@ ROUND_KEYWORDS: Final = frozenset({b"WITHCURSOR", b"ADDSCORES", b"LIMIT"})
 
 
 def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
-    """Run the function that aggregate/operations registers as `name`, and return its packed result.
+    """Run one aggregation operation on this shard, and return its serialized result.
 
-    `subject` is the query's full argument list or, for an operation on a cursor, the index name.
+    `name` selects a function in aggregate/operations, which also receives `arguments`. `subject` is
+    the query's full argument list or, for an operation on a cursor, the index name.
     """
     is_query = not isinstance(subject, bytes)
     # Look up the index first, so that a shard without it never imports the aggregation modules.
@@ -40,7 +41,11 @@ def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
 
 @command("SHARDIS.FT.ROUND", arity=2, flags=PARTIAL, place=Place.FANOUT)
 def round_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the aggregate/operations call that is packed in `args[1]`. Return its packed result."""
+    """Run this shard's part of one round trip of an FT.AGGREGATE, FT.CURSOR or FT.HYBRID.
+
+    `args[1]` is the serialized name and arguments of a function in aggregate/operations.py. The
+    reply is that function's serialized result.
+    """
     reply.bulk(operate(ctx, *lazy.table.unpack(args[1])))
 
 
@@ -50,10 +55,11 @@ def results(replies: list[bytes]) -> list[Any]:
 
 
 def on_shards(steps: Steps[bytes]) -> Exchange:
-    """Drive a generator from aggregate/rounds in a worker, and return the client's reply.
+    """Yield a shard command for each request of `steps`, and return the client's reply.
 
-    Each request that it yields goes to all shards, except that those in CURSOR_OPERATIONS go only
-    to the first shard.
+    This runs in a worker. `steps` is a generator from aggregate/rounds, and gets the shards'
+    results back. Each command goes to all shards, except that those in CURSOR_OPERATIONS go only to
+    the first shard.
     """
     try:
         request = next(steps)
@@ -79,7 +85,10 @@ def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
 
 
 def shard_part(ctx: Context, args: list[bytes], resp: int) -> bytes:
-    """Return this shard's packed rows or groups, for an FT.AGGREGATE that needs one round trip."""
+    """Run this shard's part of an FT.AGGREGATE, and return its rows or groups, serialized.
+
+    This is for queries that need only one round trip to the shards.
+    """
     return operate(ctx, "part", args, resp)
 
 
@@ -126,7 +135,10 @@ def aggregate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.AGGREGATE", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def aggregate_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's rows or groups for an FT.AGGREGATE, as a packed aggregate/merge Part."""
+    """Reply with this shard's rows or groups for an FT.AGGREGATE.
+
+    The reply is a serialized `Part` (see aggregate/merge.py).
+    """
     reply.bulk(shard_part(ctx, args, reply.resp))
 
 
@@ -177,7 +189,10 @@ def merge_deletions(args: list[bytes], replies: list[bytes]) -> bytes:
     ),
 )
 def cursor(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Read the next rows of a cursor, or delete it. O(COUNT), plus the query of an unsorted one."""
+    """Read the next rows of a cursor, or delete it.
+
+    O(COUNT). A cursor over unsorted results also reruns its query to get more rows.
+    """
     if is_read(args):
         read = *cursor_arguments(args), reply.resp
         if find_index(ctx, read[0]).cursors is None:
@@ -192,7 +207,7 @@ def cursor(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.CURSOR", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def cursor_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run FT.CURSOR DEL, and return whether this shard had the cursor."""
+    """Run FT.CURSOR DEL on this shard. Reply 1 if it had the cursor, otherwise 0."""
     reply.integer(int(delete_cursor(ctx, args)))
 
 

@@ -1,7 +1,7 @@
 """Checks ACL permissions for the commands that create, change or drop a search index.
 
 Shards learn of an ACL change at different times. If each shard checked permissions itself, their
-index definitions could diverge, so the first shard decides for all.
+index definitions could diverge. Shard 0 therefore decides for all.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ NO_DELETION: Final = b"NOPERM No permissions to delete all keys that the index c
 def change_rounds(args: list[bytes], resp: int) -> Exchange:
     """Authorize an index-changing command on the first shard, then run it on all shards.
 
-    Yields each internal command, and whether only the first shard runs it.
+    This generator yields (internal command to send, whether only the first shard gets it), and
+    returns the client's reply.
     """
     yield [b"SHARDIS.FT.AUTHORIZE", *args], True
     yield [b"SHARDIS.FT.CHANGE", *args], False

@@ -56,9 +56,10 @@ def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
 
 
 def needs_survey(args: list[bytes]) -> bool:
-    """Whether an FT.SEARCH should first collect statistics or sort values from all shards.
+    """Whether an FT.SEARCH should start with an extra round trip to all shards (a survey).
 
-    With these, each shard can return fewer candidates.
+    The survey collects scoring statistics or the first sort values, so that each shard can then
+    return fewer candidates.
     """
     return _round_tests()[0](args)
 
@@ -71,8 +72,11 @@ def loads_late(args: list[bytes]) -> bool:
 def page_rounds(args: list[bytes], resp: int) -> Exchange:
     """Run an FT.SEARCH in up to three round trips to the shards, and return its reply.
 
-    The first collects statistics or sort values, if `needs_survey`. The second ranks the matches.
-    The third loads any documents on the requested page that the shards have not sent yet.
+    This generator yields each request, and receives the shards' replies. The round trips are:
+
+    1. Collect scoring statistics or sort values, if `needs_survey` says so.
+    2. Rank the matches.
+    3. Load any documents on the requested page that the shards have not sent yet.
     """
     from shards.modules.search.query.merge import Ranking, payloads
 
@@ -107,11 +111,11 @@ def shard_part(
     *,
     is_only: bool = False,
 ) -> bytes:
-    """Run an FT.SEARCH on this shard, and return its packed candidate matches for `merge_search`.
+    """Run an FT.SEARCH on this shard, and return its best matches, serialized for `merge_search`.
 
-    `surveys` holds every shard's scoring statistics or first sort values, which let this shard
-    return fewer candidates. `is_only` means that there is no other shard, so `surveys` is computed
-    here.
+    `surveys` holds every shard's reply to SHARDIS.FT.SURVEY: its scoring statistics, or the sort
+    values of its top matches. With them, this shard can return fewer matches. `is_only` means that
+    there is no other shard, so `surveys` is computed here.
     """
     view = open_query(ctx, args)
     try:
@@ -147,15 +151,16 @@ def search(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.SEARCH", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's candidate matches for an FT.SEARCH, packed for query/merge."""
+    """Return this shard's best matches for an FT.SEARCH, serialized for `merge_search`."""
     reply.bulk(shard_part(ctx, args, reply.resp))
 
 
 @command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's scoring statistics or first sort values for an FT.SEARCH.
+    """Return this shard's ranking data for an FT.SEARCH, ahead of the search itself.
 
-    Given these from all shards, SHARDIS.FT.RANK can return fewer candidates.
+    That is its scoring statistics or, with SORTBY, the sort values of its top matches. Given this
+    data from all shards, SHARDIS.FT.RANK can return fewer candidates.
     """
     from shards.modules.search.query.search import survey
 
@@ -170,9 +175,10 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.RANK", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's candidate matches for an FT.SEARCH, packed for query/merge.
+    """Return this shard's candidate matches for an FT.SEARCH, serialized for merging.
 
-    The last argument holds every shard's reply to SHARDIS.FT.SURVEY.
+    The last argument holds every shard's reply to SHARDIS.FT.SURVEY. The module query/merge
+    combines the candidates of all shards.
     """
     from shards.modules.search.query.merge import payloads
 
@@ -182,8 +188,9 @@ def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.LOAD", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def loaded_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the fields of an FT.SEARCH's results, for the requested keys on this shard.
+    """Load the fields that an FT.SEARCH returns, for those of its results on this shard.
 
-    The last argument lists the keys, as MessagePack.
+    The arguments are those of the FT.SEARCH, then a MessagePack list of the result keys. The reply
+    is a MessagePack map from key to RESP-encoded fields.
     """
     reply.bulk(msgpack.packb(load_page(ctx, args[:-1], reply.resp, msgpack.unpackb(args[-1]))))

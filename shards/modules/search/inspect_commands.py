@@ -87,13 +87,13 @@ def explanation(ctx: Context, args: list[bytes]) -> list[bytes]:
 
 @command("FT.EXPLAIN", arity=-3, flags=F.READONLY)
 def explain(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return how a query is understood. O(its length)"""
+    """Return the parse tree of a query, as text. O(query length)"""
     reply.bulk(b"\n".join(explanation(ctx, args)))
 
 
 @command("FT.EXPLAINCLI", arity=-3, flags=F.READONLY)
 def explain_in_lines(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return how a query is understood, line by line. O(its length)"""
+    """Return a query's parse tree as an array of lines. O(query length)"""
     lines = explanation(ctx, args)
     reply.array(len(lines))
     for line in lines:
@@ -146,7 +146,10 @@ def merge_profile(args: list[bytes], replies: list[bytes]) -> bytes:
     cross=FanOut(merge_profile, Request.DEFAULT, partial="SHARDIS.FT.PROFILE"),
 )
 def profile(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a query, and return its results and each shard's times. O(the query * its depth)"""
+    """Run a query, and return its results and each shard's timings.
+
+    O(the query's usual cost * its nesting depth), because each clause is also timed by itself.
+    """
     reply.raw(finish_profile(args, [profiled_part(ctx, args, reply.resp)]))
 
 

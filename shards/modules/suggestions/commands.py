@@ -14,7 +14,7 @@ def ft_sugadd() -> None:
 @command("FT.SUGGET", arity=-3, **READS)
 @native_only
 def ft_sugget() -> None:
-    """Return the best completions of a prefix. O(M log N) for M results, typically"""
+    """Return the best completions of a prefix. Typically O(M log N) for M of N suggestions."""
 
 
 @command("FT.SUGDEL", arity=3, **SHRINKS)

@@ -51,7 +51,10 @@ def alter(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("TS.ADD", arity=-4, flags=GROWS | F.LINKED, keys=CHANGED)
 @native_only
 def add() -> None:
-    """Add a sample. O(rules), or O(chunk) if it is not the latest"""
+    """Add a sample to a time series.
+
+    O(compaction rules), or O(chunk size) if the sample is not the newest in the series.
+    """
 
 
 @command(
@@ -63,7 +66,7 @@ def add() -> None:
 )
 @native_only
 def madd() -> None:
-    """Add samples to existing series. Each costs as much as a TS.ADD."""
+    """Add samples to existing series. Each sample costs as much as a TS.ADD."""
 
 
 @command("TS.INCRBY", arity=-3, flags=GROWS | F.LINKED, keys=CHANGED)
@@ -111,7 +114,7 @@ def revrange() -> None:
     tips=("dont_cache",),
 )
 def info(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Describe a series. O(chunk + rules), with DEBUG O(chunks)"""
+    """Describe a series. O(chunk size + rules), or with DEBUG O(number of chunks)"""
     from shards.modules.timeseries.view import SeriesView
 
     if len(args) > 3:
@@ -153,7 +156,7 @@ def info(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def write_pairs(reply: Reply, pairs: list[tuple[bytes, bytes | None]]) -> None:
-    """Write labels: a map, or in RESP2 an array of pairs."""
+    """Write labels as a map in RESP3, or as an array of [name, value] pairs in RESP2."""
     (reply.array if reply.resp == 2 else reply.map)(len(pairs))
     for name, value in pairs:
         if reply.resp == 2:

@@ -114,7 +114,7 @@ def spelled_out(options: Options, labels: list[bytes]) -> list[bytes]:
 
 
 def create(ctx: Context, key: bytes, options: Options, labels: list[bytes]) -> SeriesView:
-    """Store an empty series at `key`, and log its creation to this shard's AOF only."""
+    """Create an empty series at `key`, and log a TS.CREATE to the AOF, but not to replicas."""
     from shards.modules.timeseries.view import SeriesView
 
     series = SeriesView.create(ctx, key, options, labels)

@@ -52,10 +52,11 @@ _plans: list[Plan] = []  # holds the running command's Plan while inside SHARDIS
 
 
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
-    """Handle SHARDIS.LINKED: run a command with its peers' links, as supplied by the worker.
+    """Handle SHARDIS.LINKED: run a command on a series whose peers may be on other shards.
 
-    The peers are the series' compaction source and destinations. Writes to them are returned in the
-    reply instead of being run.
+    A series' peers are its compaction source and destinations. The worker supplies each peer's own
+    compaction links in `args`. Writes to peers are not run here, but returned in the reply for the
+    worker to send.
     """
     end = 3 + 2 * int(args[2])
     command, inner = args[end:], Reply(reply.resp)
@@ -82,7 +83,7 @@ def is_here(ctx: Context, key: bytes) -> bool:
 
 
 def is_unplanned(ctx: Context) -> bool:
-    """Whether a worker sent the running command on the assumption that its series has no links.
+    """Whether a worker sent the running command assuming that its series has no compaction rules.
 
     Such a command may not access a compaction source or destination.
     """
@@ -93,9 +94,10 @@ def is_unplanned(ctx: Context) -> bool:
 
 
 def admit(ctx: Context, keys: Iterable[bytes]) -> None:
-    """Check that the running command may access `keys`, its compaction source or destinations.
+    """Check that the running command may access `keys`, which are linked to its series.
 
-    Otherwise raise CommandError, or NeedKeys to move a script or batch to the worker.
+    They are the series' compaction source or destinations. If it may not, raise CommandError. A
+    script or a batch of commands gets NeedKeys instead, so that the worker runs it across shards.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return
@@ -114,10 +116,10 @@ def admit_links(ctx: Context, links: bytes) -> None:
 
 
 def local_links(ctx: Context, key: bytes) -> bytes:
-    """Return the packed compaction links of a series on this shard, without counting an access.
+    """Return a series' compaction source and rules, as serialized by `Links.pack`.
 
-    Return NO_SERIES if the key is missing or belongs to another shard, and OTHER_TYPE if it holds
-    another type.
+    The lookup does not count as an access to the key. Return NO_SERIES if the key is missing or
+    belongs to another shard, and OTHER_TYPE if it holds another type.
     """
     from shards.modules.timeseries.view import SeriesView
 
@@ -129,9 +131,11 @@ def local_links(ctx: Context, key: bytes) -> bytes:
 
 
 def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
-    """Return each key's packed compaction links, NO_SERIES or OTHER_TYPE. Keys may be on any shard.
+    """Return each key's links: its compaction source and rules, serialized.
 
-    Call this before changing anything: it raises NeedKeys if the worker must supply links first.
+    A missing key gives NO_SERIES, and a key of another type gives OTHER_TYPE. The keys may be on
+    any shard. Call this before changing anything: it may raise NeedKeys, so that the worker fetches
+    the links and retries the command.
     """
     if not keys:
         return []
@@ -151,7 +155,10 @@ def parsed(links: bytes) -> Links:
 
 
 def confirmed(ctx: Context, key: bytes, links: Links) -> Links:
-    """Return `links` without any source or destination that no longer links back to `key`."""
+    """Return the compaction `links` of the series `key`, without the stale ones.
+
+    A link to a source or destination series is stale if that series no longer links back to `key`.
+    """
     others = dict(zip(links.peers, map(parsed, links_of(ctx, links.peers)), strict=True))
     has_source = links.source is not None and key in others[links.source].destinations
     return Links(
@@ -188,9 +195,10 @@ def run_output(ctx: Context, args: Args) -> None:
 
 
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
-    """Propagate a write to a series, and deliver `outputs` to its compaction destinations.
+    """Propagate the write command `args`, and update the series' compaction destinations.
 
-    `outputs` holds the internal commands that update them. With None, `args` is only propagated.
+    `outputs` has the internal commands that update the destinations. If it is None, there are no
+    destinations to update, and `args` is propagated unchanged.
     """
     if outputs is None:
         ctx.propagate(args)
@@ -202,9 +210,10 @@ def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
 
 
 def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:
-    """Return the commands that restore a series' compaction links after a rename to `new`.
+    """Return the commands that repair compaction links after a series `old` is renamed to `new`.
 
-    They also replace the name `old` in the links of its source and destinations.
+    `links` holds the series' packed links from before the rename. The first command restores them
+    on `new`. The rest tell its source and destinations the new name.
     """
     told = ([b"SHARDIS.TS.RENAMED", peer, old, new] for peer in Links.unpack(links).peers)
     return [[b"SHARDIS.TS.LINK", new, links, b""], *told]

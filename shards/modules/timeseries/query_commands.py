@@ -44,7 +44,8 @@ AT_SHARD_PORT: Final = b"ERR TSDB: a filter needs all shards: use the server's m
 def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes]:
     """Return the keys of this shard's series that match a request's label filter.
 
-    If the user may not read one, the commands in LISTINGS omit it, and others raise CommandError.
+    `name` is the running command. If ACLs forbid reading a matching series, TS.QUERYINDEX and
+    TS.QUERYLABELS omit that series, and other commands raise CommandError.
     """
     from shards.modules.timeseries.reads import matching_keys
 
@@ -166,8 +167,9 @@ def _wants_latest(args: list[bytes]) -> bool:
 def _with_latest(name: bytes, args: list[bytes], resp: int) -> Exchange:
     """Run a multi-series query with LATEST across the shards, and return its reply.
 
-    A compacted series' unfinished bucket is stored in its source, which may be on another shard. So
-    this finds the sources and fetches their rules before it runs the query.
+    LATEST needs each compacted series' unfinished bucket. That bucket is stored in the source
+    series' compaction rule, possibly on another shard. So this first finds the source series and
+    fetches their rules, and then runs the query.
     """
     replies = yield [b"SHARDIS.TS.SOURCES", name, *args[1:]], False
     links: dict[bytes, bytes] = {}
@@ -216,9 +218,9 @@ mrevrange, mrevrange_part = _declare("TS.MREVRANGE", -4, "TS.REVRANGE for each. 
 
 @command("SHARDIS.TS.SOURCES", arity=-3, **INTERNAL)
 def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the compaction sources of the series that the command in `args[1:]` selects.
+    """Reply with the source keys of the compacted series that a query selects. O(matches)
 
-    O(matches)
+    `args[1:]` is the query, such as a TS.MRANGE command. The reply is a marshalled set.
     """
     keys = _select(ctx, args[1], selection.parse_request(args[1], args[2:]))
     found = {peers.parsed(peers.local_links(ctx, key)).source for key in keys}
@@ -227,7 +229,11 @@ def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.PEERS", arity=-2, **INTERNAL)
 def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return {key: packed compaction links} for the given keys that exist on this shard. O(keys)"""
+    """Return the compaction source and rules of each given series on this shard. O(keys)
+
+    The reply is a marshalled dict that maps each key to that data in serialized form. Missing
+    series are left out.
+    """
     found = ((key, peers.local_links(ctx, key)) for key in args[1:])
     reply.bulk(marshal.dumps({key: links for key, links in found if links != peers.NO_SERIES}))
 
@@ -236,7 +242,8 @@ def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def latest(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's results for a multi-series query with LATEST.
 
-    The arguments are the merged replies to SHARDIS.TS.PEERS, followed by the query's command.
+    The first argument maps source series to their compaction rules, as SHARDIS.TS.PEERS collected
+    them from all shards. The rest is the query, such as TS.MRANGE with its arguments.
     """
     links = marshal.loads(args[1])
     part = _query(ctx, args[2], args[3:], reply.resp, lambda key: links.get(key, b""))

@@ -59,10 +59,10 @@ def _parse_rule(args: list[bytes]) -> Rule:
 
 
 def _relink(ctx: Context, args: list[bytes], ours: Links, theirs: Links, event: bytes) -> None:
-    """Store and replicate the new links after a compaction rule is created or deleted.
+    """Update both series after a compaction rule is created or deleted, and replicate `args`.
 
-    The source `args[1]` gets `ours`, and the destination `args[2]` gets `theirs`. Each publishes
-    the keyspace `event`, with the suffix `:src` or `:dest`.
+    `ours` is the new rule state (links) of the source `args[1]`, and `theirs` is that of the
+    destination `args[2]`. Each publishes the keyspace `event`, with the suffix `:src` or `:dest`.
     """
     peers.replicate(ctx, args)
     creation.set_links(ctx, args[1], _open(ctx, args[1]), ours.pack())
@@ -111,19 +111,22 @@ def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def linked(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command on a series without accessing its compaction source or destinations.
 
-    The arguments are the series' key, the number of other keys, each of those keys with its packed
-    links, and then the command.
+    A series' *links* name that source and those destinations. The arguments are the series' key,
+    the number of other keys, each of those keys with its packed links, and then the command.
 
     The reply is the command's raw reply. If other series must be written, it is an array of that
-    reply and, for each write, a key and a command in MessagePack. If links are missing, it is an
-    array of an empty string and the keys whose links are needed.
+    reply and, for each write, a key and a command in MessagePack. If the command needs links that
+    were not passed, it is an array of an empty string and the keys whose links are needed.
     """
     peers.run_planned(ctx, args, reply)
 
 
 @command("SHARDIS.LINKS", arity=2, flags=READS, keys=READ)
 def links(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return a series' packed compaction links, or NO_SERIES or OTHER_TYPE. O(rules)"""
+    """Return a series' compaction source and rules (its links), serialized. O(rules)
+
+    A missing key gives NO_SERIES, and a key of another type gives OTHER_TYPE.
+    """
     reply.bulk(peers.local_links(ctx, args[1]))
 
 
@@ -138,7 +141,11 @@ def rules(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.DELIVER", arity=-3, flags=WRITES, keys=Keys(1, -1, 2, flags="RW update"))
 def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the writes to linked series that SHARDIS.LINKED returned, as key and command pairs."""
+    """Apply the writes that a command on another series has caused through compaction rules.
+
+    The arguments are pairs of a key and a msgpack-encoded command. The worker got these commands in
+    the reply to SHARDIS.LINKED, which ran the original command.
+    """
     for packed in args[2::2]:
         peers.run_output(ctx, msgpack.unpackb(packed))
     reply.ok()
@@ -147,9 +154,10 @@ def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.WINDOWS", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
 @native_only
 def windows() -> None:
-    """Tell the workers, for each key, the timestamp range in which appends affect no other series.
+    """Publish the open compaction bucket of each key to the workers. O(keys x databases)
 
-    See protocol/link_windows.pxd. O(keys x databases)
+    An append within that timestamp range changes no other series, so a worker can send it without a
+    transaction. See protocol/link_windows.pxd.
     """
 
 
@@ -188,10 +196,11 @@ def _destination(ctx: Context, args: list[bytes]) -> SeriesView | None:
 
 @command("SHARDIS.TS.PUT", arity=6, flags=WRITES, keys=CHANGED)
 def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store the aggregate of one bucket in a compaction destination. Costs as much as TS.ADD.
+    """Store one time bucket's aggregate in a compaction rule's destination series.
 
-    The arguments are key, source, timestamp, value, and either `closed` for a bucket that has just
-    ended or `revised` for an earlier one that has changed.
+    The arguments are the destination key, the source key, the timestamp, the value, and a word:
+    `closed` for a bucket that has just ended, or `revised` for an earlier one that has changed.
+    Costs as much as TS.ADD.
     """
     series, is_closed = _destination(ctx, args), args[5] == b"closed"
     if series and series.put(int(args[3]), float(args[4]), may_be_expired=not is_closed):
@@ -202,9 +211,10 @@ def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.CUT", arity=5, flags=WRITES, keys=CHANGED)
 def cut(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Delete compacted buckets. Costs as much as TS.DEL.
+    """Delete a time range from a compaction rule's destination. Costs as much as TS.DEL.
 
-    The arguments are key, source, and the first and last timestamp.
+    Arguments: the destination key, the rule's source key, and the first and last timestamp. Nothing
+    is deleted unless the destination still has that source.
     """
     series = _destination(ctx, args)
     if series and series.delete(int(args[3]), int(args[4])):
@@ -217,7 +227,7 @@ def cut(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def derive(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Create a destination series for a ts-compaction-policy rule, unless its key exists.
 
-    The arguments are its key, the source's key, and the options of TS.CREATE.
+    Arguments: the destination key, the source key, and then the options of TS.CREATE.
     """
     if not ctx.exists(args[1], write=True):
         options, labels = creation.parse_options(args[3:], creation.default_options(ctx))
@@ -229,9 +239,10 @@ def derive(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.LINK", arity=4, flags=WRITES, keys=CHANGED)
 def link(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Replace the compaction links of a series. O(rules)
+    """Replace a series' links: the record of its compaction source and rules. O(rules)
 
-    The arguments are its key, the packed links, and a keyspace event to publish (empty for none).
+    The arguments are its key, the serialized links, and a keyspace event to publish (empty for
+    none).
     """
     if series := _find(ctx, args[1]):
         creation.set_links(ctx, args[1], series, args[2])

@@ -20,7 +20,7 @@ def topk_add() -> None:
 @command("TOPK.INCRBY", arity=-4, **GROWS)
 @native_only
 def topk_incrby() -> None:
-    """Count items several times each. O(depth x increment + K) per item"""
+    """Increase each item's count by its given increment. O(depth x increment + K) per item"""
 
 
 @command("TOPK.QUERY", arity=-3, **READS)

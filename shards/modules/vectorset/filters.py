@@ -101,7 +101,11 @@ class Scanner:
         return self.text[self.at : self.at + 1]
 
     def tokens(self) -> Iterator[tuple[bool, bytes]]:
-        """Yield (True, instruction) for each operand, and (False, word) for any other token."""
+        """Yield (is_operand, data) for each token of the filter expression.
+
+        For an operand, `data` is its compiled instruction. For an operator or a parenthesis, it is
+        the token's text.
+        """
         follows_operand = False
         while first := self.peek():
             is_negative = not follows_operand and NEGATIVE.match(self.text, self.at)

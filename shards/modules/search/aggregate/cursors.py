@@ -45,7 +45,8 @@ class Reader(NamedTuple):
 class Page(NamedTuple):
     """The cursor state that a worker needs to build the next page, of up to `rows` rows.
 
-    `query`, `mark` and `length` are copied from the Cursor.
+    `query` is the cursor's query. `mark` says where to resume: after a key, or at a position among
+    the `length` rows that the cursor has stored.
     """
 
     query: bytes
@@ -85,9 +86,10 @@ class Batch:
         return resp == self.resp and (self.end is None or self.taken + count <= len(self.marks))
 
     def take(self, count: int, cursor_id: int) -> tuple[bytes, Mark | None]:
-        """Consume up to `count` rows. Return their RESP reply, and the new cursor position.
+        """Consume up to `count` rows, and return (RESP reply, new cursor position).
 
-        The position is None if the cursor is exhausted. O(size of the reply)
+        The reply holds the rows and `cursor_id`. If the cursor is exhausted, the ID in the reply is
+        0 and the position is None. O(size of the reply)
         """
         start = self.taken
         stop = self.taken = min(start + count, len(self.marks))
@@ -97,9 +99,10 @@ class Batch:
         return b"*2\r\n%b%b%b:%d\r\n" % (head, self._text(start, stop), tail, cursor_id), mark
 
     def rest(self) -> tuple[Any, ...] | None:
-        """Return the constructor arguments of a new Batch that holds only the unread rows.
+        """Return the rows that the client has not read yet, as arguments for a new `Batch(...)`.
 
-        Rows beyond AHEAD_BYTES_MAX are dropped. Return None if no row is left, or none fits.
+        Only as many rows as fit in AHEAD_BYTES_MAX are included; later reads fetch the others
+        again. Return None if no row is left, or none fits.
         """
         start, offsets = self.taken, self.offsets
         stop = bisect_right(offsets, offsets[start] + AHEAD_BYTES_MAX) - 1
@@ -118,10 +121,11 @@ class Batch:
 
 @dataclass(slots=True)
 class Cursor:
-    """An open cursor, which either reruns its query for each page or stores its rows.
+    """An open FT.AGGREGATE cursor. It either reruns its query for each page, or stores its rows.
 
-    If `mark` is a key, the query resumes after that key. Otherwise `mark` is a position among the
-    `length` rows packed in `blocks`. `count` is the page size, and `ahead` holds prefetched rows.
+    `mark` is its position. If it reruns the query, that is the key to resume after. Otherwise it is
+    an index into the `length` stored rows, which are serialized in `blocks`. `count` is the page
+    size, and `ahead` holds prefetched rows.
     """
 
     owner: Reader
@@ -150,9 +154,10 @@ class Cursor:
         self.count, self.used_ms = min(count or self.count, limits.RESULTS_MAX), _now_ms()
 
     def page(self, resp: int) -> Page:
-        """Return the Page that the worker needs to build the next reply, without advancing.
+        """Return the cursor state that a worker needs to build the next page of results.
 
-        O(rows to be read, including those read ahead)
+        The cursor does not advance. `resp` is the client's RESP version. O(rows to be read,
+        including those to prefetch)
         """
         count, mark, blocks = self.count, self.mark, []
         is_ready = self.ahead is not None and self.ahead.has_page(count, resp)
@@ -166,7 +171,8 @@ class Cursor:
     def valid_ahead(self, resp: int, stamps: Stamps) -> Batch | None:
         """Return the prefetched rows, or None if they are stale or do not cover the next page.
 
-        `stamps` holds the shards' current version stamps, which show whether the rows are stale.
+        `resp` is the client's RESP version. `stamps` holds each shard's current index version,
+        which shows whether the index has changed since the prefetch.
         """
         if self.ahead is None or not self.ahead.has_page(self.count, resp):
             return None
@@ -177,9 +183,9 @@ class Cursor:
         self.ahead_bytes = len(batch.text) + size(batch.marks) if batch else 0
 
     def advance(self, mark: Mark, rows: int) -> None:
-        """Record that `rows` rows were returned, and move the cursor to `mark`.
+        """Record that `rows` rows were returned, and move the cursor to the position `mark`.
 
-        Free the stored blocks before the new position. O(size of the page)
+        If the cursor stores its rows, free the blocks of rows that it has passed. O(page size)
         """
         if isinstance(mark, int) and isinstance(self.mark, int):
             done = slice(self.mark // BLOCK_ROWS, mark // BLOCK_ROWS)

@@ -25,7 +25,11 @@ def similarity(distance: float, metric: str) -> float:
 
 
 def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
-    """Run FT.HYBRID and return its reply. Yields requests to the shards, as in aggregate/rounds."""
+    """Run FT.HYBRID and return its reply.
+
+    This generator does no I/O. It yields each operation to run on the shards, and the caller sends
+    back the results (see aggregate/rounds).
+    """
     started, plan, reply = monotonic(), HybridPlan(args), Reply(resp)
     plan.validate_queries()
     text_plan, vector_plan = plan.text_plan(), plan.vector_plan()

@@ -1,6 +1,7 @@
 """Imports each module of the aggregate package on first use.
 
-A process that never aggregates does not load them, and a query runs no import statement.
+A process that never aggregates does not load them. Unlike an import statement inside a function,
+this adds no cost to later queries.
 """
 
 from __future__ import annotations

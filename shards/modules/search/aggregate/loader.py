@@ -39,10 +39,10 @@ class Loader:
         return Table(len(ids), {KEYS: keys}, self.budget, self._column)
 
     def is_indexed(self, name: bytes) -> bool:
-        """Whether the property `name` is read from the index's sort values, not from the documents.
+        """Whether the property `name` can be read from the index, without loading documents.
 
-        A property in LOAD needs its original value, which the index has only for NUMERIC hash
-        fields.
+        That is true of NUMERIC fields, and of SORTABLE ones other than GEO. If the property is in
+        LOAD, its original value is needed, which the index has only for NUMERIC fields of hashes.
         """
         definition = self.view.index.definition
         if (field := definition.field(self.plan.loads.get(name, name))) is None:
@@ -94,7 +94,10 @@ class Loader:
         return self.budget.collect(hash_column(keyspace, to_list(table[KEYS]), field, MISSING))
 
     def _from_all(self, table: Table, name: bytes) -> list[Any]:
-        """Return the values that LOAD * would give the property `name`, without loading others."""
+        """Return each row's value of the property `name`, as `LOAD *` would set it.
+
+        No other property is loaded.
+        """
         if not self.view.index.definition.on_json:
             return self._hash_field(table, name)
         if name != b"$":

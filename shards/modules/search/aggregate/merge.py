@@ -136,7 +136,7 @@ def _groups(part: Part) -> Groups:
 def run_steps(start: Result, steps: Iterable[Step]) -> Result:
     """Run `steps` on the rows of `start`, and return the new Result.
 
-    GROUPBY and FILTER update its `total`, but SORTBY and LIMIT do not.
+    GROUPBY and FILTER set `Result.total` to the new row count. SORTBY and LIMIT leave it unchanged.
     """
     total, table, outputs, _ = start
     for step in steps:

@@ -55,10 +55,10 @@ def survey_in_time(view: View, plan: Plan) -> Any:
 
 
 def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
-    """Return this shard's rows or groups. `arguments` are passed on to `shard_part`.
+    """Return this shard's part of an aggregation, by passing `arguments` to `shard_part`.
 
-    On a timeout, return an empty Part with a warning if the query allows partial results, and raise
-    an error otherwise.
+    If the query times out, return an empty Part with a warning if it allows partial results.
+    Otherwise raise QueryTimeoutError.
     """
     try:
         return shard_part(view, plan, *arguments)
@@ -72,8 +72,9 @@ def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
 def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ...]:
     """Run the text and vector queries of an FT.HYBRID on this shard.
 
-    `statistics` holds every shard's scoring statistics, or is None. Return the text query's Part,
-    the vector query's Part, the vector field's distance metric and the pipeline's Layout.
+    `statistics` holds every shard's scoring statistics, or is None if they were not gathered first.
+    Return this shard's partial result (Part) for the text query and for the vector query, the
+    vector field's distance metric, and the columns that the pipeline loads and returns (Layout).
     """
     definition = view.index.definition
     for name in plan.aliases():
@@ -89,9 +90,10 @@ def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ..
 
 
 def read_ahead(view: View, plan: Plan, name: str, *arguments: Any) -> Any:
-    """Run the query operation `name` to prefetch a cursor's rows, under a lower memory limit.
+    """Prefetch a cursor's rows by running `ON_QUERIES[name]`, and return its result.
 
-    Return its result, or None if it raises CommandError.
+    The plan's memory limit is set to AHEAD_LOAD_BYTES_MAX. Return None if the operation raises
+    CommandError.
     """
     plan.bytes_max = AHEAD_LOAD_BYTES_MAX
     try:
@@ -112,7 +114,7 @@ def _find(
 
 
 def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
-    """Return a version stamp that changes whenever this shard's rows may have changed.
+    """Return a value that changes whenever a query's results on this shard may have changed.
 
     It includes the number of visible documents, because expiry hides them without an event.
     """
@@ -127,8 +129,9 @@ def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
 def _fits(ctx: Context, size: int) -> bool:
     """Whether there is memory for `size` more bytes of cursor state.
 
-    Cursors do not count towards maxmemory, so they cause no eviction. But together they must fit in
-    the free memory below maxmemory, or in a small reserve.
+    Cursors do not count towards maxmemory, so they cause no eviction. Instead, their total size is
+    limited to the memory left below maxmemory, or to a small fraction of maxmemory if that is more.
+    A small `size` always fits.
     """
     limit = ctx.runner.memory_limit
     if not limit.maximum or size <= SMALL_CURSOR_BYTES:
@@ -140,7 +143,8 @@ def _fits(ctx: Context, size: int) -> bool:
 def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
     """Open a cursor on the index `name`, and return its ID.
 
-    `state` holds the Cursor's fields after its owner. Raises CommandError if memory is short.
+    `state` has the values of all `Cursor` fields except `owner`, in order. Raises CommandError if
+    there is not enough memory for the cursor.
     """
     index, reader, _ = _find(ctx, name, 0)
     cursor = Cursor(reader, *state)
@@ -159,10 +163,11 @@ def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
 def fetch(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int
 ) -> tuple[Any, Page | None]:
-    """Return this shard's version stamp (see `_stamp`), and the Page for a cursor's next read.
+    """Return (version stamp, Page) for the next read of a cursor on the index `name`.
 
-    The Page is None if this shard does not have the cursor. A nonzero `count` sets the page size.
-    The cursor does not advance.
+    The stamp changes whenever this shard's rows may have changed. The Page is the cursor state
+    needed to fetch the next rows, or None if this shard does not have the cursor. A nonzero `count`
+    sets the page size. The cursor does not advance.
     """
     index, reader, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:
@@ -175,8 +180,9 @@ def take(
 ) -> bytes | None:
     """Return the reply for a cursor's next page from its prefetched rows, and advance the cursor.
 
-    Return None if the cursor is gone, or has no valid prefetched page. `stamps` holds the shards'
-    current version stamps, and may be omitted on a server with one shard.
+    Return None if the cursor is gone, or has no valid prefetched page. `name` is the index, and
+    `resp` is the RESP version. `stamps` holds each shard's current version of the index, to detect
+    stale rows. It may be omitted on a server with one shard.
     """
     index, reader, cursor = _find(ctx, name, cursor_id, is_reading=bool(stamps))
     if cursor is None or cursor.ahead is None:
@@ -193,13 +199,14 @@ def take(
 
 
 def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: Any) -> bool:
-    """Move a cursor past the page that began at `start`, or delete it if that page was its last.
+    """Move a cursor past the page that began at `start`, or delete the cursor after its last page.
 
     Return False if the cursor is gone, or another reader has already moved it.
 
-    `outcome` holds the new position (None at the end), the number of rows returned, the shards'
-    version stamps, whether to keep reading ahead, the average row size, and the prefetched rows as
-    `Batch.rest` returns them.
+    `outcome` holds, in order:
+    - the new position (None at the end), and the number of rows returned
+    - each shard's version stamp, which changes whenever its rows may have changed
+    - whether to keep prefetching, the average row size, and the prefetched rows (`Batch.rest`)
     """
     index, _, cursor = _find(ctx, name, cursor_id, is_reading=True)
     if cursor is None or cursor.mark != start:

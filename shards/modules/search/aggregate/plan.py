@@ -41,7 +41,7 @@ class CursorOptions:
 
 
 class Layout(NamedTuple):
-    """The columns that a pipeline loads and returns, resolved against an index's schema."""
+    """The columns that an FT.AGGREGATE loads and returns, given the index's schema."""
 
     sources: list[Name]
     """The columns that are loaded from documents, and so can be fetched later by key."""
@@ -146,9 +146,10 @@ class Plan:
         return SEARCH.on_timeout != "FAIL" and self.cursor is None and self.COMMAND == Plan.COMMAND
 
     def best_scores(self) -> int | None:
-        """Return how many top rows the first step keeps, if that step sorts by descending score.
+        """Return N if the pipeline starts by keeping only the N highest-scoring rows, or else None.
 
-        Return None for any other first step, for no limit, or if the scorer normalizes scores.
+        Also return None if the query's SCORER normalizes scores, because different raw scores may
+        then tie.
         """
         step = next(iter(self.steps), None)
         if not isinstance(step, Arrange) or step.keys != [(SCORE, True)]:

@@ -45,10 +45,11 @@ State: TypeAlias = Sequence[Any]
 
 
 class Reducer(NamedTuple):
-    """One REDUCE clause, as functions over its state (the partial result for all groups).
+    """The functions that compute one REDUCE clause, such as SUM, for all groups at once.
 
-    `condense` shrinks a state, and `result` computes the final column. Both take the number of
-    groups, followed by the state's columns.
+    `start` turns rows into a partial result (a state). `condense` shrinks a state without changing
+    its result, and `result` computes the final column. These two take the number of groups,
+    followed by the state's columns.
     """
 
     properties: Sequence[bytes]
@@ -131,9 +132,10 @@ def _select(rows: Rows, *state: Any) -> State:
 
 
 def _first_column(count: int, groups: Rows, values: Column, *others: Column) -> Column:
-    """Return `values` as a reducer's result, with null in place of missing values.
+    """Finish a reducer such as COUNT or MIN, whose state already holds the final `values`.
 
-    The reducer's state must already have exactly one row per group, in group order.
+    Return them with null in place of missing values. There must be exactly one per group, in group
+    order. The other parameters are unused; all finishing functions share this signature.
     """
     return with_nulls(values)
 
@@ -256,7 +258,12 @@ def _count_values(count: int, groups: Rows, values: Column) -> Column:
 def _sample(
     size: int, count: int, groups: Rows, values: Column, priorities: Numbers | None = None
 ) -> State:
-    """Sample up to `size` values per group, keeping the ones with the lowest random priorities."""
+    """Keep a random sample of up to `size` values per group, for RANDOM_SAMPLE.
+
+    `groups` holds each value's group number. Each value gets a random priority, unless `priorities`
+    is given, and the lowest priorities win. Return the groups, values and priorities that are kept.
+    `count`, the number of groups, is unused.
+    """
     if priorities is None:
         priorities = as_numbers(array("I", random.randbytes(groups.itemsize * len(groups))))
     rows = leading([(as_numbers(groups), False), (priorities, False)], len(groups))

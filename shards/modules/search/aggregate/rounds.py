@@ -1,8 +1,8 @@
 """Coordinates aggregations and cursor reads that take several round trips to the shards.
 
 This module does no I/O. For each round trip, a generator yields the name and arguments of a
-function in aggregate/operations. The caller runs it on the shards, and sends the generator their
-results.
+function in aggregate/operations. The caller runs that function on the shards, and passes the list
+of results back with the generator's `send`.
 """
 
 from __future__ import annotations
@@ -57,9 +57,10 @@ ALTERNATIVES = re.compile(rb"[|~*%]|w'")
 
 
 def needs_survey(plan: Plan) -> bool:
-    """Whether to gather scoring statistics first, so that shards send fewer rows to be scored.
+    """Whether to spend a round trip on collecting all shards' scoring statistics first.
 
-    This affects only the cost, not the result.
+    With those, each shard can score its own rows, and so sends fewer to the worker. This affects
+    only the cost, not the result.
     """
     if not plan.adds_scores or len(plan.query) > limits.QUERY_BYTES_MAX or KNN.search(plan.query):
         return False
@@ -111,8 +112,9 @@ def keep(
 ) -> Steps[int]:
     """Open a cursor for the query in `args`, and return its ID.
 
-    If `after` is a key, later reads resume the query after that key. If it is None, the cursor
-    stores the rows of `result` from `start` on. `shards` is the number of shards.
+    If `after` is None, the cursor stores the rows of `result` from index `start` on. Otherwise it
+    stores no rows, and later reads rerun the query for the keys that sort after `after`. They use
+    `shards`, the shard count, to estimate how many rows to request from each shard.
     """
     total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]
@@ -184,10 +186,11 @@ def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
 
 
 def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
-    """Run the `_batch` generator `steps` as a prefetch, with a lower memory limit on the shards.
+    """Prefetch a cursor's next rows by running `steps`, a generator from `_batch`.
 
-    Return its Batch, or None after an error. The error is not raised, because it may come from a
-    row beyond the page that the client asked for.
+    The shards use a lower memory limit than for a normal read. Return the Batch, or None after an
+    error. The error is not raised, because it may come from a row beyond the page that the client
+    asked for.
     """
     try:
         name, args, *rest = next(steps)
@@ -204,11 +207,11 @@ def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
 
 
 def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Table]:
-    """Fetch the next `count` rows in key order after the key `after`, or all that are left.
+    """Fetch the next `count` rows, ordered by document key and starting after the key `after`.
 
-    The result may have more than `count` rows. Each shard is first asked only for its likely share
-    of `count`. If the keys are spread too unevenly for that, the query is repeated with the full
-    count.
+    The result may have more rows, or fewer if no more are left. Each shard is first asked only for
+    its likely share of `count`. If the keys are spread too unevenly for that, the query is repeated
+    with the full count.
     """
     share = count // shards + SHARE_DEVIATIONS * isqrt(count // shards + 1)
     if share < count or shards == 1:
@@ -225,7 +228,8 @@ def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Tabl
 def load(args: list[bytes], table: Table, names: Iterable[Name]) -> Steps[Table]:
     """Return `table` with the columns in `names`, fetching the missing ones from the shards.
 
-    Rows are dropped if their documents are gone, or the user may not read them.
+    `args` is the query's command. A row is dropped if its document no longer exists, or if the user
+    may not read that document.
     """
     lacking = [name for name in names if name not in table.columns]
     parts = yield "load", args, to_list(table[KEYS]), lacking

@@ -53,9 +53,10 @@ def survey(view: View, plan: Plan) -> Any:
 
 
 def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
-    """Run the pipeline's leading steps on this shard, and return its rows or groups.
+    """Run this shard's part of an FT.AGGREGATE, and return rows or groups for the worker to merge.
 
-    `request` holds the fields of a Request. Raises CommandError.
+    The part is the query and the first pipeline steps, as far as they need no other shard's
+    results. `request` holds the fields of a `merge.Request`. Raises CommandError.
     """
     return _Source(view, plan, Request(*request)).part(resp)
 
@@ -176,9 +177,10 @@ class _Source:
         return step.candidates(joined(tables))
 
     def _chunks(self, ids: BitMap, reduce: Callable[[Table], T]) -> Iterator[T]:
-        """Run this shard's APPLY and FILTER steps on `ids` in chunks, and yield `reduce(chunk)`.
+        """Load the documents `ids` a chunk at a time, and yield `reduce(table)` for each chunk.
 
-        At least one result is yielded, even if `ids` is empty.
+        `table` holds the chunk's rows after this shard's APPLY and FILTER steps. At least one
+        result is yielded, even if `ids` is empty.
         """
         listed, start = ids.to_array(), 0
         while True:
@@ -212,8 +214,8 @@ class _Source:
     def _sent(self, is_eager: bool) -> list[Name]:
         """Return the names of the columns that this shard sends to the worker.
 
-        Document fields that only the reply needs are included if `is_eager`. Otherwise the worker
-        requests them later.
+        Some document fields appear in the reply but are not used by any pipeline step. With
+        `is_eager` they are sent now. Otherwise the worker requests them later.
         """
         plan, layout = self.plan, self.layout
         needed = plan.needed(len(self.local), layout.outputs.values() if is_eager else ())

@@ -43,7 +43,7 @@ class Apply:
         return self.expression.properties
 
     def run(self, table: Table) -> Table:
-        """Set the property in each row."""
+        """Evaluate the APPLY expression for each row, and store the results in column `name`."""
         table[self.name] = column_of(self.expression.root, table.frame())
         return table
 
@@ -75,9 +75,10 @@ class Arrange:
         return [name for name, _ in self.keys]
 
     def candidates(self, table: Table) -> Table:
-        """Return the first `end` rows of `table` in sort order, or the whole table if no larger.
+        """Return the rows of `table` that could end up on the requested page.
 
-        `table` is a subset of the query's rows. The dropped rows cannot be on the requested page.
+        `table` has only some of the query's rows, such as one shard's. The result is its first
+        `self.end` rows in sort order. A table with no more rows than that is returned unchanged.
         """
         if self.end is None or table.length <= self.end:
             return table
@@ -204,9 +205,10 @@ class Group:
 
 
 def _sorted(groups: Groups) -> Rows:
-    """Return the row numbers of the groups, sorted by their key values.
+    """Return the indexes of the GROUPBY groups, sorted by the values they are grouped by.
 
-    Several keys are first combined into one number, which is much cheaper to sort by.
+    If there are several GROUPBY properties, each group's values are first combined into one number,
+    which is much cheaper to sort by.
     """
     if not groups.keys:
         return row_range(0, groups.length)

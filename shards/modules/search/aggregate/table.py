@@ -74,8 +74,9 @@ class Table:
         return Frame(self.length, self.__getitem__, self.budget)
 
     def tiebreak(self) -> Column:
-        """Return the column that breaks ties in a sort: the rows' earlier rank, or else their keys.
+        """Return the column that breaks ties in a sort.
 
+        It holds the rows' positions in the previous sort or, if there was none, their key names.
         The resulting order does not depend on the number of shards.
         """
         return self[RANK if RANK in self.columns else KEYS]
@@ -87,7 +88,10 @@ class Table:
         return Table(len(rows), columns, self.budget, self.load, size(columns))
 
     def ranked(self, rows: Rows) -> Table:
-        """Return a table of the given rows, and record their order to break ties in later sorts."""
+        """Return a table of the given rows, with a RANK column that numbers them in that order.
+
+        Later sorts use the column to break ties.
+        """
         table = self.take(rows)
         table.columns[RANK] = as_numbers(row_range(0, table.length))
         return table
@@ -95,9 +99,10 @@ class Table:
     def export(
         self, names: Iterable[Name], decode: Callable[[Coded], Any] = to_list
     ) -> dict[Name, Any]:
-        """Return the named columns, for `pack` or a reply. Raises CommandError.
+        """Return the named columns, to send to another process or build a reply from.
 
         Dictionary-encoded columns are converted with `decode`, which by default gives plain lists.
+        Raises CommandError.
         """
         exported: dict[Name, Any] = {}
         held = 0
@@ -109,7 +114,10 @@ class Table:
 
 
 def compacted(column: Any) -> Any:
-    """Prepare a column for `pack`, dropping the unused entries of its dictionary."""
+    """Prepare a column for serialization by `pack`.
+
+    A dictionary-encoded column keeps only the values that its rows use. Others are unchanged.
+    """
     if not isinstance(column, Coded):
         return column
     codes, firsts = distinct(column, is_exact=True)
@@ -119,7 +127,10 @@ def compacted(column: Any) -> Any:
 
 
 def restored(column: Any) -> Any:
-    """Rebuild an exported or compacted column after `unpack`, which turns lists into tuples."""
+    """Convert a column that came through `unpack` back into its in-memory form.
+
+    A tuple becomes a list again, and a dict from `compacted` becomes a `Coded` column.
+    """
     checkpoint()
     if isinstance(column, dict):
         return Coded(column["codes"], list(column["dictionary"]))
@@ -183,7 +194,10 @@ def _packer() -> Any:
 
 
 def pack(message: object) -> bytes:
-    """Serialize a message for another process, as MessagePack extended with arrays and MISSING."""
+    """Serialize a message for another process as MessagePack.
+
+    The message may contain `array.array` objects, and the MISSING marker for an absent value.
+    """
     checkpoint()
     packed: bytes = _packer().pack(message)
     if len(packed) > PACKER_BYTES_MAX:  # its buffer never shrinks

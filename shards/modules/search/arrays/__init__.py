@@ -1,4 +1,5 @@
 """Provides columns of values for search queries, and Cython loops over them.
 
-They avoid NumPy, because workers (the processes that hold client connections) use them too.
+This package does not use NumPy, so that workers (the processes that hold client connections) can
+use it without loading NumPy.
 """

@@ -17,7 +17,7 @@ def to_number(text: bytes) -> float | None:
 
 
 def shown(text: bytes) -> bytes:
-    """Return the start of a client's text, made safe for an error message."""
+    """Return `text` for an error message: cut to SHOWN_BYTES, with unprintable bytes as "?"."""
     return re.sub(rb"[^ -~]", b"?", text[:SHOWN_BYTES])
 
 

@@ -25,7 +25,7 @@ from shards.modules.search.expressions.values import Value, number
 
 
 class Frame(NamedTuple):
-    """The rows for which an expression is evaluated."""
+    """The input of an expression: a set of result rows, whose properties it reads by name."""
 
     length: int
     read: Callable[[bytes], Any]
@@ -56,9 +56,11 @@ def column_of(node: Node, frame: Frame) -> Column:
 def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) -> Any:
     """Apply `function` to each row of the operands, which are columns or constants.
 
-    Return a column, or one value if all operands are constants. If the operands are numeric and
-    arrays/arithmetic has an operation called `name`, that replaces `function`. Otherwise, if only
-    one operand is a column, `function` is called once per distinct value.
+    Return a column, or one value if all operands are constants.
+
+    There are two shortcuts. Numeric operands use the vectorized operation `name` instead of
+    `function`, if there is one (see arrays/arithmetic). Otherwise, if only one operand is a column,
+    `function` is called only once per distinct value.
     """
     budget.check()
     varying = [one for one in operands if isinstance(one, COLUMN_TYPES)]
@@ -83,7 +85,7 @@ def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) 
 def _extend(operands: list[Any], nodes: list[Node], frame: Frame) -> list[Any]:
     """Evaluate `nodes`, append their results to `operands`, and return that list.
 
-    The earlier operands count against the memory budget while each node is evaluated.
+    While a node is evaluated, the results that are already held count against the memory budget.
     """
     budget, before = frame.budget, frame.budget.held_bytes
     try:
@@ -98,7 +100,10 @@ def _extend(operands: list[Any], nodes: list[Node], frame: Frame) -> list[Any]:
 
 
 def call(name: bytes, function: Function, arguments: list[Node]) -> Node:
-    """Return the node that calls `function` on `arguments`. `name` is as for `apply`."""
+    """Return the syntax tree node that calls `function` on `arguments`.
+
+    If arrays/arithmetic has an operation called `name`, it replaces `function` for numeric columns.
+    """
     return lambda frame: apply(name, function, _extend([], arguments, frame), frame.budget)
 
 

@@ -40,9 +40,9 @@ def _first(values: Column, keys: list[bytes], ids: Rows, count: int, descending:
 def first_by_field(
     field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """Sort `ids` by their values in `field` and return the first `count`.
+    """Sort the document `ids` by their values in `field`, and return the first `count`.
 
-    O(ids + count log count)
+    Ties are ordered by key name, which `keys` lists by document ID. O(ids + count log count)
     """
     listed = ids.to_array()
     return _first(sort_column(field, listed), keys, listed, count, descending)
@@ -60,7 +60,11 @@ def first_by_values(
 
 
 def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool) -> bytes:
-    """Pack the sort values and keys of this shard's first `count` documents, for `page_keys`."""
+    """Sort the documents `ids` by `field`, and return the first `count` as MessagePack.
+
+    The result holds their sort values and their keys. `keys` gives the key for each document ID.
+    `page_keys` merges these results from all shards.
+    """
     first = first_by_field(field, keys, ids, count, descending)
     column = sort_column(field, first)
     values = (
@@ -75,9 +79,9 @@ def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: 
 def page_keys(
     shards: Iterable[bytes | memoryview], start: int, end: int, descending: bool
 ) -> list[bytes]:
-    """Merge the shards' sorted candidates, and return the keys ranked from `start` up to `end`.
+    """Merge the shards' top documents in SORTBY order, and return the keys at [start:end].
 
-    `shards` holds each shard's result of `leaders`.
+    Each item of `shards` holds one shard's sort values and keys, as packed by `leaders`.
     """
     parts = [msgpack.unpackb(packed) for packed in shards]
     values = concatenate([array("d", one) if type(one) is bytes else one for one, _ in parts])

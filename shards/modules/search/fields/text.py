@@ -43,9 +43,10 @@ class TextIndex:
         self.sort_keys = SortKeys()
 
     def prepare(self, values: list[Any], language: str | None = None) -> Prepared:
-        """Tokenize a field's values. Return (each value's words, language, sort key or None).
+        """Tokenize a document's values for this field, in preparation for `add`.
 
-        Raises ValueError for JSON values other than strings.
+        Return (a list of words per value, the language, the sort key or None). `language` overrides
+        the index's default. Raises ValueError for JSON values other than strings.
         """
         field = self.field
         texts = within_limit([as_text(value) for value in scalars(values)])

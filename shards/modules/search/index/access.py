@@ -61,9 +61,10 @@ class View:
         return (found or {}).get(identifier, [])
 
     def text(self, doc_id: int, path: bytes, as_array: bool) -> bytes | None:
-        """Return as JSON text a path's first match or, with `as_array`, all its matches.
+        """Return the JSON text of the first value that matches `path` in a document.
 
-        Return None if the path matches nothing. Raises CommandError.
+        With `as_array`, return a JSON array of all matches instead. Return None if the path matches
+        nothing. Raises CommandError.
         """
         from shards.modules.search.index.documents import read_text
 
@@ -104,8 +105,8 @@ def open_index(
     If the index is being built, this continues the build, and fails if that takes more than
     `timeout()` seconds. Workers normally avoid this case by delaying queries until the build ends.
 
-    If `fields` is given, it returns the attributes that the caller reads. Other attributes that
-    FT.ALTER has added may then remain incomplete.
+    The optional callback `fields` returns the fields that the caller will read. If FT.ALTER has
+    added only other fields, this does not wait for them to be indexed.
     """
     index = find_index(ctx, name)
     gate = ctx.runner.gate

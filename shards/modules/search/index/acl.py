@@ -1,4 +1,4 @@
-"""Determines which indexed keys the ACL rules let the user of the running command access."""
+"""Applies the current user's ACL key patterns to the documents of a search index."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ OPEN_ENDED: Final = re.compile(rb"(?:[^\[\\]|\\.|\[[^\]\\]*[^\]\\-]\])*\*", re.D
 
 @dataclass(frozen=True, slots=True)
 class KeyPatterns:
-    """A predicate on key names, from a user's ACL key patterns. Equal patterns compare equal."""
+    """A user's ACL key patterns. Call it with a key name to test whether they permit that key.
+
+    Instances with the same patterns are equal, so they can serve as cache keys.
+    """
 
     patterns: tuple[bytes, ...] | None
     """The glob patterns of the permitted keys, or None if all keys are permitted."""
@@ -63,9 +66,9 @@ def permitted_keys(
 ) -> KeyPatterns:
     """Return the user's ACL key patterns that grant any of the `access` bits (READ, WRITE).
 
-    With `commands`, only the ACL selectors that permit one of those commands on the index named
-    `index` count. Callers pass it for commands that read or delete documents. Without it, all
-    selectors count, as in Redis.
+    If `commands` is empty, all of the user's ACL selectors count, as in Redis. Otherwise a selector
+    counts only if it permits one of `commands` on the index named `index`. Callers pass `commands`
+    when they read or delete documents.
     """
     user = ctx.runner.user
     accounts = ctx.scripts.accounts if user and ctx.scripts is not None else None
@@ -93,9 +96,9 @@ def readable_keys(ctx: Context, index: bytes) -> KeyPatterns:
 
 
 def require_some_keys(ctx: Context, definition: Definition) -> bool:
-    """Return whether the user may read all keys with the index's prefixes.
+    """Raise a NOPERM error if the user may read none of the keys that the index could cover.
 
-    Raise a NOPERM error if the user may read none of them.
+    Otherwise return whether the user may read all of them, judging by the index's key prefixes.
     """
     readable = permitted_keys(ctx, READ)
     if not readable.overlaps(definition.prefixes):

@@ -163,7 +163,10 @@ class Catalog:
     # Persistence
 
     def commands(self) -> list[list[bytes]]:
-        """Return the commands that recreate the indexes, aliases, synonyms and `self.skipped`."""
+        """Return the commands that recreate the indexes, aliases and synonyms.
+
+        They also restore `self.skipped`, the record of indexes that failed to load or replicate.
+        """
         return [
             *self._creations(),
             *(one for name, index in self.indexes.items() for one in index.synonyms.commands(name)),
@@ -351,15 +354,18 @@ class Catalog:
         ]
 
     def _reported(self, index: Index) -> int:
-        """Return an index's size including its cursors, which do not count towards maxmemory."""
+        """Return an index's size in bytes, as INFO shows it.
+
+        This includes the index's cursors, although they do not count towards maxmemory.
+        """
         cursors: int = 0 if index.cursors is None else index.cursors.memory()
         return self._sizes[index] + cursors
 
     def build_mask(self) -> int:
         """Return a Bloom filter, as an integer, of the indexes and fields that are not ready yet.
 
-        Workers use it to delay the queries that need them. An index is entered under its name and
-        each of its aliases.
+        Workers test it to delay the queries that need such an index or field. The filter holds an
+        index's aliases as well as its name.
         """
         version = self.follower.builds_version, self.follower.is_replaced
         if version != self._mask_version:

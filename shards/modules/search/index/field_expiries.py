@@ -53,11 +53,11 @@ class FieldExpiries:
         return key
 
     def backlog_after_ms(self) -> int:
-        """Return the time after which more than OVERDUE_KEYS_MAX hashes will have an expired field.
+        """Return the Unix time in ms after which too many hashes will have an expired field.
 
-        That is too many for a query to reindex. The time is in Unix ms, or NEVER if the queue is
-        not that long. If many fields expire at that moment, return a time NOTICE_MS earlier. O(log
-        N)
+        Too many is more than OVERDUE_KEYS_MAX, the most that a query reindexes itself. Return NEVER
+        if there are not that many hashes in the queue. For a mass expiry, the time is NOTICE_MS
+        earlier, so that no query is in flight when it happens. O(log N)
         """
         if len(self.by_key) <= OVERDUE_KEYS_MAX:
             return NEVER

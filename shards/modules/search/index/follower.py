@@ -57,7 +57,8 @@ def slot_bits(slots: bytes | None) -> int:
 class Follower:
     """Applies a shard's keyspace changes to its search indexes, and builds new indexes.
 
-    `on_work` is called when there is something new for `run_slice` to do.
+    Background indexing is done by calls to `run_slice`. `on_work` is called when there is new work
+    of that kind.
     """
 
     def __init__(self, ctx: Context, on_work: Callable[[], object]) -> None:
@@ -140,7 +141,7 @@ class Follower:
             self.imported.clear()
 
     def rescan(self, index: Index, *, is_backfill: bool) -> None:
-        """Schedule a scan of all keys for an index, replacing any full scan in progress.
+        """Schedule a scan that adds all keys to `index`, restarting any such scan in progress.
 
         With `is_backfill`, the scan only fills the fields that FT.ALTER added, and the index stays
         usable.
@@ -178,7 +179,10 @@ class Follower:
 
     @property
     def is_scanning(self) -> bool:
-        """Whether a keyspace scan is in progress. It would miss keys that move to another slot."""
+        """Whether the keyspace is being scanned for documents to index.
+
+        Keys must not change slots meanwhile, because the scan could miss them.
+        """
         return bool(self._scans)
 
     def rebuild(self) -> None:
@@ -189,10 +193,10 @@ class Follower:
     # Slot migration, in which keys arrive and leave without change events
 
     def set_migrating(self, slots: Iterable[int]) -> None:
-        """Set the slots being migrated, whose documents stay indexed even while not served here.
+        """Set the slots that are migrating to or from this shard, replacing the previous set.
 
-        This replaces the previous set. Each slot must currently be served by this shard, or be
-        empty.
+        During the migration, their documents stay indexed even when this shard does not serve them.
+        At the time of this call, each slot must be either served by this shard or empty.
         """
         was_migrating, self._migrating = self._migrating != NO_SLOTS, NO_SLOTS
         if was_migrating:
@@ -201,7 +205,10 @@ class Follower:
         self.imported.clear()
 
     def add_imported(self, keys: Iterable[bytes]) -> None:
-        """Queue for indexing the keys that a migration has changed in slots not yet served."""
+        """Queue keys for indexing that an incoming slot migration has changed on this shard.
+
+        This shard does not serve their slots yet.
+        """
         if self._indexes:
             prefixes, lengths = self._by_prefix, self._prefix_lengths
             self.imported.update(key for key in keys for n in lengths if key[:n] in prefixes)
@@ -260,11 +267,17 @@ class Follower:
         return bool(self._indexes) and self._changed.is_replaced
 
     def building(self) -> Collection[Index]:
-        """Return the indexes with a build running or due, for which `catch_up` could take long."""
+        """Return the indexes that are being built, or are about to be rebuilt.
+
+        Bringing one of these up to date for a query (`catch_up`) could take a long time.
+        """
         return self._indexes if self._changed.is_replaced else self._builds
 
     def is_usable(self, index: Index) -> bool:
-        """Whether queries can use an index, apart from fields that FT.ALTER is still filling."""
+        """Whether an index is fully built and up to date enough for queries to use it.
+
+        An index counts as usable even while fields that FT.ALTER added are still being filled.
+        """
         if self._changed.is_replaced or index in self.lagging:
             return False
         return all(self._builds.get(index, {}).values())
@@ -277,7 +290,10 @@ class Follower:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """Return the Unix time in ms after which `run_slice` has work; None if none is planned."""
+        """The Unix time in ms after which background indexing is next due, or None if never.
+
+        Such work includes removing expired documents and continuing a scan. `run_slice` does it.
+        """
         earliest = min(self._sweep_after_ms, self._expiries.earliest)
         if not self.lagging:
             earliest = min(earliest, self._expiries.backlog_after_ms())
@@ -401,7 +417,10 @@ class Follower:
         index.clear()
 
     def _run_scan(self, scan: Scan, until: float) -> bool:
-        """Run a scan up to the monotonic time `until`, and return whether it is complete."""
+        """Index more keys of a keyspace scan, and return whether the scan is complete.
+
+        Stop at the monotonic time `until`.
+        """
         while monotonic() < until:
             if scan.page:
                 self._refresh(scan.page.pop(), scan.indexes)
@@ -419,9 +438,9 @@ class Follower:
         self._sweep_after_ms = min(self._sweep_after_ms, time_ms)
 
     def _sweep(self, until: float) -> bool:
-        """Remove hidden (masked) and expired documents from the indexes.
+        """Remove expired documents, and those already hidden from queries, from the indexes.
 
-        Stop at the monotonic time `until`. Return True if all of them have been removed.
+        Stop at the monotonic time `until`. Return True if none are left to remove.
         """
         for index in list(self._expiring):
             while self._sweep_step(index):
@@ -433,7 +452,7 @@ class Follower:
         return self._sweep_after_ms != AT_ONCE
 
     def _sweep_step(self, index: Index) -> bool:
-        """Remove one hidden or expired document from an index. Return False if it has none."""
+        """Remove one document that has expired or awaits removal. Return False if there is none."""
         if index.masked:
             key = index.keys[index.masked.max()]
             index.purge_one()
@@ -447,10 +466,10 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Reindex the keys that were treated as expired at a later time than the current command's.
+        """Reindex the keys that were indexed as expired, but may be live for the current command.
 
-        Commands can run out of timestamp order, so such a key or its fields may still exist for
-        this command.
+        Commands can run out of timestamp order. A key or hash field that had expired for a command
+        with a later timestamp may therefore still exist for this one.
         """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
@@ -565,9 +584,10 @@ class Follower:
         return any_field_ms if time_ms is None else time_ms
 
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
-        """Reindex a key in one index. Return whether its field expiries could affect the index.
+        """Reindex a key in one index. `deadline_ms` is the key's expiry time, or NEVER.
 
-        That is False only if the key is missing, or is not of the type that the index covers.
+        Return False if the key is missing, or is not of the type that the index covers. Otherwise
+        return True: the expiry of one of the key's hash fields could then affect the index.
         """
         if not passes_filter(self._keyspace, index.definition, key):
             index.delete(key)

@@ -35,9 +35,9 @@ class IdleTimes:
         self._deadlines.pop(index, None)
 
     def expired(self, *, is_suspended: bool) -> list[bytes]:
-        """Return the names of the indexes whose idle time has run out. O(indexes)
+        """Return the names of the indexes that have been unused for their timeout. O(indexes)
 
-        With `is_suspended`, all timers restart instead, so that no index expires.
+        `is_suspended` turns expiry off, as on a replica: all timers restart instead.
         """
         now = monotonic()
         for index in self._deadlines:

@@ -120,11 +120,11 @@ class Index:
     ) -> int | None:
         """Index a document, given as {hash field or JSON path: values}, and return its ID.
 
-        `deadline_ms` is the key's expiry time. Unchanged fields are left alone.
+        `deadline_ms` is the key's expiry time. Unchanged fields are not reindexed.
 
         If a field rejects its value, remove any earlier version of the document and return None.
-        But if FT.ALTER is still filling that field, an existing document stays until
-        `complete_fields`.
+        The exception is a field that FT.ALTER added and that is still being built: then an already
+        indexed document stays until `complete_fields` is called.
         """
         doc_id = self.ids.get(key)
         language = self._language(document) if self.definition.language_field else None
@@ -205,16 +205,19 @@ class Index:
             self.failed[name] = self.failed.get(name, (0,))[0] + 1, reason, key
 
     def unready(self) -> set[bytes]:
-        """Return the attributes added by FT.ALTER that are still being built.
+        """Return the names of the fields added by FT.ALTER that are not fully indexed yet.
 
-        The set also has the wildcard ANY_FIELD and, if one of the attributes is TEXT,
-        ANY_TEXT_FIELD. These match the queries that read any field, or all TEXT fields.
+        The set also includes ANY_FIELD, to cover queries that may read any field. If one of the new
+        fields is TEXT, it includes ANY_TEXT_FIELD too, to cover queries on all TEXT fields.
         """
         types = {field.type for field in self.definition.fields if field.name in self.pending}
         return {*self.pending, ANY_FIELD, *([ANY_TEXT_FIELD] if "TEXT" in types else [])}
 
     def complete_fields(self) -> None:
-        """Mark the fields added by FT.ALTER as built, and hide the documents that they rejected."""
+        """Mark the fields added by FT.ALTER as fully indexed.
+
+        Documents with an invalid value for one of those fields are hidden from queries from now on.
+        """
         self.pending.clear()
         self.masked |= self._doomed
         self._doomed.clear()
@@ -240,18 +243,19 @@ class Index:
         self.delete(self.keys[self.masked.max()])
 
     def outside(self, slots: bytes) -> BitMap:
-        """Return the IDs of the live documents whose slot is 0 in the mask `slots`.
+        """Return the IDs of the live documents whose keys are outside the given hash slots.
 
-        O(ids), vectorized
+        `slots` has one byte per slot, which is non-zero if the slot is included. O(ids), vectorized
         """
         flags = np.frombuffer(slots, np.uint8).take(np.frombuffer(self._slots, np.uint16))
         ids = (flags == 0).nonzero()[0].astype(np.uint32)
         return self.live & BitMap(array("I", ids.tobytes()))
 
     def update_slots(self, first: int, count: int) -> bool:
-        """Recompute the hash slots of `count` document IDs, starting at the ID `first`.
+        """Recompute the cached hash slots of `count` documents, starting at the ID `first`.
 
-        Return whether more IDs follow. This is needed when the mapping of keys to slots changes.
+        Return whether there are more documents after these. The slots must be recomputed whenever
+        the mapping of keys to slots changes.
         """
         end = first + count
         self._slots[first:end] = array("H", map(key_slot, self.keys[first:end]))

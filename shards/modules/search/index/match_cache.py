@@ -15,15 +15,19 @@ IDLE_WRITES_MAX: Final = 100_000
 
 @dataclass(slots=True)
 class Known:
-    """One query's cache entry: the documents tested since their last change, and the matches."""
+    """The cached results of one query: which documents were tested, and which of them match.
+
+    A document that changes no longer counts as tested.
+    """
 
     tested: BitMap = field(default_factory=BitMap)
     matches: BitMap = field(default_factory=BitMap)
 
     def update(self, visible: BitMap, new_matches: BitMap) -> BitMap:
-        """Record `new_matches`, found among the untested documents, and mark `visible` as tested.
+        """Update the cached matches, and return all documents in `visible` that match the query.
 
-        Return all visible documents that match the query.
+        The caller has run the query on the `visible` documents that are not in `self.tested`, and
+        found `new_matches`. Afterwards, all of `visible` counts as tested.
         """
         self.matches = (self.matches & self.tested & visible) | new_matches
         self.tested = visible.copy()
@@ -38,7 +42,10 @@ class MatchCache:
         self._writes = 0
 
     def get(self, query: Hashable) -> Known:
-        """Return a query's entry. A new entry may evict the least recently used one. O(1)"""
+        """Return the cached matches of a query, creating an empty entry if it has none. O(1)
+
+        A new entry may evict the least recently used one.
+        """
         known = self.queries[query] = self.queries.pop(query, Known())
         if len(self.queries) > QUERIES_MAX:
             del self.queries[next(iter(self.queries))]

@@ -1,4 +1,7 @@
-"""Scans the keyspace, or some of its slots, in steps for the keys that search indexes must read."""
+"""Finds the keys that search indexes must read, by scanning the keyspace incrementally.
+
+A scan can be limited to some of the slots.
+"""
 
 from __future__ import annotations
 
@@ -44,9 +47,10 @@ def matching_keys(
 
 
 class Scan:
-    """An incremental scan of the keys for some indexes. The keyspace may change between steps.
+    """An incremental scan that finds the keys with the prefixes of the given `indexes`.
 
-    `gained` selects the slots to scan, with one byte per slot. Without it, all keys are scanned.
+    The keyspace may change between steps. `gained` is a mask of the slots to scan, with one byte
+    per slot. If it is None, all slots are scanned.
     """
 
     def __init__(

@@ -39,7 +39,10 @@ class Subsets:
         self._bytes = 0
 
     def added(self, doc_id: int) -> None:
-        """Record that `doc_id` now has a new key, so that `get` tests it again. Amortized O(1)"""
+        """Record that a document was added with the ID `doc_id`, which may be a reused one.
+
+        The next `get` of each cached bitmap then tests that document's key. Amortized O(1)
+        """
         if self._cached:
             self._log.append(doc_id)
             self._logged += 1

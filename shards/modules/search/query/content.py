@@ -44,9 +44,10 @@ def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes
 def _load(
     view: View, doc_id: int, name: bytes, *, as_array: bool
 ) -> list[tuple[bytes | None, float | None]]:
-    """Load a field as [(text, number)], or [] if missing. `number` is None for a non-number.
+    """Return a list with one (text, number) pair for a document's field, or [] if it is missing.
 
-    With `as_array`, the text of a JSON path is a JSON array of all its matches.
+    `number` is the field's numeric value, or None if it is not numeric. With `as_array`, the text
+    of a JSON path is a JSON array of all its matches.
     """
     definition = view.index.definition
     declared = definition.field(name)
@@ -80,7 +81,7 @@ def decode_json(encoded: bytes) -> tuple[bytes | None, float | None]:
 def all_fields(view: View, doc_id: int, dialect: int) -> dict[bytes, bytes]:
     """Return a document's hash fields, or {b"$": its JSON text} if it is a JSON document.
 
-    From ARRAY_DIALECT on, the JSON text is wrapped in an array.
+    With DIALECT 3 or higher, the JSON text is wrapped in an array.
     """
     fields = view.load(doc_id)
     if view.index.definition.on_json and dialect >= ARRAY_DIALECT:

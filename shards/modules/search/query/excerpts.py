@@ -134,9 +134,10 @@ class Excerpts:
         return found
 
     def _gap(self, text: bytes, bounds: Sequence[int], start: int, stop: int) -> int | None:
-        """Count the words at the positions in `range(start, stop)` that are not stop words.
+        """Count the words of `text` numbered `start` to `stop - 1`, not counting stop words.
 
-        Return None if there are more than GAP_WORDS_MAX.
+        Return None if there are more than GAP_WORDS_MAX. `bounds` holds the start and end offset of
+        each word, as a flat list.
         """
         count = 0
         for word in range(start, stop):

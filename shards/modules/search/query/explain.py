@@ -36,8 +36,8 @@ def term_text(text: bytes | nodes.Pattern | nodes.Fuzzy) -> bytes:
 def range_text(node: nodes.Range) -> bytes:
     """Format a numeric range for FT.EXPLAIN.
 
-    The parser makes an exclusive bound inclusive by moving it to the next double. To undo that,
-    each bound is written with `<` or `<=`, whichever needs the shorter number.
+    The parser stores an exclusive bound such as `< 5` as the inclusive `<= 4.999999999999999`. To
+    undo that, each bound is written with `<` if the number then has fewer digits.
     """
 
     def shorter(bound: float, outwards: float) -> tuple[float, bytes]:

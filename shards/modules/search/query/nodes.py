@@ -27,8 +27,8 @@ class Everything(Node):
 class Pattern:
     """A prefix, suffix, infix or wildcard pattern.
 
-    `segments` are the parts between asterisks. Each is a list of the literals between the
-    pattern's question marks.
+    `segments` is the pattern split at each `*`, with each part split again at each `?`. For
+    example, `a?b*c` gives [[b"a", b"b"], [b"c"]].
     """
 
     segments: list[list[bytes]]

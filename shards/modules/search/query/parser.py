@@ -87,7 +87,10 @@ class Parser(Scanner):
             raise exceeded("terms", limits.QUERY_TERMS_MAX)
 
     def expression(self, fields: Fields) -> nodes.Node:
-        """Parse unions and intersections of operands, up to a closing parenthesis or the end."""
+        """Parse unions and intersections of operands, up to a closing parenthesis or the end.
+
+        `fields` holds the fields that enclosing `@field:` modifiers allow, or None for any field.
+        """
         alternatives = [[self.operand(fields)]]
         while True:
             if self.skip_separators() not in OPERAND_ENDS:
@@ -159,7 +162,10 @@ class Parser(Scanner):
         return node
 
     def field_clause(self, outer: Fields) -> nodes.Node:
-        """Parse a clause that starts with `@`."""
+        """Parse a clause that starts with `@`, such as `@title:hello` or `@price:[1 5]`.
+
+        `outer` holds the fields of an enclosing `@field:` clause, or is None if there is none.
+        """
         if outer is not None and self.dialect > 1:
             raise self.error("field modifiers cannot be nested")
         self.at += 1

@@ -40,7 +40,10 @@ ATTRIBUTES_MAX = 16
 
 
 def wildcard(scanner: Scanner, quoted: bytes) -> bytes | nodes.Pattern:
-    """Parse the text between the quotes of `w'...'` as a wildcard pattern."""
+    """Parse the text between the quotes of `w'...'` as a wildcard pattern.
+
+    Return plain bytes instead of a Pattern if the text has no wildcards.
+    """
     scanner.needs_dialect_2("a wildcard pattern")
     return pattern(scanner.lookup(quoted[1:]) if quoted.startswith(b"$") else quoted)
 
@@ -183,7 +186,10 @@ def set_attribute(node: nodes.Node, name: bytes, value: bytes) -> None:
 
 
 def set_vector_attribute(node: nodes.Similarity, name: bytes, value: bytes) -> None:
-    """Apply an attribute to a KNN or range clause."""
+    """Set a query attribute, such as YIELD_DISTANCE_AS, on a KNN or VECTOR_RANGE clause.
+
+    Raises CommandError if it is already set, or if the clause has too many attributes.
+    """
     key = shown(name).decode()
     if name == b"YIELD_DISTANCE_AS" and node.distance_name is None:
         node.distance_name = value

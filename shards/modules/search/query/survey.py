@@ -39,7 +39,8 @@ def loads_late(args: list[bytes]) -> bool:
 def needs_survey(args: list[bytes]) -> bool:
     """Whether an FT.SEARCH should first collect statistics or sort values from all shards.
 
-    That pays off with a large offset, or when ranking by many terms that a match need not all have.
+    The extra round trip pays off with a large LIMIT offset, or when ranking by the scores of many
+    alternative terms, as in `a|b|c|...`.
     """
     if len(args[2]) > QUERY_BYTES_MAX:
         return False
@@ -59,7 +60,7 @@ def needs_survey(args: list[bytes]) -> bool:
 def scored_terms(node: nodes.Node) -> int:
     """Count the words and tags in a query, other than those in a negation or a KNN filter.
 
-    A pattern counts as SURVEYED_TERMS_MIN terms, since it can match many words.
+    A pattern such as `foo*` can match many words, so it counts as SURVEYED_TERMS_MIN terms.
     """
     texts: list[object] = []
     for leaf in nodes.leaves(node):

@@ -37,7 +37,7 @@ def compile_filter(source: bytes) -> Expression:
 
 @dataclass(frozen=True)
 class Field:
-    """One attribute of the schema."""
+    """One field of a search index, as declared in the SCHEMA of FT.CREATE or FT.ALTER."""
 
     identifier: bytes
     """The hash field or JSON path that holds the value."""

@@ -52,7 +52,10 @@ LANGUAGES: Final = b"""english arabic basque catalan chinese danish dutch finnis
 
 
 def restore_commands(args: list[bytes]) -> list[list[bytes]]:
-    """Translate `FT._RESTOREIFNX SCHEMA version payload` to FT.CREATE, synonyms and aliases."""
+    """Translate `FT._RESTOREIFNX SCHEMA version payload` into commands that recreate the index.
+
+    The first is FT.CREATE. The rest add the index's synonyms and aliases.
+    """
     if args[1].upper() != b"SCHEMA":
         raise CommandError(b"Unknown argument `%b`" % quoted(args[1]))
     version = parse_int64(args[2]) or 0
@@ -68,7 +71,11 @@ def restore_commands(args: list[bytes]) -> list[list[bytes]]:
 
 
 def expanded(commands: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
-    """Yield stored commands, translating each Redis snapshot record into the commands it holds."""
+    """Yield the saved commands that define search indexes, decoding any saved by Redis.
+
+    Redis's binary definitions arrive wrapped in a single pseudo-command. It is replaced with the
+    equivalent commands, such as FT.CREATE.
+    """
     for command in commands:
         if len(command) == 4 and command[:2] == [RESTORE, SNAPSHOT]:
             yield from _snapshot_commands(parse_int64(command[2]) or 0, command[3])

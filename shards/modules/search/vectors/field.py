@@ -107,7 +107,8 @@ class VectorIndex:
     ) -> dict[int, float]:
         """Return {document: distance} for the documents within `radius` of the vector `blob`.
 
-        The radius is inclusive. `allowed` and `attributes` are as for `knn`.
+        The radius is inclusive. Only documents in `allowed` are considered, or all if it is None.
+        `attributes` are the query's tuning options, such as EPSILON.
         """
         vector = self._query(blob)
         tuning = parse_tuning(self.params, attributes or {}, knn=False)

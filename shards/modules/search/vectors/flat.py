@@ -27,10 +27,11 @@ class Probe:
     deadline: Deadline
 
     def select(self, owners: Integers, distances: Distances) -> dict[int, float]:
-        """Select the query's matches from measured vectors: {document: distance}, nearest first.
+        """Return the documents that match the query, as {document: distance}, nearest first.
 
-        `owners` gives the document of each distance. A document with several vectors has the
-        distance of its nearest one. All documents that tie with the k-th are included.
+        `distances` has each candidate vector's distance, and `owners` its document ID. A document
+        with several vectors has the distance of its nearest one. A KNN query may get more than `k`
+        documents, because all that tie for the last place are included.
         """
         if self.k is None:
             return nearest_owners(owners, distances, 0, self.radius)

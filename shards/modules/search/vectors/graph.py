@@ -1,4 +1,7 @@
-"""An HNSW graph over stored vectors (rows), which reuses the rows and nodes of deleted vectors."""
+"""Implements the HNSW graph for approximate vector search.
+
+New vectors reuse the storage and graph nodes of deleted ones.
+"""
 
 from __future__ import annotations
 
@@ -29,18 +32,19 @@ SCALARS = {
 
 
 class Graph:
-    """An HNSW graph of stored vectors (rows).
+    """An HNSW graph of stored vectors, which are called rows.
 
-    A new row is queued, and inserted (linked) into the graph later. A search traverses the graph,
-    and also scans the queued rows. The graph only proposes candidates: their distances are then
-    computed as for FLAT. The nodes point into the rows' memory, so rows must not move or be freed
-    before `unlink`.
+    A new row is queued, and inserted (linked) into the graph later, so a search scans the queue as
+    well as the graph. The graph only proposes candidates: their distances are then computed as in a
+    FLAT index. The nodes point into the rows' memory, so rows must not move or be freed before
+    `unlink`.
 
     Searches still pass through a removed node until a new vector reuses it. Reuse breaks the paths
-    through that node, which could make the vectors that never change unreachable. Each reuse
-    therefore advances two round-robin repair sweeps. One reinserts the rows that were not rewritten
-    since its last pass. A faster one searches for each row, and reinserts those that it cannot
-    find.
+    through that node, so vectors that never change could become unreachable. To repair this, each
+    reuse advances two round-robin sweeps over the rows:
+
+    - The repair sweep reinserts each row that has not been rewritten since the previous pass.
+    - The faster lookup sweep searches for each row, and reinserts it if it is not found.
     """
 
     def __init__(self, space: Space) -> None:
@@ -101,9 +105,10 @@ class Graph:
         self._index.add_many(key, vector, copy=False, threads=1, dtype=self._scalar)
 
     def repair_next(self) -> None:
-        """Visit the next row of the round-robin repair sweep, and queue it for reinsertion. O(1).
+        """Queue the next stored vector (row) for reinsertion, to repair its links. O(1).
 
-        A row that was rewritten since the sweep last passed it is skipped.
+        Successive calls cycle through all rows. A row that was overwritten since its last turn is
+        skipped.
         """
         self.repairs_due -= 1
         row = self._hand = (self._hand + 1) % self.rows.count
@@ -113,9 +118,10 @@ class Graph:
             self.unlinked.add(row)
 
     def look_up_next(self) -> None:
-        """Visit the next row of the round-robin lookup sweep, and search the graph for it.
+        """Check that a search of the graph can still find one stored vector (row).
 
-        If the search does not find the row, queue it for reinsertion. O(log rows).
+        If it cannot, queue the row for reinsertion. Successive calls cycle through all rows. O(log
+        rows).
         """
         self.lookups_due -= 1
         row = self._lookup_hand = (self._lookup_hand + 1) % self.rows.count
@@ -134,9 +140,10 @@ class Graph:
         self._index.reset()
 
     def candidates(self, probe: Probe) -> tuple[Integers, Distances]:
-        """Return two parallel arrays: the document and the distance of each candidate vector.
+        """Return the vectors near the query `probe`, as arrays of document IDs and distances.
 
-        The candidates pass the filter of the query `probe`, and probably include its true matches.
+        All of them pass the query's filter. The search is approximate, so it may miss some of the
+        nearest vectors.
         """
         rows = self.rows
         found = self._traverse(probe) if probe.tuning.policy != "ADHOC_BF" else None
@@ -148,7 +155,7 @@ class Graph:
         return rows.owners[found], rows.measure(found, probe.vector, probe.deadline)
 
     def check(self) -> None:
-        """Assert that every live row has a node or awaits one. O(rows)."""
+        """Assert that every live vector is in the graph or is queued for insertion. O(vectors)."""
         self.rows.check()
         live = BitMap((self.rows.owners[: self.rows.count] != DEAD).nonzero()[0].tolist())
         assert self.unlinked <= live

@@ -47,7 +47,11 @@ class Hnsw:
         self._current.add(document, blobs)
 
     def remove(self, document: int) -> None:
-        """Remove a document. O(the size of this and MOVES_PER_REMOVAL other documents' vectors)."""
+        """Remove a document. If the graph is being rebuilt, also move a few others to the new one.
+
+        The cost is O(vectors removed or moved). It moves about MOVES_PER_REMOVAL vectors for each
+        one removed, in whole documents.
+        """
         graph = self._current
         if self._retired and document in self._retired.rows.documents:
             graph = self._retired
@@ -61,7 +65,8 @@ class Hnsw:
     def work(self) -> bool:
         """Do one step of background work on the graph, and return whether more remains.
 
-        A step inserts a vector, moves a document out of the graph being replaced, or repairs a row.
+        A step inserts a queued vector, or moves a document to the new graph during a rebuild.
+        Failing that, it checks whether a vector must be reinserted to stay reachable.
         """
         if self.backlog:
             self._current.link_next()
@@ -109,9 +114,10 @@ class Hnsw:
             self._retired, self._current = self._current, Graph(self._space)
 
     def _drain(self, retired: Graph) -> int:
-        """Move a document from the `retired` graph to the current one, or else free one page.
+        """Do one step of emptying `retired`, the old graph that the current one replaces.
 
-        Return the cost of that work, counted in rows.
+        Move one document to the current graph or, if none is left, free one page of the old graph's
+        memory. Return the cost of the step, as an equivalent number of vectors moved.
         """
         rows = retired.rows
         if rows.documents:

@@ -29,7 +29,7 @@ class Deadline(Protocol):
 
 
 def allowed_positions(owners: Integers, allowed: AbstractBitMap) -> Integers:
-    """Return the positions in `owners` of the documents that are in `allowed`. O(owners)."""
+    """Return each index i for which the document ID `owners[i]` is in `allowed`. O(owners)."""
     if len(owners) * LOOKUP_COST < len(allowed):
         listed = enumerate(owners.tolist())
         return np.array([at for at, one in listed if one != DEAD and one in allowed], np.int64)
@@ -85,9 +85,9 @@ class Rows:
         return self.count - 1
 
     def remove(self, document: int) -> None:
-        """Remove a document, and move the last rows into the gaps.
+        """Remove a document's vectors, and fill each freed row with the last row in storage.
 
-        O(its vectors' size + the moved documents' rows).
+        O(bytes removed + R), where R counts all rows of the documents that had a row moved.
         """
         moved: dict[int, dict[int, int]] = {}
         for row in sorted(self.documents.pop(document), reverse=True):
@@ -104,13 +104,16 @@ class Rows:
         self._trim()
 
     def mark_dead(self, document: int) -> None:
-        """Remove a document, but leave its vectors in place until reused. O(its rows)."""
+        """Remove a document, and mark the rows of its vectors as reusable. O(its rows).
+
+        The vectors stay in memory until their rows are reused.
+        """
         for row in self.documents.pop(document):
             self.owners[row] = DEAD
             self._dead.append(row)
 
     def drop_page(self) -> None:
-        """Free the last page of rows. O(a page).
+        """Free the last page of rows, as one step in discarding the whole store. O(a page).
 
         All documents must have been removed, and no row may be added afterwards.
         """
@@ -135,7 +138,7 @@ class Rows:
         return self.space.matrix(self._pages[page])[at : at + stop - start]
 
     def measure(self, rows: Integers, query: Vectors, deadline: Deadline) -> Distances:
-        """Return the distance from `query` to each of the given rows. O(their size)."""
+        """Return the distance from `query` to the vector in each of `rows`. O(rows * dimension)"""
         space, step = self.space, self.page_rows if self._reads_in_place else self._gather_rows
         if len(rows) > step:
             pieces = (rows[at : at + step] for at in range(0, len(rows), step))

@@ -66,7 +66,7 @@ class Space:
         return blob
 
     def encode(self, numbers: object) -> bytes:
-        """Convert a JSON array to a blob, or raise ValueError."""
+        """Convert a JSON array of numbers to the binary vector format. Raises ValueError."""
         if not isinstance(numbers, list) or not set(map(type, numbers)) <= NUMBER_TYPES:
             raise ValueError("vector is not an array of numbers")
         if len(numbers) != self.params.dim:
@@ -84,16 +84,17 @@ class Space:
         return self.validate(stored.tobytes())
 
     def measure(self, rows: Vectors, query: Vectors) -> Distances:
-        """Return the raw metric between `query` and each row; `distances` converts the results.
+        """Return the squared L2 distance, dot product or cosine distance of each row to `query`.
 
-        Each row is measured separately, so that its position cannot affect its result.
+        Pass the result to `distances` to get the values that RediSearch reports. Each row is
+        computed separately, so that its result does not depend on where it is in `rows`.
         """
         return np.asarray(self._kernel(rows, query, **self._options), np.float64).reshape(-1)
 
     def distances(self, measured: Distances) -> Distances:
-        """Convert the results of `measure`, in place, to the distances that RediSearch reports.
+        """Convert raw metric values from `measure`, in place, to RediSearch's distances.
 
-        A result that overflows becomes infinity.
+        For example, an inner product x becomes 1 - x. A result that overflows becomes infinity.
         """
         to_distances(measured, self.params.metric == "IP", self.params.type != "FLOAT64")
         return measured
