@@ -32,7 +32,11 @@ OWN, FOREIGN = 0, 16383
 def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
     member: int, moves: list[tuple[int, int]], renews: bool
 ) -> None:
-    """Regression: any resharding in the cluster made a busy node reply CLUSTERDOWN."""
+    """A node that is slow to apply slot changes keeps its lease, unless it has lost a slot.
+
+    The lease is the time limit for serving keys, which the bus renews. Regression: any resharding
+    in the cluster made a busy node reply CLUSTERDOWN.
+    """
     world = CheckedWorld(3, 1)
     state = world.members[member].state
 

@@ -1,4 +1,4 @@
-"""The slot table that the bus sends to workers and shards, compared with a list of owners."""
+"""The bus's slot table tells workers and shards the right owner of each slot."""
 
 from __future__ import annotations
 

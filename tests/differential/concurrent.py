@@ -33,8 +33,7 @@ Args = tuple[bytes, ...]
 class Step:
     """One client's action: send `commands` as a pipeline, or disconnect if there are none.
 
-    `awaits` means that a command blocks with a short timeout, and that the step waits for its
-    reply.
+    Set `awaits` if a command blocks with a short timeout. The step then waits for that reply.
     """
 
     client: int

@@ -9,7 +9,11 @@ INTEGERS = ("0", "1", "-1", "2", "7", "-9", "100", "9223372036854775807", "-9223
 
 
 def position(random: Random, member: str | None = None) -> list[str]:
-    """No two members share a position, because Redis orders ties arbitrarily with COUNT."""
+    """Draw a [longitude, latitude] pair, which is sometimes invalid.
+
+    Pass `member` when adding one, so that no two members get the same position. With COUNT, Redis
+    orders ties arbitrarily.
+    """
     fixed = [["11.1", "51"], ["-.5", "5."], ["1e1", "0x1p3"], ["-0", "12.3456789012345678"]]
     return random.choice(
         [

@@ -240,7 +240,7 @@ def _draw_steps(draw: Draw, mostly: Family | None, multi: float) -> Iterator[Ste
 
 
 def _is_new(command: Command) -> bool:
-    """Return whether Redis 7.0 may refuse to queue the command in a MULTI, unlike Redis 7.2."""
+    """Return whether Redis 7.0 may reject this command in a MULTI where 7.2 queues it."""
     words = [arg.upper() for arg in command.args]
     return (
         words[:2] in ([b"CLIENT", b"SETINFO"], [b"CLIENT", b"NO-TOUCH"], [b"COMMAND", b"GETKEYS"])
@@ -350,7 +350,7 @@ Equal = Callable[[Exchange], bool]
 
 
 class Machine:
-    """Runs cases against a pair of servers."""
+    """Runs command sequences (cases) on shardis and Redis, and compares the replies."""
 
     def __init__(
         self,

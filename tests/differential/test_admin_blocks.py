@@ -262,7 +262,10 @@ def test_concurrent_blocks_take_turns(ours: Side) -> None:
 
 
 def test_a_block_that_had_to_wait_is_admitted_again(ours: Side) -> None:
-    """Whichever transaction runs first, no write may run after the server becomes a replica."""
+    """Two transactions race: one writes, and the other makes the server a replica.
+
+    The write must either run while the server is still a primary, or fail with READONLY.
+    """
     for _ in range(10):
         with ours.writer() as other:
             other.pipeline([["MULTI"], ["INCR", "a"], ["ROLE"]])

@@ -220,7 +220,10 @@ def test_replies_at_a_shard_port_equal_those_of_redis(
 
 
 def script(text: str, *rest: str, flags: str | None = None) -> tuple[str, ...]:
-    """Build an EVAL for node 0, which owns the slots of `b` (3300) and `f` (3168) but not `a`."""
+    """Build an EVAL. `rest` is numkeys, keys and args, and `flags` go in a `#!lua` line.
+
+    It is meant for node 0, which owns the keys b (slot 3300) and f (slot 3168), but not a.
+    """
     return "EVAL", text if flags is None else f"#!lua {flags}\n{text}", *rest
 
 

@@ -248,7 +248,11 @@ STOP = "hz stop"
 
 
 def run(command: list[str], directory: Path, text: bytes = b"") -> tuple[int, list[str], list[str]]:
-    """Run a command. Return its exit code, fatal errors on stdout, and normalized stderr."""
+    """Run a command with `text` as stdin. Return (exit code, fatal errors, stderr lines).
+
+    The fatal errors come from stdout. Stderr is cut after the first config error report, and the
+    Redis version is removed from it.
+    """
     done = subprocess.run(
         command,
         cwd=directory,
@@ -282,7 +286,10 @@ def _without_version(text: str) -> list[str]:
 def loaded(
     text: str, capsys: pytest.CaptureFixture[str], *options: str
 ) -> tuple[int, list[str], list[str]]:
-    """Parse a config file with this text in-process, and return the same values as `run`."""
+    """Parse a config file with this text in-process, as the server does at startup.
+
+    Return (exit code, fatal error messages, stderr lines), like `run`.
+    """
     from router.command_line import Finished, read_command_line
 
     path = Path("test.conf")

@@ -56,7 +56,10 @@ ACCOUNTED = [Configuration(shards=1), Configuration(shards=3), Configuration(3, 
 def run_case(
     machine: Machine, seed: str, resp: int, family: Family | None = None, *, expired: bool = False
 ) -> Counter[str]:
-    """Run a seed's case, and fail on a difference. Return the number of commands per family.
+    """Run the random commands of `seed` on shardis and Redis, and fail on any difference.
+
+    Return the number of commands per command family. If `family` is given, most commands come from
+    it. With `expired`, they often access expired keys.
 
     If redis-server crashes, return no counts, and list the seed in the test summary. A difference
     that does not recur with a fresh redis-server also fails the test, with a message that says so.

@@ -313,9 +313,10 @@ def witness(oracle_server: Oracle) -> Iterator[Witness]:
 
 
 def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]]) -> list[str]:
-    """Run the commands on both sides, and return their differences.
+    """Run the commands on an in-process shard and on Redis, and describe each difference.
 
-    Also assert that the shard's effects satisfy the checks in `Contract`.
+    `witness` runs them on Redis, and collects its keyspace events and replication stream. Also
+    assert that the shard's events and propagated commands pass the checks in `Contract`.
     """
     shard, oracle_is_72 = Shard(), is_72(oracle)
     found = []

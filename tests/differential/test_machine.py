@@ -1,4 +1,7 @@
-"""Test the differential machine itself: it finds differences, and shrinks them to short cases."""
+"""Tests the tool that compares shardis with Redis (machine.py).
+
+It must find differences, and shrink each to a short sequence of commands.
+"""
 
 from __future__ import annotations
 

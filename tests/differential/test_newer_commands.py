@@ -1,4 +1,4 @@
-"""Commands that came after Redis 7.2, against Redis 8 and Valkey 9."""
+"""Compares the commands that were added after Redis 7.2 with Redis 8 and Valkey 9."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Where Redis 7.2 and 7.4 differ, `redis-version` decides. Redis 8 stands in for 7.4."""
+"""Where Redis 7.2 and 7.4 differ, shardis behaves like the one set by `redis-version`.
+
+The tests use Redis 8 as the reference for 7.4.
+"""
 
 from __future__ import annotations
 

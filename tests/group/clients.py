@@ -148,7 +148,11 @@ class Clients(contextlib.ExitStack):
         self._is_paused = False
 
     def check(self, primary, may_lose):
-        """Check the paused clients' writes on the primary. The caller compares the replicas."""
+        """Assert that the primary has the clients' writes, with none lost, repeated or torn.
+
+        The clients must be paused. With `may_lose`, acknowledged writes may be missing unless WAIT
+        confirmed them. The caller compares the replicas with the primary.
+        """
         keys = [*itertools.chain(*TARGETS), "done"]
         with connect(primary.host) as client:
             reads = [("MULTI",), *(("LRANGE", key, 0, -1) for key in keys), ("EXEC",)]

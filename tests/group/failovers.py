@@ -187,7 +187,11 @@ def epoch_order(run):
 
 @schedule
 def first_byte(run):
-    """C has started to replicate from B, but still lacks A's writes when it competes with A."""
+    """An election in which replica C has a new replication link, but not yet the data.
+
+    C misses writes from the primary A. A freezes, and C starts to sync from the new primary B. Then
+    B dies and A resumes, so C competes with A while it still lacks those writes.
+    """
     a, (b, c) = run.primary, run.replicas
     with c.throttled():
         with a.muted(c, FROM_SERVER):

@@ -47,10 +47,10 @@ def queue(state, operation):
 
 
 def resolved(history):
-    """Yield the operations, resolving the writes that got no reply.
+    """Yield the operations, giving an end time to each write that got no reply.
 
-    Such a write ends when its value was first seen. If the value was never seen, the write is
-    dropped.
+    Such a write ends at the same time as the first operation that returned its value. If no
+    operation returned the value, the write is dropped.
     """
     seen = {}
     for one in sorted(history, key=lambda one: one.end, reverse=True):

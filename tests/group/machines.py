@@ -228,7 +228,10 @@ class Machine:
         return self._rule(f"to {towards.host} {selector} blackhole", 10_000)
 
     def streaming(self, replica):
-        """Exempt the replica's current replication connection from `muted`."""
+        """Return a context in which the current replication link to `replica` keeps working.
+
+        Its packets get through even while `muted` drops the other packets to that machine.
+        """
         links = self.ask("CLIENT", "LIST", "TYPE", "replica")
         port = re.search(rf" addr={replica.host}:(\d+)", links)[1]
         return self._rule(f"to {replica.host} dport {port} lookup main", 1)

@@ -132,7 +132,11 @@ class Run:
 
 
 def run(directory, seed, steps, megabytes, *, is_sync=False):
-    """Start a group and run `steps`. `is_sync` sets min-sync-replicas 1 instead of using WAIT."""
+    """Start a group with `megabytes` of data, and run the named `steps` under client load.
+
+    The data is checked after each step. With `is_sync`, the servers use min-sync-replicas 1.
+    Otherwise the clients confirm writes with WAIT.
+    """
     with Group() as group:
         this = Run(seed, group, is_sync)
         shape = f"shards {this.random.randint(2, 3)}", f"io-workers {this.random.randint(1, 2)}"

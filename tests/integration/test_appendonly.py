@@ -314,7 +314,10 @@ def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_server_that_ends_before_the_first_base_begins_again(tmp_path: Path, shards: int) -> None:
-    """Regression: a restart with `appendonly yes` loaded a stale AOF, or nothing at all."""
+    """The server stops after the AOF is turned on, but before the first rewrite ends.
+
+    Regression: a restart with `appendonly yes` then loaded a stale AOF, or nothing at all.
+    """
     with started(ours(tmp_path, *LOGGED, shards=shards)) as server, server.client() as client:
         client.pipeline([("SET", name, "old") for name in "abcd"])
         assert client.call("CONFIG", "SET", "appendonly", "no") == b"+OK\r\n"

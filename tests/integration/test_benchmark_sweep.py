@@ -1,4 +1,7 @@
-"""The command sweep runs on real servers, ranks its cases and publishes the slowest."""
+"""Tests the benchmark that measures every command's CPU time (bench/macro/sweep.py).
+
+It must run on real servers, rank the commands, and publish the slowest in the docs.
+"""
 
 from __future__ import annotations
 

@@ -86,7 +86,10 @@ class Clients:
 
 
 class Writer:
-    """Adds a unique element with each call, and records which ones were acknowledged."""
+    """Generates calls of `command`, such as RPUSH, that each add a unique element to a key.
+
+    It records which elements were acknowledged.
+    """
 
     def __init__(self, command: str, name: str, keys: list[bytes]) -> None:
         self.command, self.name, self.keys = command, name, keys

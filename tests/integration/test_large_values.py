@@ -61,7 +61,10 @@ def fetch(client: RespClient, key: str) -> bytearray:
 
 
 def holds_up_nobody(server: Shardis, name: str, move: Callable[[], None]) -> None:
-    """Transfer large values and record another client's latency meanwhile."""
+    """Call `move`, which transfers large values, while recording another client's latency.
+
+    `name` labels the printed latencies. This function asserts no limit.
+    """
     with latencies(server.port) as seconds:
         move()
     print(f"{name}: {seconds}")

@@ -187,7 +187,10 @@ def test_whoever_dies_each_slot_has_one_owner_and_all_its_data(
 
 
 def change(client: RespClient, turn: int) -> None:
-    """Apply the same writes to the large values in two slots, of which only one migrates."""
+    """Apply the same writes to the large values in the slots of {moves} and {stays}.
+
+    Only the first slot migrates. `turn` is a counter that makes the writes differ between calls.
+    """
     for tag in ("{moves}", "{stays}"):
         for command in (
             ("RPUSH", f"{tag}list", turn),

@@ -152,7 +152,10 @@ def changes(client: RespClient) -> int:
 
 
 def transcript(client: RespClient, script: Iterable[Call]) -> list[tuple[Call, bytes]]:
-    """Run `script`, and return each call with its reply, then the server's count of changes."""
+    """Run the calls in `script`, and return a (call, reply) pair for each.
+
+    An extra last pair has the number of changes that the server counted meanwhile.
+    """
     before = changes(client)
     replies = [(call, client.call(*call)) for call in script]
     replies = [

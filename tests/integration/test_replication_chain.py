@@ -132,7 +132,10 @@ class Chain:
         self.markers = itertools.count()
 
     def connect(self) -> None:
-        """Chain the servers, starting at `head`, and wait until a write reaches the last one."""
+        """Make each server a replica of the previous one. Wait until a write reaches the last.
+
+        The server at index `self.head` becomes the primary, and earlier ones are left out.
+        """
         servers = self.servers[self.head :]
         until(lambda: call(servers[0], "REPLICAOF", "NO", "ONE").startswith(b"+OK"))
         for primary, replica in itertools.pairwise(servers):

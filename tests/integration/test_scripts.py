@@ -90,7 +90,7 @@ def play_scripts(server: Server, group: str, resp: int) -> Answers:
 
 
 def play_commands(server: Server, resp: int) -> Answers:
-    """Run the commands in functions.txt, and return the replies by command number and text."""
+    """Run the commands in functions.txt, and return {"<number> <command>": raw reply}."""
     answers = {}
     with server.client(resp=resp) as client:
         client.call("FLUSHALL")

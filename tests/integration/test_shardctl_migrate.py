@@ -1,4 +1,7 @@
-"""shardctl migrate from real servers, and the operator's view of the link that it sets up."""
+"""Tests shardctl migrate from real servers.
+
+Also tests how status, doctor and the metrics report the replication link that it sets up.
+"""
 
 from __future__ import annotations
 

@@ -124,7 +124,11 @@ def test_a_snapshot_has_a_prefix_of_each_pipeline(tmp_path: Path) -> None:
 
 
 def test_a_read_only_transaction_is_on_one_side_of_an_aof_cut(tmp_path: Path) -> None:
-    """After a power failure, recovery truncates an AOF at its first incomplete transaction."""
+    """After an AOF rewrite, a read-only transaction is in all shards' new files or in none.
+
+    Otherwise it would look incomplete. After a power failure, recovery truncates an AOF at its
+    first incomplete transaction.
+    """
     options = "--appendonly", "yes", "--appendfsync", "no", "--auto-unite", "no"
     block = [("MULTI",), ("GET", A), ("GET", B), ("GET", C), ("EXEC",)]
     with started(ours(tmp_path, *options, shards=3)) as server:

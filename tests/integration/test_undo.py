@@ -57,7 +57,10 @@ class Scene:
         return self.client.execute_command("DEBUG", "DIGEST")
 
     def flush_after(self, script):
-        """Run and back up `script` and a FLUSHALL. Return the digest from before the flush."""
+        """Run the commands in `script`, then FLUSHALL, and write a backup that contains both.
+
+        Return the digest of the data just before the FLUSHALL.
+        """
         put(self.backup, snapshot_stem(A, 0, 1000), EMPTY_RDB)
         put_stream(self.backup, A, 0, 1, f"{script}; FLUSHALL")
         self.send(script)

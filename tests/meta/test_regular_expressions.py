@@ -1,4 +1,7 @@
-"""Early Python 3.11 releases mishandle a lookaround inside a possessive or atomic group."""
+"""Checks that no regex has a lookaround inside a possessive or atomic group.
+
+Early Python 3.11 releases mishandle such patterns.
+"""
 
 from __future__ import annotations
 

@@ -49,7 +49,10 @@ def load(node: Production) -> None:
 
 
 def check(node: Production) -> None:
-    """Check the sizes of the large collections, and of the search index, which has no digest."""
+    """Check the sizes of the large collections and of the search index.
+
+    The index needs this check because data digests do not cover it.
+    """
     for kind, command in LENGTHS.items():
         assert int(node.insist(command, f"large:{kind}")) == ELEMENTS
     (found,) = node.insist("FT.SEARCH", "items", "@n:[0 inf]", "LIMIT", 0, 0, "TIMEOUT", 0)

@@ -111,7 +111,11 @@ def test_concurrent_readers_get_different_pages(order):
 
 
 def reading_ahead(shards, pipeline):
-    """Return (server, cursor) for a cursor that has returned six rows and prefetched the next."""
+    """Return (server, cursor) for an FT.AGGREGATE cursor that has prefetched its next rows.
+
+    It has already returned six rows. `shards` is the number of shards, and `pipeline` is the
+    query's aggregation steps, as text.
+    """
     server = create(shards)
     _, cursor = start(server, f"LOAD 2 __key z {pipeline}", 2)
     for _ in range(2):

@@ -52,7 +52,10 @@ class DebtsMachine(RuleBasedStateMachine):
 
     @rule(shard=SHARD, raw=RAW, written=st.floats(0, 0.999))
     def die(self, shard: int, raw: bytes, written: float) -> None:
-        """Write part of a record, as a crashing worker would. Then read the log and clear it."""
+        """Simulate a worker that crashes after writing the fraction `written` of a record.
+
+        Check that reading the log ignores the partial record, then clear the log.
+        """
         note = msgpack.packb([shard, OWED, [1, 2, 3, raw]])
         os.write(self.debts.fileno(), note[: int(len(note) * written)])
         assert self.debts.read() == self.model

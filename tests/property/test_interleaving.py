@@ -1,4 +1,7 @@
-"""RDB files that grow in arbitrary pieces are merged into one file with all their keys."""
+"""Tests merging several RDB files into one while they are still being written.
+
+The files grow by pieces of random size. The result must have all of their keys.
+"""
 
 from __future__ import annotations
 

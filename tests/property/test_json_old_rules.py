@@ -1,4 +1,7 @@
-"""JSON writes replay as they ran, whether this version or 0.2.0 logged them."""
+"""Replaying a JSON write gives its original result, even if version 0.2.0 logged it.
+
+That version evaluated some paths by different rules.
+"""
 
 from __future__ import annotations
 

@@ -39,8 +39,9 @@ def publish(producer: Producer, stamp: int, number: int, commands: list[Logged])
 
 
 def normal(commands: list[Logged]) -> list[Logged]:
-    """Return `commands` in a canonical order, by sorting those between global commands by key.
+    """Return `commands` in a canonical order, so that equivalent streams compare equal.
 
+    Global commands such as FLUSHALL stay in place, and the commands between them are sorted by key.
     Only the order within each shard matters there, and a command's key identifies its shard.
     """
     groups = itertools.groupby(commands, lambda one: one[1] in GLOBALS)

@@ -23,7 +23,10 @@ OVER_THE_COPY_LIMIT = encode("SET", "{a}large", "x" * 60_000) * 5
 
 
 class Rig:
-    """Workers and two shards. The test delivers the requests; replies are discarded."""
+    """In-process workers and two shards, whose links hold requests until `deliver`.
+
+    The shards' replies are discarded.
+    """
 
     def __init__(self, workers):
         self.rounds = Rounds()

@@ -1,4 +1,4 @@
-"""The native synonym table against a list of pairs."""
+"""Compares the Cython synonym table with a model: a list of (group, term) pairs."""
 
 from random import Random
 

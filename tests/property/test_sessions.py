@@ -29,7 +29,11 @@ CUTS = st.floats(0, 1)
 
 @dataclass
 class Answer:
-    """The expected reply to a command. A run's first command holds the replies of the whole run."""
+    """The expected reply to a command.
+
+    Consecutive commands that go to a shard together (a run) keep all their replies in the first
+    command's Answer.
+    """
 
     pieces: list[bytes | None] = field(default_factory=list)  # None: still in flight
     rest: bytes = b""  # what the shard has not sent yet
@@ -112,7 +116,11 @@ class SessionMachine(RuleBasedStateMachine):
             self.tick()
 
     def say(self, talk: Talk, kind: str, size: int, shard: int) -> bytes:
-        """Add an ECHO, a SET or a MULTI block to the client's model, and return its bytes."""
+        """Return a request's bytes, and add its expected replies to the client model `talk`.
+
+        `kind` is "echo", "set", or anything else for a MULTI block. `size` is the length of the
+        value, and `shard` owns the key.
+        """
         text = self.text(size)
         reply = b"$%d\r\n%b\r\n" % (size, text)
         if kind == "echo":

@@ -276,7 +276,7 @@ def test_a_scan_finds_what_stays_while_the_set_grows_and_shrinks() -> None:
 
 
 def test_each_member_is_as_likely_as_any_other() -> None:
-    """Of 30 members each is drawn 1000 times on average; five standard deviations are allowed."""
+    """Each of 30 members should be drawn about 1000 times, within five standard deviations."""
     for limits in ({}, {"set-max-listpack-entries": 0}):
         context = new_executor(keyspace=Keyspace(random_seed=3)).runner.context
         context.keyspace.set_limits(limits)

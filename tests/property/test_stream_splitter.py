@@ -1,4 +1,7 @@
-"""Tests a replica's parsers against a single unsharded keyspace, and with corrupt input."""
+"""Tests how a replica splits its primary's RDB file and command stream among shards.
+
+The shards must end up with the same data as an unsharded primary. Corrupt input is tested too.
+"""
 
 from __future__ import annotations
 

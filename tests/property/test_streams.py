@@ -206,7 +206,7 @@ class StreamMachine(RuleBasedStateMachine):
 
     @rule()
     def copy(self) -> None:
-        """Replace the stream with a copy, and so check that the original's memory is released."""
+        """Replace the stream with a copy. The invariant checks then catch any memory leak."""
         self.keyspace.copy(0, b"s", b"t", 0)
         self.keyspace.rename(0, b"t", b"s")
 

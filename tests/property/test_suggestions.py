@@ -1,4 +1,4 @@
-"""Suggestion dictionaries against a model that scores every entry."""
+"""Compares FT.SUGGET with a brute-force model that scores every dictionary entry."""
 
 from __future__ import annotations
 

@@ -153,7 +153,11 @@ def test_a_database_that_was_emptied_comes_back_as_it_was() -> None:
 
 
 def test_uncommitted_changes_are_not_evicted_between_commands() -> None:
-    """The DEL would precede the transaction in the AOF, and a rollback would have no value."""
+    """A key that an open transaction has changed is not evicted until the transaction ends.
+
+    Otherwise the eviction's DEL would precede the transaction in the AOF, and a rollback would find
+    no value to restore.
+    """
     one = Rehearsal()
     one.run([b"SADD", b"a", b"x" * 100], 0)
     one.begin()

@@ -72,7 +72,11 @@ def test_distances_follow_their_definitions(algorithm, metric, kind):
 @pytest.mark.parametrize("algorithm", ["FLAT", "HNSW"])
 @pytest.mark.parametrize("seed", range(3))
 def test_random_writes_match_the_model(algorithm, seed, monkeypatch):
-    """Small integers give exact distances and many ties. A graph this small is only scanned."""
+    """After random writes, KNN and range queries match a brute-force model exactly.
+
+    Vectors of small integers give exact distances and many ties. An HNSW index this small is
+    searched by a full scan, not through its graph.
+    """
     monkeypatch.setattr(rows, "PAGE_ROWS_MAX", 7)
     rng = random.Random(seed)
     metric = ("L2", "IP", "L2")[seed]

@@ -77,7 +77,7 @@ class Fleet(contextlib.ExitStack):
         return process
 
     def ready(self) -> None:
-        """Wait for all running processes, and shorten the sentinels' timers."""
+        """Wait until every running process answers, and shorten the sentinels' timers."""
         for one in self.processes:
             line = f"SENTINEL DEBUG {FAST_TIMERS}" if one.is_sentinel else "PING"
             self.until(lambda one=one, line=line: one.ended or one.ask(line) in ("PONG", "OK"))

@@ -58,9 +58,10 @@ class Group:
         return next(one for one in self.servers if one.port == self.sentinel.primary_port())
 
     def write(self, line, replicas=None):
-        """Run a write on the primary, and wait until servers have stored a position that has it.
+        """Run a write on the primary, and wait until the servers record that they have it.
 
-        Waits for the servers in `replicas`, or by default for all of them.
+        That is, the replication position that each has stored must cover the write. Waits for the
+        servers in `replicas`, or by default for all of them.
         """
         primary = next(one for one in self.servers if one.port == self.sentinel.primary_port())
         before = int(info(primary)["master_repl_offset"])

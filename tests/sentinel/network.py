@@ -63,7 +63,7 @@ class Host:
         raise NotImplementedError
 
     def sending(self, words: Sequence[str]) -> None:
-        """A hook for checking outgoing requests."""
+        """Called with each command that this host sends. Subclasses override it to add checks."""
 
     def kill(self) -> None:
         self.alive = False

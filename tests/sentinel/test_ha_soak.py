@@ -49,7 +49,10 @@ def namespace(packages):  # noqa: F811 (npm needs the network)
 
 
 class Machines(Demo):
-    """A demo in which each server and its sentinel share a source address, to allow partitions."""
+    """A `shardctl demo` deployment that acts like three machines, to allow partitions.
+
+    Each server and its sentinel connect from a source address that only the two of them use.
+    """
 
     def spawn(self, role, lines):
         announce = "sentinel announce-ip" if role == "sentinel" else "replica-announce-ip"

@@ -78,7 +78,10 @@ class Redis(Host):
 
 
 class Sentinel(Host):
-    """A simulated sentinel and its core's `Environment`. Only `disk` survives a restart."""
+    """A simulated sentinel, which runs the real sentinel logic and provides its I/O.
+
+    It implements the `Environment` protocol. Only its config, in `disk`, survives a restart.
+    """
 
     def __init__(self, world: World, port: int, quorum: int) -> None:
         super().__init__(world, port)

@@ -99,7 +99,10 @@ class _Check:
     # --- One transaction --------------------------------------------------------------------
 
     def _look_inside(self, number: int, transaction: Transaction) -> None:
-        """Check a transaction's reads against its own earlier operations, and record them."""
+        """Check that a transaction's reads agree with its own earlier appends and reads.
+
+        Record its first read of each key in `self.reads`, without its own appends.
+        """
         own: dict[str, list[int]] = defaultdict(list)
         known: dict[str, tuple[int, ...]] = {}
         for operation in transaction.operations:
@@ -159,8 +162,9 @@ class _Check:
     def _find_lost(self) -> set[tuple[str, int]]:
         """Return the (key, value) of each append that took effect but appears in no read.
 
-        Reports an anomaly if a later read should have seen it. Also narrows `end` for transactions
-        with an unknown outcome whose writes were read.
+        Reports an anomaly if a later read should have seen it. Also updates the end times in
+        `self.end`: a transaction with an unknown outcome ends no later than the first read that saw
+        its writes.
         """
         seen: set[tuple[str, int]] = set()
         observed: set[int] = set()

@@ -138,9 +138,10 @@ def call_of(operation: Operation) -> Call:
 
 
 class Appends(Workload):
-    """Transactions of one to four RPUSH and LRANGE commands, checked by their dependency graph.
+    """Transactions of one to four RPUSH and LRANGE commands.
 
-    Without `transactions`, the commands are only pipelined, with no MULTI around them.
+    The final check looks for anomalies in the graph of dependencies between the transactions. If
+    `transactions` is false, the commands are only pipelined, with no MULTI around them.
     """
 
     def prepare(self) -> None:
@@ -171,7 +172,10 @@ class Appends(Workload):
         return operations
 
     def answered(self, operation: Operation, node: Node) -> Operation:
-        """Check the type of an operation's reply, and return the operation with any values read."""
+        """Return `operation`, completed from its reply `node`: a read gets the values it saw.
+
+        A reply of the wrong type is reported as a problem.
+        """
         if isinstance(operation, Append):
             if node.kind != ":":
                 self.say(f"{call_of(operation)} is answered {node}")

@@ -71,7 +71,10 @@ class DeafeningNetwork(Network):
 
 
 class BabblingNetwork(Network):
-    """Readdresses one reply to a client that does not exist, once `babbles` is set."""
+    """A network that corrupts one reply, so that it names a client that does not exist.
+
+    It does so at a random time after the test sets `babbles`.
+    """
 
     babbles = False
 

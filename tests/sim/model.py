@@ -48,7 +48,11 @@ class Request:
 
 @dataclass(slots=True)
 class Model:
-    """The possible values of one client's keys."""
+    """Tracks the values that each of one client's keys may have.
+
+    A key can have several, because a write with no reply may or may not have run, and a crash may
+    have lost the key.
+    """
 
     deaths: Callable[[bytes], list[int]]  # by key name: when its slot's contents were lost
     values: dict[Key, frozenset[Possible]] = field(default_factory=dict)

@@ -129,7 +129,10 @@ class Primary(MovingWorld):
             assert unflushed or self.merger.merged >= self.rounds.latest() or self.clock.step()
 
     def run_until(self, condition: Callable[[], object] = bool) -> None:
-        """Run until `condition` holds or no event is left, merging the stream at random times."""
+        """Run the simulation until no event is left, or until `condition` holds if it is given.
+
+        At random times, merge the shards' replication streams and apply the result to the replica.
+        """
         while not condition() and self.clock.step():
             if self.random.random() < MERGE_CHANCE:
                 self.merge()

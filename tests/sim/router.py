@@ -120,7 +120,10 @@ class Child:
 
     @property
     def epoch(self) -> int:
-        """The epoch of the process or, if it is dead, the epoch that its replacement will have."""
+        """The process's epoch, which goes up by one with each restart.
+
+        For a dead process, this is the epoch that its replacement will have.
+        """
         process = self.group[self.index]
         return int(process.epoch) + (not process.alive)
 

@@ -1,4 +1,4 @@
-"""FT.SEARCH takes two round trips for a page at a large offset, with the same results as one."""
+"""FT.SEARCH returns the right page at a large offset, where it takes extra round trips."""
 
 from shards.modules.search.query.survey import SURVEYED_OFFSET_MIN
 from tests.sim.sharers import calm_world

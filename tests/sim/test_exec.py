@@ -43,7 +43,10 @@ def send_chains(
 
 
 class Counters:
-    """Generates EXECs that increment two counters, and SORT BY undeclared keys on all shards."""
+    """Generates MULTI blocks that each increment two counters and run a SORT.
+
+    The SORT's BY and GET patterns read undeclared keys on all shards.
+    """
 
     def __init__(self, world: World) -> None:
         self.world = world

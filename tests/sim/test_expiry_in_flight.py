@@ -25,7 +25,10 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Primary]:
 
 
 def run_late(world: Primary, call: Call) -> bytes:
-    """Run `call` with B's shard suspended until key A has expired, and return the reply."""
+    """Give key A a short TTL, run `call` so that A expires midway, and return the reply.
+
+    The delay comes from suspending shard 1, which owns key B.
+    """
     world.call(("PEXPIRE", A, 50))
     world.shards[1].stop(world.clock.now_us + 80_000)
     (reply,) = world.call(call)

@@ -1,4 +1,7 @@
-"""Bursts of subscriptions or stream readers share round trips, but behave as if run one by one."""
+"""A burst of SUBSCRIBEs or stream reads needs only a few round trips to the shards.
+
+The results must be the same as if the commands had run one by one.
+"""
 
 from __future__ import annotations
 

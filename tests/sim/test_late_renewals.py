@@ -54,9 +54,10 @@ def block(*calls):
 
 
 def behind_a_pin(world, calls):  # noqa: F811
-    """Run `calls` three seconds late, and return their decoded replies.
+    """Run `calls` after a three-second wait for a busy shard. Return the decoded replies.
 
-    Meanwhile a later MGET stops the expiry clock for them (see docs/decisions/one-clock.md).
+    During the wait, another client sends a cross-shard MGET. That freezes the time by which `calls`
+    decide whether a key has expired (see docs/decisions/one-clock.md).
     """
     client, _ = behind_a_busy_shard(world, [*calls, ("GET", C)], ("MGET", B, C))
     return [parse(reply).value for reply in replies(client.replies)][:-1]

@@ -162,7 +162,11 @@ def test_the_target_stays_readable_while_the_source_shard_is_stuck():
 
 
 def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
-    """If the new move ran in a batch, it would lock the target while waiting for the source."""
+    """A push goes to the BLMOVE that was already blocked, not to one that is just arriving.
+
+    Both have the same source and target lists. If the new BLMOVE ran in a batch, it would lock the
+    target while waiting for the source.
+    """
 
     def run(seed):
         world = calm_world(seed, replace(CALM, workers=2))
@@ -193,7 +197,10 @@ def test_moves_from_another_source_stay_batched_beside_a_blocked_one():
 
 @pytest.mark.parametrize("more", [[], [("LLEN", A)]], ids=["push", "push and read"])
 def test_a_new_move_does_not_overtake_the_later_ones_of_a_line(more):
-    """The new move queues behind three woken ones, while the first writes their common target."""
+    """Three blocked BLMOVEs get the three pushed elements, and a newer BLMOVE gets none.
+
+    It must queue behind all three, even while the first is writing to their common target list.
+    """
 
     def run(seed):
         world = calm_world(seed, replace(CALM, workers=2))

@@ -265,7 +265,10 @@ def test_each_increment_happens_once_whichever_worker_dies(tmp_path: Path) -> No
 
 
 class TinyWorld(MovingWorld):
-    """A MovingWorld with limits so low that lists count as large, and are copied as they change."""
+    """A MovingWorld with size limits so low that even short lists count as large values.
+
+    A migration therefore copies them piece by piece, while clients keep changing them.
+    """
 
     def equip(self, shard: SimShard) -> None:
         shard.keyspace.tune(inline_bytes_max=64)

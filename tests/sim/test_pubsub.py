@@ -63,7 +63,8 @@ class Papers:
     def mix(self) -> Call:
         """Return a SET, PUBLISH or SPUBLISH, so that messages travel through all shards.
 
-        These messages have odd numbers, which exempts them from the order check.
+        The payload of each message is an odd number. Subscribers check the order of even numbers
+        only.
         """
         chance = self.world.random
         self.number += 2

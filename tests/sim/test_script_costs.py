@@ -1,4 +1,8 @@
-"""Tests which cross-shard scripts stop being batched, and which must repeat their first calls."""
+"""Tests two choices that affect the cost of a cross-shard script.
+
+One is whether it runs in a batch, on copies of its keys, or makes round trips to their shards. The
+other is whether its first commands must run again because time passed while it waited for locks.
+"""
 
 import pytest
 

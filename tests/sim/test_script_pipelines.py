@@ -37,7 +37,10 @@ class Pipeliner:
         self.client = Connection(self.world, 1)
 
     def send(self, *calls):
-        """Send a pipeline. Return the lines of its replies, and the number of batches it took."""
+        """Send a pipeline, and return (the raw reply lines, the number of batches it took).
+
+        A batch is a group of cross-shard requests that the worker runs as one transaction.
+        """
         before, self.client.replies = stats(self.world)["batches"], b""
         self.client.send(*calls)
         rest(self.world)

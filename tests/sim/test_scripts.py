@@ -274,7 +274,10 @@ class Alternating(Ordered):
 
 @pytest.mark.parametrize("workers", [1, 2])
 def test_scripts_for_one_shard_after_another_keep_their_order(workers: int) -> None:
-    """Single-shard scripts share batches with cross-shard ones, and a few cannot be batched."""
+    """A client's pipelined scripts run in order, although they go to different shards.
+
+    Single-shard scripts share batches with cross-shard ones, and a few cannot be batched.
+    """
     totals = Counter()
 
     def run(seed: int) -> None:

@@ -26,7 +26,10 @@ def admitted(strategy: str, client: redis.Redis, user: str, hits: int) -> int:
 
 
 class Leases:
-    """Checks that no lock is granted while an earlier lease on it must still be running."""
+    """Takes locks that expire after `seconds`, and checks that none has two holders.
+
+    A lock may be granted again only after it was released or could have expired.
+    """
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds

@@ -103,7 +103,10 @@ def mask(heard: bytes) -> bytes:
 
 
 def read_bytes(client: RespClient, count: int) -> bytes:
-    """Read and return at least `count` bytes after masking, or fewer on a timeout or disconnect."""
+    """Read at least `count` bytes, or fewer on a timeout or disconnect, and return them.
+
+    The server-specific parts of a HELLO reply are removed (see `mask`), and do not count.
+    """
     received = b""
     deadline = time.monotonic() + GIVE_UP_SECONDS
     while len(mask(received)) < count and time.monotonic() < deadline and not client.closed:

@@ -134,7 +134,10 @@ class Writer(threading.Thread):
         self.grow(self.both, ask, wanted)
 
     def check(self, client: RespClient) -> None:
-        """Assert that the server has all acknowledged writes, and continue from its values."""
+        """Assert that the server has all acknowledged writes.
+
+        The values found become the expected ones, which settles the writes that got no reply.
+        """
         assert not self.problem, self.problem
         number = int(text(client.call("GET", self.key("n"))) or 0)
         assert number in self.counter, f"{self.label}: INCR {number}, not {self.counter}"

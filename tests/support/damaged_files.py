@@ -173,7 +173,10 @@ def dump_value(family: int) -> tuple[Writer, bytes]:
 
 @lru_cache(maxsize=1)
 def log_files(family: int) -> dict[str, bytes]:
-    """Return an AOF's files by name. For an odd seed `family`, it belongs to shard 0 of 2."""
+    """Return the files of a random AOF as {name: contents}, using `family` as the seed.
+
+    If the seed is odd, the manifest says that the AOF belongs to shard 0 of 2.
+    """
     chance = Random(family)
     text = FACTS[f"{NAME}.manifest"].encode()
     writer = Writer(chance)
@@ -207,7 +210,10 @@ def commands(chance: Random) -> bytes:
 
 
 class Tester:
-    """A shard that files are loaded into, and a second one that loads what the first one saves."""
+    """Loads possibly damaged files into a shard, to check that they are rejected or usable.
+
+    A second shard, `copy`, loads what the first one saves.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory

@@ -43,7 +43,10 @@ class Payload:
         return self.data[self.at - n : self.at]
 
     def length(self) -> int:
-        """Read an RDB length. For a specially encoded string, return -1 minus its encoding."""
+        """Read an RDB length.
+
+        If it marks a specially encoded string instead, return `-1 - encoding`, which is negative.
+        """
         first = self.byte()
         if first >> 6 == 0:
             return first

@@ -29,7 +29,10 @@ class Below:
 
 @dataclass(frozen=True)
 class Where:
-    """The filter `[?(@.name symbol literal)]`. If `name` is None, it tests the child itself."""
+    """A JSONPath filter, such as `[?(@.age > 3)]` for `Where("age", ">", 3)`.
+
+    If `name` is None, the filter compares the element itself, as in `[?(@ > 3)]`.
+    """
 
     name: str | None
     symbol: str
@@ -128,7 +131,10 @@ class Model:
         return [holder[part] for holder, part in self.select(steps)]
 
     def apply(self, name, steps, operands):
-        """Run a write, given its parsed operands. Raises RefusedError."""
+        """Apply the write JSON.`name` to the values that the parsed path `steps` selects.
+
+        `operands` are the command's parsed arguments. Raises RefusedError if the command must fail.
+        """
         matches = self.select(steps)
         found = list({(id(at[0]), at[1]): at for at in matches}.values())
         if name in ("SET", "MERGE") and not found:

@@ -1,4 +1,7 @@
-"""Run servers with randomly shrunk thresholds (protocol/knobs.py)."""
+"""Run servers with some internal thresholds lowered at random, to cover rare paths.
+
+protocol/knobs.py defines these thresholds, which are called knobs.
+"""
 
 from __future__ import annotations
 

@@ -160,10 +160,10 @@ ENDINGS: list[list[Word]] = [
 
 
 def endings(driver: Driver, several: bool) -> Life:
-    """Yield steps that free a copy of the collection by deletion, overwriting, expiry and so on.
+    """Yield steps that copy the collection at "key" and free the copy, in different ways.
 
-    Each way needs a new copy, which is slow for the largest collections. If `several` is false,
-    only a few ways are used.
+    The ways include deletion, overwriting and expiry. Each needs a new copy, which is slow for the
+    largest collections. If `several` is false, only a few ways are used.
     """
     for ending in ENDINGS if several else ENDINGS_OF_ALL:
         yield message("COPY", "key", "{key}2", "REPLACE"), False
@@ -450,7 +450,10 @@ def log_life(driver: Driver, count: int) -> Life:
 
 
 def keyspace_life(driver: Driver, count: int, tags: int) -> Life:
-    """Yield a life that creates keys with `tags` hash tags, changes TTLs and deletes the keys."""
+    """Yield commands that create `count` keys, change their TTLs, and then delete them.
+
+    The keys are spread over `tags` different hash tags.
+    """
     names = [b"{%d}" % tag for tag in range(tags)]
     changes = [
         [template(words[0], name + HOLE, *words[1:]) for name in names]
@@ -575,7 +578,11 @@ def longest(name: str, count: int,
 
 
 def measure(names: list[str], count: int, threshold_us: float = LIMIT_US) -> list[str]:
-    """Run `longest` for the named lives in a subprocess, and return a line for each slow step."""
+    """Run the named command sequences in a subprocess. Return a line per slow command.
+
+    Each sequence (a "life") grows a collection to `count` elements and shrinks it again. A command
+    is slow if it takes over `threshold_us` in every repetition.
+    """
     words = [sys.executable, "-m", __name__, ",".join(names), str(count), str(threshold_us)]
     done = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True)
     found: list[str] = json.loads(done.stdout)

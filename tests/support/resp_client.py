@@ -124,7 +124,10 @@ class ReplySplitter:
 
 
 class Node(NamedTuple):
-    """A parsed reply: the type byte as a string, and bytes, a list of nodes, or None (null)."""
+    """A parsed reply.
+
+    `kind` is the RESP type byte, such as "$". `value` is bytes, a list of nodes, or None (null).
+    """
 
     kind: str
     value: Any

@@ -63,7 +63,10 @@ class Shard:
         self.bulk_of_worker, self.bulk = MemoryLink.pair("bulk")
 
     def runs(self) -> list[Run]:
-        """Return the command runs received since the last call. Also fills `read` and `gone`."""
+        """Return the runs (one client's consecutive commands) received since the last call.
+
+        The worker's acknowledgments are added to `self.read`, and its cancellations to `self.gone`.
+        """
         found = []
         while (message := self.link.fetch()) is not None:
             if (read := bytes_read(message)) is not None:

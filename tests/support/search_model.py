@@ -33,10 +33,10 @@ def words_of(document, name):
 
 @dataclass
 class Clause:
-    """A query clause: its text in dialect 2, and the predicate `matches` on documents.
+    """A query clause: `text` is its dialect 2 syntax, and `matches(document)` evaluates it.
 
-    For a scored leaf, `terms(document, weight)` returns the (weight, frequency function) pairs that
-    contribute to the document's score.
+    A leaf that affects the score also has `terms(document, weight)`, which returns one pair per
+    scored term: its weight, and a function that gives the term's frequency in a document.
     """
 
     text: str

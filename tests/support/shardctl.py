@@ -19,7 +19,10 @@ def command(server: Server | None, *words: object) -> list[str]:
 
 
 def shardctl(server: Server | None, *words: object) -> subprocess.CompletedProcess[str]:
-    """Run shardctl, and return its exit code and output."""
+    """Run shardctl against `server`, and return its exit code and output.
+
+    Pass None as `server` for commands that only work on files.
+    """
     return subprocess.run(
         command(server, *words),
         cwd=ROOT,

@@ -51,7 +51,7 @@ class Side:
 
 
 class Pair:
-    """A source that has all slots, and a target that has none."""
+    """The two shards of a slot migration. At first, `source` owns all slots."""
 
     def __init__(self) -> None:
         self.passage = Passage()
@@ -87,7 +87,10 @@ class Pair:
     database = 0
 
     def run_some(self, given: Iterator[Sequence[bytes]], count: int) -> bool:
-        """Run the next `count` commands of `given` on the source. Return False if they run out."""
+        """Run the next `count` commands of `given` on the source shard.
+
+        Return False if `given` had fewer than `count` left.
+        """
         some = list(islice(given, count))
         for args in some:
             if args[0].upper() == b"SELECT":

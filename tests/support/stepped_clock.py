@@ -30,7 +30,7 @@ class SteppedClock:
             file.write(struct.pack("qq", wall + wall_seconds, monotonic + monotonic_seconds))
 
     def pause(self, pids, seconds):
-        """Stop these processes, and resume them with both clocks advanced."""
+        """Stop the processes, advance the wall and monotonic clocks by `seconds`, and resume."""
         with contextlib.ExitStack() as stack:
             for pid in pids:
                 stack.enter_context(stopped(pid))

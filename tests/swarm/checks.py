@@ -26,9 +26,10 @@ def verify(group: Group, load: Load) -> None:
 
 
 def check_contents(group: Group, node: Node, prefix_from: float = math.inf) -> None:
-    """Check a server's tracked writes and search indexes. No write may be in flight.
+    """Check a server's data against the recorded writes, and check its search indexes.
 
-    See `Ledger.check` for `prefix_from`.
+    No write may be in flight. The server may have lost its newest writes, but only those answered
+    after the time `prefix_from` (see `Ledger.check`).
     """
 
     def read(sent: Tokens) -> Tokens:

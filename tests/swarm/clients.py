@@ -158,7 +158,10 @@ class Load(contextlib.ExitStack):
         self.callback(self._end)
 
     def set(self, active: Collection[str], *, surge: bool = False) -> None:
-        """Run only the workloads in `active`. With `surge`, they skip their pauses if allowed."""
+        """Run only the workloads named in `active`.
+
+        With `surge`, they do not pause between requests, except those declared with `surges=False`.
+        """
         with self._changed:
             self._active, self._is_surging = active, surge
             self._changed.notify_all()

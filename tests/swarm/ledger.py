@@ -63,12 +63,12 @@ class Ledger:
     ) -> None:
         """Assert that no write was lost, repeated, torn, or applied despite being refused.
 
-        `read` takes the tokens sent to each key, and returns those that are present. A write
-        answered after the time `prefix_from` may be missing, if all writes sent after its reply are
-        missing too.
+        Each write adds a unique string, its token, to some keys. `read` takes the tokens sent to
+        each key, and returns those that the server has. A write answered after the time
+        `prefix_from` may be missing, if all writes sent after its reply are missing too.
 
-        Later checks expect exactly the tokens found now, unless `is_copy` says that the server is
-        only a copy, such as a restored backup.
+        Later checks expect exactly the tokens found now. Set `is_copy` to prevent that when the
+        server is only a copy, such as a restored backup.
         """
         sent = defaultdict(list)
         for write in self.writes:

@@ -155,7 +155,10 @@ class Node(Server):
         return self.report("SHARDS")["shards"] if count == "auto" else count
 
     def some_shard(self, random: Random) -> int:
-        """Return a random shard index, or 0 with `shards auto`, which may remove all the others."""
+        """Return a random shard index.
+
+        With `shards auto`, always return 0, because the server may remove any other shard.
+        """
         return 0 if self.settings["shards"] == "auto" else random.randrange(self.shard_count)
 
     @property

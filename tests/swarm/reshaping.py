@@ -37,7 +37,7 @@ def reshape_with_follower(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def policy_split(group: Group, node: Node, random: Random) -> None:
-    """Merge to one shard, then send single-key traffic until the policy splits it by itself."""
+    """Merge to one shard, then send single-key traffic until `shards auto` splits it again."""
     primary = group.primary
     if EAGER_POLICY not in primary.knobs or primary.report("SHARDS")["shape"]["max"] == 1:
         reshape(group, node, random)

@@ -1,4 +1,7 @@
-"""Power failures, bad disks, copies and backups. Whatever loads must be a prefix of the history."""
+"""Swarm actions that test storage: power failures, bad disks, copies and backups.
+
+The data that a server loads afterwards may lack the newest writes, but must have no gaps.
+"""
 
 from __future__ import annotations
 

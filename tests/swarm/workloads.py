@@ -1,4 +1,7 @@
-"""The swarm's client workloads. To add one, decorate a function that makes one request."""
+"""The swarm's client workloads.
+
+To add one, write a function that makes one request, and decorate it with `@workload()`.
+"""
 
 from __future__ import annotations
 

@@ -116,10 +116,11 @@ def combine(draw: Draw) -> list[Args]:
 
 @SETS.command(weight=3)
 def combine_and_store(draw: Draw) -> list[Args]:
-    """Draw a storing set operation. Check the encoding only with the default intset limit.
+    """Draw a SINTERSTORE, SUNIONSTORE or SDIFFSTORE, and commands that read its result.
 
-    With a low limit, the encoding depends on hash table order: the integers that precede the first
-    non-integer member may exceed the limit.
+    Before it reads the result's encoding, the case restores the default set-max-intset-entries.
+    With a low limit, the encoding would depend on hash table order: the integers that precede the
+    first non-integer member may exceed the limit.
     """
     name = draw.choice([b"SINTERSTORE", b"SUNIONSTORE", b"SDIFFSTORE"])
     target = draw.choice(STORED_SETS)

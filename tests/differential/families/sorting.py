@@ -18,7 +18,10 @@ def elements(draw: Draw) -> Args:
 
 
 def shown(key: bytes) -> list[Args]:
-    """Return commands that read a key's type, elements and encoding. SORT gives sets an order."""
+    """Return commands that read a key's type, elements and encoding.
+
+    The elements are read with SORT, so that even a set's come in a defined order.
+    """
     return [[b"TYPE", key], Exact([b"SORT", key, b"ALPHA"]), [b"OBJECT", b"ENCODING", key]]
 
 

@@ -76,7 +76,10 @@ def test_a_replica_replaces_an_aof_that_it_cannot_load(shards: int) -> None:
 
 @pytest.mark.parametrize(("shards", "saves"), [(1, True), (2, True), (2, False)])
 def test_a_replica_replaces_a_snapshot_that_it_cannot_load(shards: int, saves: bool) -> None:
-    """Without SAVE, the replica's snapshot is the RDB of the full sync, which all shards load."""
+    """A replica sets a corrupt snapshot aside, and resyncs from its primary.
+
+    If `saves` is false, the snapshot is the RDB file of the full sync, which all shards load.
+    """
     options = "--health-grace-period", "1", "--save", ""
     with running() as primary, running(*options, shards=shards) as replica:
         assert call(primary, "MSET", "a", 1, "b", 2) == OK

@@ -166,7 +166,7 @@ def test_a_pause_of_all_processes_is_no_fault(primary: Shardis) -> None:
 
 
 def overwrite_start(path: Path, data: bytes) -> None:
-    """Overwrite a file's first bytes in place, as a restarting shard may be loading it."""
+    """Overwrite a file's first bytes in place, since a restarting shard may be loading it."""
     with path.open("r+b") as file:
         file.write(data)
 

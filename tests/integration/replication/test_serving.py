@@ -329,7 +329,10 @@ def test_redis_cli_downloads_an_rdb_that_redis_loads(primary: Shardis, tmp_path:
 
 @pytest.fixture
 def left_behind(primary: Shardis) -> Iterator[ManualReplica]:
-    """A stalled replica: it has read none of a snapshot that a second replica read in full."""
+    """A replica that is stalled at the start of a diskless full sync.
+
+    A second replica shared the same snapshot, read all of it, and disconnected.
+    """
     call(primary, "DEBUG", "POPULATE", 32, "key", len(MEGABYTE))
     call(primary, "CONFIG", "SET", "repl-diskless-sync-delay", 600)
     call(primary, "CONFIG", "SET", "repl-diskless-sync-max-replicas", 2)

@@ -1,4 +1,4 @@
-"""The scaling report separates what was measured from what was emulated."""
+"""The scaling report keeps results from real CPUs apart from those on emulated cores."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from tests.support.resp_client import RespClient, parse
 
 
 def handler() -> None:
-    """Nothing."""
+    """Do nothing. The `command` decorator requires a docstring."""
 
 
 for name, arity, keys in (

@@ -12,7 +12,7 @@ from protocol.table import NativeTable
 
 def declare(name: str, *keys: Keys) -> None:
     def handler() -> None:
-        """Nothing."""
+        """Do nothing. The `command` decorator requires a docstring."""
 
     HANDLERS.append(command(name, arity=-1, keys=keys)(handler))
 

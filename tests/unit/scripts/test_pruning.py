@@ -1,4 +1,7 @@
-"""An extension is translated with only the cimported declarations that it can reach."""
+"""Tests scripts/pruning.py, which hides unused declarations from Cython.
+
+Of the .pxd files that an extension cimports, only what it uses directly or indirectly is kept.
+"""
 
 from scripts.pruning import Pruner
 

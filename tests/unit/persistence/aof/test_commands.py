@@ -1,4 +1,7 @@
-"""Converting an RDB file to commands. tests/integration/test_appendonly.py covers all types."""
+"""Tests converting an RDB file to commands, with large collections.
+
+tests/integration/test_appendonly.py tests the conversion of every data type.
+"""
 
 from __future__ import annotations
 

@@ -94,7 +94,10 @@ def test_a_stream_whose_first_node_has_only_deleted_entries_is_loaded(trim: str)
 
 
 def test_a_stream_with_wide_flags_can_be_trimmed() -> None:
-    """An eight-byte encoding of a small number is unusual but valid. Updating it shrinks it."""
+    """The first entry's flags are an eight-byte integer, which is unusual but valid.
+
+    XTRIM rewrites the flags in a shorter encoding, so the listpack shrinks.
+    """
     writer = Writer(Random(0))
     entries = [each for ms in (b"0", b"1", b"2") for each in (b"2", ms, b"0", b"v", b"4")]
     packed = writer.listpack([b"3", b"0", b"1", b"f", b"0", *entries])

@@ -1,4 +1,4 @@
-"""The system checks, run against fake kernel files."""
+"""Tests the host checks of `--check-system` against fake /proc and /sys files."""
 
 from __future__ import annotations
 

@@ -136,7 +136,10 @@ def answered(host: PlayedHost, shard: int, reply: bytes) -> list[list[bytes]]:
 
 
 def answered_call(host: PlayedHost, shard: int, reply: bytes) -> bytes:
-    """Reply to a SHARDIS.CALLS with one call (protocol/calls.pxd). Return that call in RESP."""
+    """Answer a transaction's one pending command on `shard`. Return that command in RESP.
+
+    The command arrives wrapped in a SHARDIS.CALLS request (protocol/calls.pxd).
+    """
     result = struct.pack("=QQQqB", len(reply), 0, 0, 0, 0) + reply
     ((name, calls, *_),) = answered(host, shard, bulk(result))
     assert name == b"SHARDIS.CALLS"
@@ -474,7 +477,11 @@ def test_commands_wait_during_a_brief_load(host, still_loading, reply):
 
 
 def test_a_write_is_dropped_if_its_client_leaves_during_a_load(host):
-    """Regression: redis-py retries after each timeout, and every copy ran when an upgrade ended."""
+    """A write that waits for loading to end is dropped if its client disconnects.
+
+    Regression: during an upgrade, redis-py resent a write after each timeout. When the upgrade
+    ended, all of these duplicates ran.
+    """
     host.dispatcher.set_refusals(True, b"", loads_briefly=True)
     client = client_of(host, ["INCR", "a"])
     client.session.end_input()

@@ -1,4 +1,4 @@
-"""The timeouts of blocked clients, against a model."""
+"""Compares the timeouts of blocked clients with a model, a dict of deadlines."""
 
 from __future__ import annotations
 

@@ -37,7 +37,10 @@ class World:
             self.done.set_result(None)
 
     def run(self) -> None:
-        """Run the loop until `done` is set. Fail if only the timeout woke it."""
+        """Run the loop until `done` is set. Fail if that takes nearly all of PATIENCE_SECONDS.
+
+        That would mean that the loop missed a wake-up, and slept until the timeout.
+        """
         began = self.loop.time()
         self.loop.run_until_complete(asyncio.wait_for(self.done, PATIENCE_SECONDS))
         assert self.loop.time() - began < PATIENCE_SECONDS - 1

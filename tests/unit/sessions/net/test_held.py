@@ -42,7 +42,10 @@ class Primary(Rig):
         self.tick()
 
     def write(self, reply):
-        """Run a SET that gets `reply`, and return the write count to pass to `confirm`."""
+        """Run a SET that the shard answers with `reply`. Return the number of writes so far.
+
+        Pass that number to `confirm` to release the reply to the client.
+        """
         self.peer.sendall(encode("SET", "k", "v"))
         self.tick()
         (run,) = self.shards[0].runs()

@@ -108,7 +108,10 @@ def test_what_a_pause_holds_back_is_forgotten_when_the_client_goes(
 def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
     rig: Rig, connection: socket.socket
 ) -> None:
-    """A reply behind a pending large reply cannot be sent, even though the socket is writable."""
+    """The event loop must not spin while a reply waits behind a large one in flight.
+
+    The socket is writable during that time, but nothing can be sent.
+    """
     connection.sendall(encode("GET", rig.key(0)) + encode("PING"))
     rig.tick()
     (run,) = rig.shards[0].runs()

@@ -29,7 +29,10 @@ def settings(tmp_path):
 
 @pytest.fixture
 def ticks(settings):
-    """Return a function that runs `count` ticks and returns whether each reload succeeded."""
+    """Return a function that makes a CertificateWatcher poll a given number of times.
+
+    The function returns a list with one bool per attempted reload, which is True if it succeeded.
+    """
     watcher = CertificateWatcher(settings)
 
     async def run(count):

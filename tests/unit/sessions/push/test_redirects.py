@@ -1,4 +1,7 @@
-"""Redirected invalidations go straight to the target's process, in order and in bounded memory."""
+"""Tests the invalidations that CLIENT TRACKING REDIRECT sends to another process.
+
+They must go straight to that process, arrive in order, and use bounded memory.
+"""
 
 import asyncio
 import os

@@ -260,7 +260,10 @@ def test_a_spool_is_bounded_private_and_inherited(tmp_path):
 
 @pytest.fixture
 def inherited(tmp_path, pieces):
-    """Return a dead follower's spool directory with the last segment, as version 0.3.0 left it."""
+    """Return the spool directory left by a dead `backup --follow` of version 0.3.0.
+
+    It holds the backup's last segment (the last of `pieces`), which is not yet uploaded.
+    """
     (tmp_path / "group-1").touch()
     spool = UploadQueue(tmp_path / "spool", str(tmp_path), 1000)
     pieces[-1].rename(spool.path / pieces[-1].name)

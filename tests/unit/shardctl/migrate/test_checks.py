@@ -1,4 +1,4 @@
-"""Migration checks for sources that the test suite has no server for."""
+"""Tests the checks of shardctl migrate, with mocks in place of real source servers."""
 
 from __future__ import annotations
 

@@ -154,7 +154,10 @@ def test_a_log_that_is_off_refuses_no_writes(logged: Logged) -> None:
 
 @pytest.mark.parametrize("logged", ["always"], indirect=True)
 def test_nobody_waits_for_a_log_that_is_off(logged: Logged) -> None:
-    """Regression: after the last fsync had failed, clients and the router waited forever."""
+    """Turning the AOF off ends all waits for an fsync, even if the last fsync fails.
+
+    Regression: in that case, clients and the router waited forever.
+    """
 
     async def switch_off() -> None:
         log = logged.log.log
@@ -206,7 +209,10 @@ def test_a_log_that_is_switched_off_while_it_is_loaded_stays_off(logged: Logged)
 
 
 def test_a_part_that_is_owed_finds_no_expired_key(logged: Logged) -> None:
-    """Regression: a redone INCR used the expired value, and its result expired with it."""
+    """A subtransaction that is redone after a crash treats an expired key as missing.
+
+    Regression: a redone INCR used the expired value, and its result expired with it.
+    """
     shard = logged.shard
     shard.call("SET", "n", 5, "PXAT", shard.now_ms + 10)
     shard.now_ms += 20

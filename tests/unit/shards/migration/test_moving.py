@@ -336,7 +336,10 @@ def test_what_was_cut_off_does_not_come_with_the_next_move(pair: Pair) -> None:
 
 
 def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
-    """A change made under the lock may be logged after the copy, and would be applied twice."""
+    """A migration does not copy a large key while a transaction has it locked.
+
+    The transaction's change might be logged after the copy, and the target would apply it twice.
+    """
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     locks = pair.source.shard.executor.locks
     ticket = locks.ticket({b"large": True}, 1, None)
@@ -428,7 +431,10 @@ def test_a_large_value_that_does_not_come_is_freed_elsewhere(pair: Pair) -> None
 
 
 def test_a_transaction_has_the_whole_shard_while_a_large_key_comes(pair: Pair) -> None:
-    """Regression: the target dropped that key, and all the others that it had received."""
+    """A transaction locks the whole target shard while a large key is migrating to it.
+
+    Regression: the target dropped that key, and all the others that it had received.
+    """
     begin_large(pair)
     executor = pair.target.shard.executor
     ticket = executor.lock_alone(lambda _: None)

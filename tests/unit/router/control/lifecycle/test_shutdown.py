@@ -22,7 +22,10 @@ CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}
 
 
 def server(settle: Callable[[Rewriter], None]) -> tuple[Rewriter, Mock]:
-    """Return a Rewriter and a mock server whose only shard calls `settle` on "settle-log"."""
+    """Return a Rewriter and a mock server with one shard.
+
+    When that shard gets the control message "settle-log", it calls `settle` with the Rewriter.
+    """
 
     async def ask(message: dict[str, Any]) -> None:
         if message["op"] == "settle-log":

@@ -119,7 +119,10 @@ class Stopped(BaseException):
 
 
 class StopsAt(Scheduler):
-    """A scheduler that raises Stopped when `last` begins, and saves the running set in `outer`."""
+    """A scheduler that raises Stopped instead of beginning the operation `last`.
+
+    It saves the operations that are running at that moment in `outer`.
+    """
 
     def __init__(self, last):
         super().__init__()

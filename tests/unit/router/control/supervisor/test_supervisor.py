@@ -129,7 +129,10 @@ def test_workers_agree_on_loading_if_it_ends_between_their_forks(
 
 
 def test_a_long_load_lasts_until_the_workers_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients such as ioredis send their commands as soon as INFO says `loading:0`."""
+    """The server counts as loading until the workers have been told to accept commands.
+
+    Clients such as ioredis send their commands as soon as INFO says `loading:0`.
+    """
 
     async def scenario() -> None:
         start, refusals = Start(monkeypatch), Refusals()

@@ -351,7 +351,10 @@ def test_a_message_comes_after_what_several_shards_have_answered(rig: Rig) -> No
 
 @pytest.mark.parametrize("reason", ["a shard has died", "all is flushed"])
 def test_clients_forget_everything_after_what_waits_for_its_turn(rig: Rig, reason: str) -> None:
-    """Regression: the invalidation overtook a queued reply, whose value then stayed cached."""
+    """A tracking client gets the invalidate-all message after its queued replies.
+
+    Regression: the message overtook a queued reply, whose value then stayed cached.
+    """
     client = rig.client()
     client.session.resp = 3
     client.session.trackers.set(client.session, {"on"}, Tracker(0, None, []))
@@ -500,9 +503,10 @@ def test_a_shard_hears_what_was_read_of_its_replies_on_both_links(rig: Rig) -> N
 
 
 def half_answered(rig: Rig, shard: int, behind: int | None = None) -> Client:
-    """Return a client whose large reply from `shard` is announced but has not arrived.
+    """Return a client that is waiting for the body of a large reply from `shard`.
 
-    If `behind` is a shard, the client first sends it a GET that stays unanswered.
+    The shard has only sent notice that the reply follows on the bulk link. If `behind` is a shard
+    index, the client first sends that shard a GET that stays unanswered.
     """
     client = rig.client()
     if behind is not None:

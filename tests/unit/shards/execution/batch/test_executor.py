@@ -219,7 +219,10 @@ def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
 
 
 class Lease:
-    """A transaction that holds locks on `keys`. Its coordinator is client 1000 + `id`."""
+    """A transaction that locks `keys` on `shard` until `release` is called.
+
+    Its messages use the client number 1000 + `id`, to tell its replies from those of other clients.
+    """
 
     def __init__(self, shard: Shard, *keys: bytes, id: int = 1, shared: bool = False) -> None:
         self.shard = shard

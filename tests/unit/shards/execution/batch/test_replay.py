@@ -18,7 +18,7 @@ def replay(shard: Shard, *lines: str) -> Replay:
 
 @pytest.mark.parametrize("line", ["RPUSH", "SET k", "GET k x", "XGROUP CREATE"])
 def test_a_command_with_too_few_or_many_arguments_is_none(line: str) -> None:
-    """Otherwise the handler would read past the last argument."""
+    """Replay rejects such a command, so that no handler reads past the last argument."""
     shard = Shard()
     with pytest.raises(ReplayError, match="wrong number of arguments") as failed:
         replay(shard, "SET a 1", line)
@@ -58,7 +58,7 @@ def test_a_string_may_be_longer_than_what_clients_may_write_now() -> None:
 
 
 def test_an_item_that_a_full_bloom_filter_refused_is_no_error() -> None:
-    """RedisBloom logs and replicates such a BF.ADD."""
+    """Replay accepts a BF.ADD that a full filter refused, because RedisBloom propagates it."""
     shard = Shard()
     lines = ["BF.RESERVE k 0.01 1 NONSCALING", "BF.ADD k a", "BF.ADD k b", "BF.MADD k c d"]
     assert replay(shard, *lines).errors == 0

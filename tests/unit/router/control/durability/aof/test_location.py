@@ -1,4 +1,7 @@
-"""Locating the AOFs after CONFIG SET dir. tests/integration/test_appendonly.py moves them."""
+"""Tests how a server finds its AOFs after CONFIG SET dir.
+
+tests/integration/test_appendonly.py tests moving the files to the new directory.
+"""
 
 from __future__ import annotations
 

@@ -133,7 +133,10 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
 
 
 class OneIsDown:
-    """A Saver with two fake shards. Shard 1 dies on the request `dies_at`, or else is loading."""
+    """A Saver with two fake shards, of which shard 1 fails.
+
+    It dies when it gets the control message named `dies_at`. If that is empty, it is still loading.
+    """
 
     def __init__(self, directory: Path, dies_at: str = "") -> None:
         self.shards = [Child(Role.SHARD, index, ready=True) for index in range(2)]
@@ -403,7 +406,10 @@ def test_not_all_clients_wait_for_what_others_do_after_flushall(
 def test_the_empty_file_is_written_though_the_worker_dies_that_asked_for_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Regression: the shard continued the abandoned save, and the next save failed."""
+    """The save that follows FLUSHALL finishes even if the request for it is cancelled.
+
+    Regression: the router abandoned that save while the shard continued it, so the next one failed.
+    """
 
     async def scenario() -> None:
         server = Flushed(monkeypatch)

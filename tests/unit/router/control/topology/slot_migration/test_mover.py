@@ -88,7 +88,7 @@ def test_others_may_save_while_slots_are_copied_slowly(
 
 
 class Copying(Idle):
-    """A SlotMover whose fake source returns 1000 bytes per read, and is done at read `last`."""
+    """A SlotMover whose fake source shard has data for `last` reads, of 1000 bytes each."""
 
     def __init__(self, last: int) -> None:
         super().__init__()
