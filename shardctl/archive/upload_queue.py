@@ -61,7 +61,7 @@ class UploadQueue(Spool):
         for partial in path.glob(f"{PARTIAL}*"):
             partial.unlink()
         for entry in parse(sorted(os.listdir(self.path))):
-            self._bytes += (path / entry.name).stat().st_size  # even beyond the limit
+            self.add_bytes((path / entry.name).stat().st_size)  # even beyond the limit
             self._enqueue(entry)
         self.group = next((one.name for one in path.glob(f"{GROUP}*")), "")
         if not len(self):
@@ -88,10 +88,10 @@ class UploadQueue(Spool):
             (self.path / self.group).unlink()
         self.group = name
 
-    def reserve(self, size: int, share: float) -> None:
+    def require_room(self, size: int, share: float) -> None:
         if len(self) >= OBJECTS_MAX:
             raise self._overflow()
-        super().reserve(size, share)
+        super().require_room(size, share)
 
     def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
         """Compress `chunks` into a new spool file, and return the object's catalog entry.
@@ -107,9 +107,9 @@ class UploadQueue(Spool):
                     (entry,) = parse([compress(stem, chunks, file.append)])
                 sync_file(file.path)
                 file.path.rename(self._staged(entry))
-            except BaseException:
-                file.delete()
-                raise
+                self.add_bytes(file.offset)
+            finally:
+                file.path.unlink(missing_ok=True)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise SpoolFull(error.errno, error.strerror, str(self.path)) from None
@@ -139,7 +139,7 @@ class UploadQueue(Spool):
         return self.path / f"{PARTIAL}{entry.name}"
 
     def _delete(self, path: Path) -> None:
-        self.free(path.stat().st_size)
+        self.add_bytes(-path.stat().st_size)
         path.unlink()
 
     def _enqueue(self, entry: Entry) -> None:

@@ -27,44 +27,39 @@ class Spool:
         self._bytes = 0
         self._lock = threading.Lock()
 
-    def reserve(self, size: int, share: float) -> None:
-        """Add `size` bytes to the space in use.
+    def require_room(self, size: int, share: float) -> None:
+        """Raise unless the finished files and `size` more bytes fit in this share of the limit."""
+        if self._bytes + size > share * self._bytes_max:
+            raise self._overflow()
 
-        Raises the overflow exception if the total would exceed the fraction `share` of the limit.
-        """
+    def add_bytes(self, size: int) -> None:
+        """Count a finished file, or a deleted one if `size` is negative."""
         with self._lock:
-            if self._bytes + size > share * self._bytes_max:
-                raise self._overflow()
             self._bytes += size
-
-    def free(self, size: int) -> None:
-        with self._lock:
-            self._bytes -= size
 
 
 class SpoolFile:
     """A new buffer file in the directory `spool`. Every method raises OSError.
 
     Any thread may append, but only one may read. An append fails if it would fill the spool beyond
-    the fraction `share` of its size limit.
+    the fraction `share` of its size limit. Other unfinished files do not count, so a growing
+    snapshot cannot crowd out the stream.
     """
 
     def __init__(self, spool: Spool, name: str, share: float = 1.0) -> None:
         self.path, self._spool, self._share = spool.path / name, spool, share
-        self._file = self.path.open("w+b")
+        self._file = self.path.open("w+b", buffering=0)
         self._changed = threading.Condition()
         self._size = self._read = 0
         self.offset = 0  # the total number of bytes ever appended
 
     def append(self, data: bytes) -> None:
+        """Append `data`. If this fails, the reader sees none of it."""
         with self._changed:
-            self._spool.reserve(len(data), self._share)
-            try:
-                self._file.write(data)
-                self._file.flush()
-            except OSError:
-                self._spool.free(len(data))
-                raise
+            self._spool.require_room(self._size + len(data), self._share)
+            view, done = memoryview(data), 0
+            while done < len(data):
+                done += os.pwrite(self._file.fileno(), view[done:], self._size + done)
             self._size += len(data)
             self.offset += len(data)
             self._changed.notify()
@@ -77,12 +72,11 @@ class SpoolFile:
         with self._changed:
             if not self._size:
                 self._changed.wait(timeout_seconds)
-            data = os.pread(self._file.fileno(), READ_BYTES, self._read)
+            size = min(self._size - self._read, READ_BYTES)
+            data = os.pread(self._file.fileno(), size, self._read)
             self._read += len(data)
             if self._read == self._size:
-                self._file.seek(0)
-                self._file.truncate()
-                self._spool.free(self._size)
+                self._file.truncate(0)
                 self._size = self._read = 0
             return data
 
@@ -93,7 +87,3 @@ class SpoolFile:
 
     def close(self) -> None:
         self._file.close()
-
-    def delete(self) -> None:
-        self._spool.free(self._size)
-        self.path.unlink(missing_ok=True)

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from shardctl.migrate import completion as migrate_completion
+from shardctl.migrate import relay as migrate_relay
 from shardctl.migrate import role as migrate_role
 from shardctl.migrate import search as migrate_search
 from shardctl.migrate.budget import Budget
@@ -249,3 +250,23 @@ def test_a_source_under_sentinel_fails_the_check(source, target):
         assert "SENTINEL REMOVE" in migrate(source, target, "--yes", code=1)
         sentinel.ask("SENTINEL REMOVE main")
         assert "Done." in migrate(source, target, "--yes")
+
+
+def test_a_full_spool_disk_stops_the_migration_and_is_named(source, target, monkeypatch):
+    spool_file, prepare = migrate_relay.SpoolFile, migrate_relay.Relay.prepare
+
+    def on_a_full_disk(spool, name):
+        (spool.path / name).symlink_to("/dev/full")
+        return spool_file(spool, name)
+
+    def prepare_and_write(relay, progress):
+        prepare(relay, progress)
+        run(source, "SET during 1")
+        until(lambda: relay._feeds[0].error)
+
+    monkeypatch.setattr(migrate_relay, "SpoolFile", on_a_full_disk)
+    monkeypatch.setattr(migrate_relay.Relay, "prepare", prepare_and_write)
+    text = migrate(source, target, "--yes", "--relay-host=127.0.0.1", code=1)
+    assert "No space left on device. Set TMPDIR to a larger disk." in text
+    assert info(target, "replication")["role"] == "master"
+    assert run(source, "INCR during") == b"2"

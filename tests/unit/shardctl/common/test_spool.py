@@ -2,13 +2,14 @@
 
 import errno
 import os
+import resource
 from contextlib import closing
 
 import pytest
 
 from shardctl.archive import upload_queue
-from shardctl.archive.objects import Branch, snapshot_stem
-from shardctl.archive.upload_queue import SpoolFull, UploadQueue
+from shardctl.archive.objects import Branch, segment_stem, snapshot_stem
+from shardctl.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull, UploadQueue
 from shardctl.common import spool
 from shardctl.common.spool import Spool, SpoolFile
 
@@ -67,3 +68,29 @@ def test_a_backup_spools_a_limited_number_of_objects(tmp_path, monkeypatch):
         queue.write_record(Branch(0, REPLID, REPLID))
         with pytest.raises(SpoolFull):
             queue.stage(STEM, [b"data"])
+
+
+def test_a_snapshot_in_progress_gives_way_to_the_stream(tmp_path):
+    def snapshot():
+        yield os.urandom(800_000)
+        queue.commit(queue.stage(segment_stem(REPLID, 0, 1, 0, []), [os.urandom(300_000)]))
+
+    with closing(UploadQueue(tmp_path, "there", 1_000_000)) as queue:
+        with pytest.raises(SpoolFull):
+            queue.stage(STEM, snapshot(), SNAPSHOT_SHARE)
+        assert (len(queue.stream), len(os.listdir(queue.path))) == (1, 1)
+
+
+@pytest.mark.parametrize("size", [100, 100_000])
+def test_an_append_that_fills_the_disk_leaves_nothing_in_the_stream(tmp_path, size):
+    with closing(SpoolFile(Spool(tmp_path, 1 << 20, OverflowError), "stream")) as file:
+        file.append(b"first")
+        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (size // 2, limits[1]))
+        try:
+            with pytest.raises(OSError, match="too large"):
+                file.append(bytes(size))
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+        file.append(b"second")
+        assert (file.take(0), file.take(0), file.offset) == (b"firstsecond", b"", 11)
