@@ -140,7 +140,10 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
 
 
 def pytest_collection_finish() -> None:
-    """Keep modules and collected tests out of garbage collection, which NativeBlocks runs often."""
+    """Exempt modules and collected tests from garbage collection, to make it faster.
+
+    The leak check (NativeBlocks) runs a collection after many tests.
+    """
     gc.collect()
     gc.freeze()
 
@@ -265,6 +268,9 @@ def ours_only() -> None:
 
 @pytest.fixture(scope="module", autouse=True)
 def no_linked_keys() -> None:
-    """Reset the process-wide record of linked keys, so that it does not leak between test files."""
+    """Reset the process-wide record of linked keys, so that it does not leak between test files.
+
+    Linked keys are, for example, a time series and the destinations of its compaction rules.
+    """
     if links := sys.modules.get("protocol.links"):
         links.renew_marks()

@@ -1,4 +1,7 @@
-"""Simulated cluster nodes that keep a nodes file and check the bus protocol's invariants."""
+"""Simulated cluster nodes that assert the bus protocol's invariants as they run.
+
+Each saves its nodes file in memory, and restarts from it.
+"""
 
 from __future__ import annotations
 

@@ -86,7 +86,10 @@ class Fleet(fleet.Fleet):
         return members
 
     def join(self, *primaries: Member, port: int = 0) -> None:
-        """Divide the slots among `primaries`, and make all nodes MEET the first (or `port`)."""
+        """Form a cluster: divide the slots among `primaries`, and wait until all nodes agree.
+
+        Every node sends a CLUSTER MEET to `port`, which defaults to that of the first primary.
+        """
         for at, member in enumerate(primaries):
             first, end = (16384 * n // len(primaries) for n in (at, at + 1))
             assert member.ask(f"CLUSTER ADDSLOTSRANGE {first} {end - 1}") == "OK"

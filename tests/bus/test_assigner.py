@@ -1,4 +1,8 @@
-"""How the bus applies changes to the server, and which pending ones stop its lease renewal."""
+"""How the cluster bus applies slot changes to its server, directly or through the router.
+
+The server may serve keys only while the bus renews its lease. Renewal stops while the loss of a
+slot has not been applied yet.
+"""
 
 from __future__ import annotations
 
@@ -71,9 +75,9 @@ def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
 
 
 class Server(SharedView):
-    """A fake server that records whether the bus or the router published each cluster view.
+    """A fake server that records in `ways` who published each cluster view: "bus" or "router".
 
-    Clearing `responsive` stalls the router.
+    Clearing the event `responsive` stalls the router.
     """
 
     def __init__(self) -> None:
@@ -151,7 +155,11 @@ def test_the_bus_publishes_nothing_while_the_router_may_be_publishing() -> None:
 
 @pytest.mark.parametrize("action", ["IMPORTING {1}", "NODE {0}"])
 def test_a_slot_comes_back_through_the_router_while_its_keys_are_deleted(action: str) -> None:
-    """A stalled worker may still send a cleanup UNLINK, which would delete a later write."""
+    """A node gets a lost slot back while it is still deleting that slot's old keys.
+
+    The router must apply this change, not the cluster bus. A stalled worker may still send an
+    UNLINK for an old key, which would delete a later write.
+    """
 
     async def scenario() -> None:
         deleted = asyncio.Event()

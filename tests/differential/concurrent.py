@@ -85,7 +85,7 @@ class _Client:
 
 
 class Side:
-    """One of the two servers, with the program's connections to it."""
+    """One of the compared servers (shardis or Redis), with a connection per test client."""
 
     def __init__(self, server: Server, resp: int, rest_seconds: float) -> None:
         self.server = server
@@ -190,7 +190,10 @@ class Side:
         return self._until(alike)
 
     def shown(self) -> dict[int, dict[str, str]]:
-        """Return the compared CLIENT LIST fields of the program's clients, by client number."""
+        """Return each test client's CLIENT LIST fields, by client number.
+
+        Only the fields that must be equal on both servers are included.
+        """
         listing = self.listing()
         shown = {}
         for number, client in self.clients.items():
@@ -243,7 +246,7 @@ def without_nodes(reply: bytes) -> bytes:
 
 
 class Interleaver:
-    """Runs programs on a pair of servers."""
+    """Runs the same multi-client steps on shardis and on Redis, and finds the first difference."""
 
     def __init__(self, ours: Server, oracle: Server, *, resp: int, oracle_is_72: bool) -> None:
         self.ours = ours

@@ -68,7 +68,10 @@ INLINE_SAFE = re.compile(rb"[A-Za-z0-9_{}:.\-]+")
 
 
 class Exact(list[bytes]):
-    """Args that must not be corrupted on purpose, because later replies depend on them."""
+    """A command's args, exempt from the random mistakes that `finish` adds to other commands.
+
+    Use it when later replies depend on the command having run as written.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +206,7 @@ class Draw(random.Random):
 
 @dataclass
 class Family:
-    """The command generators of one family, with their weights."""
+    """A group of related commands, such as the list commands, as weighted random generators."""
 
     name: str
     weight: float
@@ -304,7 +307,10 @@ def _is_unfit_chance(name: bytes, args: tuple[bytes, ...]) -> bool:
 
 
 def _without_invalid_range(args: Args) -> Args:
-    """Redis 7.4 changed the errors of BITCOUNT and BITPOS; test_versions.py compares those."""
+    """Return `args`, without the range if it is a BITCOUNT or BITPOS with an invalid one.
+
+    Redis 7.4 changed the errors for such ranges, and test_versions.py compares those.
+    """
     at = {b"BITCOUNT": 2, b"BITPOS": 3}.get(args[0].upper())
     if at is None or len(args) <= at:
         return args
@@ -320,7 +326,10 @@ def _without_invalid_range(args: Args) -> Args:
 
 
 def _without_disputed_number(args: Args) -> Args:
-    """Redis 7.2 and 7.4 disagree on these cursors and counts; test_versions.py compares them."""
+    """Return `args`, with "x" for a SCAN cursor or LREM count that Redis 7.2 and 7.4 disagree on.
+
+    Both reject "x". test_versions.py covers the disputed values.
+    """
     name = args[0].upper()
     at = {b"SCAN": 1, b"HSCAN": 2, b"SSCAN": 2, b"ZSCAN": 2, b"LREM": 2}.get(name, len(args))
     disputed = rb"-9223372036854775808" if name == b"LREM" else rb"$|[-\s\0]"

@@ -46,7 +46,7 @@ class Maker:
         return [self.key(of) for _ in range(self.draw.randint(1, most))]
 
     def waits_for(self, of: list[bytes]) -> list[bytes]:
-        """Draw the keys of a blocking command."""
+        """Pick random keys from `of` for a blocking command to wait on."""
         return self.keys(of, self.waits_for_max)
 
     def elements(self) -> list[bytes]:

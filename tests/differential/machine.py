@@ -186,10 +186,12 @@ def steps(
     mostly: Family | None = None,
     expired: bool = False,
 ) -> list[Step]:
-    """Generate a case from a seed, using all families by weight, or mainly the family `mostly`.
+    """Generate a test case of about `commands` random commands from `seed`.
 
-    With `expired`, commands often access expired keys. This needs a machine with `accounts`, which
-    disables active expiry, so that each expired key stays until a command accesses it.
+    Commands come from all families by weight, or mainly from the family `mostly`.
+
+    With `expired`, they often access expired keys. Run such a case on a `Machine` with
+    `accounts=True`. That disables active expiry, so an expired key stays until it is accessed.
     """
     draw = Draw(seed)
     case: list[Step] = []
@@ -295,9 +297,10 @@ def _greets(command: Command) -> bool:
 
 
 def _sets_limits(command: Command) -> bool:
-    """Return whether the command is a CONFIG call on a listpack limit, which is sent on its own.
+    """Return whether `command` is a CONFIG command that names a listpack size limit.
 
-    A new limit applies once CONFIG SET has replied, not to commands pipelined with it.
+    Such a command must not be pipelined, because a new limit applies only once CONFIG SET has
+    replied.
     """
     return command.name == b"CONFIG" and any(b"-listpack-" in arg for arg in command.args)
 
@@ -475,9 +478,10 @@ class Machine:
         return command.name == b"XREADGROUP" and self.ours.configuration.extra != AS_72
 
     def _spoils_accounts(self, command: Command) -> bool:
-        """Return whether the command would disturb the counters that `accounts` compares.
+        """Return whether the command could make the two servers' counters differ by chance.
 
-        Such a command accesses random keys, or may enable active expiry.
+        Such a command accesses random keys, or may enable active expiry. The result is always False
+        unless `accounts` is set, which compares the counters after each command.
         """
         if not self.accounts:
             return False

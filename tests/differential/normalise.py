@@ -1,9 +1,9 @@
 """The allowed differences between our replies and the oracle's, each with its reason.
 
-The machine tolerates no difference that is not listed here. Normalizers run only when the raw
-replies differ. Each takes an `Exchange`, and returns both replies reduced to the parts that must be
-equal, or None if it does not apply. The reduced replies are compared again, and are passed on to
-the remaining normalizers if they still differ.
+The differential tests tolerate no difference that is not listed here. Normalizers run only when the
+raw replies differ. Each takes an `Exchange`, and returns both replies reduced to the parts that
+must be equal, or None if it does not apply. The reduced replies are compared again, and are passed
+on to the remaining normalizers if they still differ.
 
 `since_72` marks a behavior that changed in Redis 7.2. Such a normalizer is skipped when the oracle
 is Redis 7.2.
@@ -54,7 +54,11 @@ NORMALISERS: list[Normaliser] = []
 def normaliser(
     reason: str, *, since_72: bool = False
 ) -> Callable[[Callable[[Exchange], Pair | None]], Callable[[Exchange], Pair | None]]:
-    """Register the decorated function in `NORMALISERS`."""
+    """Register the decorated function in `NORMALISERS`.
+
+    `reason` says why the replies may differ. With `since_72`, the function is only used when
+    comparing with a Redis older than 7.2.
+    """
 
     def declare(function: Callable[[Exchange], Pair | None]) -> Callable[[Exchange], Pair | None]:
         NORMALISERS.append(Normaliser(function.__name__, reason, function, since_72))
@@ -239,7 +243,7 @@ def set_scan_step(exchange: Exchange) -> Pair | None:
 
 
 def scans_all(args: tuple[bytes, ...]) -> bool:
-    """Return whether the last COUNT option is larger than any collection in these tests."""
+    """Return whether a scan's COUNT is so large that one call returns any test collection whole."""
     counts = [args[at + 1] for at, arg in enumerate(args[:-1]) if arg.upper() == b"COUNT"]
     return bool(counts) and len(counts[-1]) > 4
 
@@ -478,7 +482,11 @@ def equally_far(exchange: Exchange) -> Pair | None:
 
 @normaliser("7.2 writes doubles in their shortest form, 7.0 with 17 digits", since_72=True)
 def shortest_doubles(exchange: Exchange) -> Pair | None:
-    """Also allow that Redis 7.2 stores -0 as 0 in a listpack, and rounds distances."""
+    """Return both replies with doubles rounded to 13 digits, and with -0 changed to 0.
+
+    This also allows for Redis 7.2 storing -0 as 0 in a listpack, and rounding distances. Return
+    None except for sorted set and geo commands.
+    """
     if not exchange.name.startswith((b"Z", b"BZ", b"GEO")):
         return None
 
@@ -645,7 +653,11 @@ STREAM_CLOCK_MS = 20_000  # longer than any case takes
 
 @normaliser("consumers of groups exist since any call in 7.2, and keep two times", since_72=True)
 def consumers_without_entries(exchange: Exchange) -> Pair | None:
-    """In Redis 7.0, claiming no entries creates no consumer, and `idle` means 7.2's `inactive`."""
+    """Return both replies without the details of stream consumers that changed in Redis 7.2.
+
+    In 7.0, claiming no entries creates no consumer, and `idle` means 7.2's `inactive`. Return None
+    for commands other than XINFO and XGROUP CREATECONSUMER.
+    """
     if exchange.name == b"XGROUP" and exchange.subcommand == b"CREATECONSUMER":
         return both(exchange, lambda raw: b"created or not" if is_integer(raw) else raw)
     if exchange.name != b"XINFO":
@@ -692,7 +704,10 @@ def stream_times(exchange: Exchange) -> Pair | None:
         return NEAR
 
     def of_items(node: Node, at: int) -> Node:
-        """Collect and blank out the time at index `at` of each nested array."""
+        """Return `node` with a placeholder for the time at index `at` of each nested array.
+
+        The replaced times are appended to `times`.
+        """
         return Node(
             "*",
             [

@@ -207,7 +207,7 @@ SCRIPTS: dict[str, Script] = {
 
 
 class Stage:
-    """One server, with the connections that a script of commands uses."""
+    """One of the compared servers, with numbered connections that are opened on first use."""
 
     def __init__(self, server: Server, resp: int) -> None:
         self.server = server

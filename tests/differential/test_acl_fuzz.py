@@ -34,7 +34,10 @@ NOT_RUN = F.BLOCKING | F.ADMIN | F.NOSCRIPT
 
 
 class Fuzz:
-    """Draws ACL rules and calls. Skips commands that the oracle describes differently."""
+    """Generates random ACL rules and calls.
+
+    It skips commands whose ACL categories or COMMAND INFO differ between shardis and Redis.
+    """
 
     def __init__(self, ours: RespClient, theirs: RespClient, seed: int) -> None:
         self.random = Random(seed)
@@ -94,7 +97,11 @@ def all_of(client: RespClient, calls: list[list[str]]) -> list[bytes]:
 
 
 def verdict(reply: bytes, exact: bool) -> object:
-    """Return an ACL DRYRUN reply. Unless `exact`, reduce it to the reason, for 7.0's wording."""
+    """Return an ACL DRYRUN reply in a form that can be compared between servers.
+
+    Redis 7.0 words its denials differently. So unless `exact` is true, a denial is reduced to the
+    command, key or channel that was denied.
+    """
     found = None if exact else REASON.search(reply)
     return found.groups() if found else reply
 
@@ -137,7 +144,10 @@ def compare(servers: tuple[Shardis, Oracle], seed: int, users: int) -> None:
 
 
 def run_them(ours: Shardis, calls: list[tuple[list[str], bool]], rules: list[str]) -> None:
-    """Run the commands, and check that exactly those that ACL DRYRUN denied get NOPERM."""
+    """Run the commands as user `u`, and check that exactly the forbidden ones get NOPERM.
+
+    `calls` has (arguments, whether ACL DRYRUN allowed them) pairs. `rules` is shown on failure.
+    """
     with ours.client() as client:
         assert client.call("AUTH", "u", "") == b"+OK\r\n"
         for (words, permitted), reply in zip(

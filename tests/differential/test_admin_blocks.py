@@ -85,7 +85,7 @@ class Side:
         self.admin.pipeline(map(self.words, lines))
 
     def stop_saving(self, saves: int) -> None:
-        """Disable the AOF, and wait until `saves` saves have finished and none is pending.
+        """Disable the AOF, and wait until `rdb_saves` reaches `saves` and no save is pending.
 
         The reply to a later BGSAVE depends on whether a save is running.
         """
@@ -94,10 +94,11 @@ class Side:
         until(lambda: not re.search(rb"(progress|scheduled):1", self.ask("INFO persistence")))
 
     def observe(self, lines: list[str], *, paused: bool, replica: bool) -> list[Any]:
-        """Run `lines` in a transaction. Return its replies, and the outcome of others' writes.
+        """Run `lines` in a transaction while other clients write. Return replies to compare.
 
-        If `paused`, the writes are sent before the transaction, during a CLIENT PAUSE. Otherwise
-        they follow it. If `replica`, the server is made a replica first.
+        Those are the replies to the transaction, to the other clients, and to a few queries of the
+        server's state. If `paused`, the other clients write before the transaction, during a CLIENT
+        PAUSE. Otherwise they write after it. If `replica`, the server is made a replica first.
         """
         saves = self.field("persistence", "rdb_saves") + 1 if "BGSAVE" in lines else 0
         with contextlib.ExitStack() as stack:
@@ -181,7 +182,10 @@ def test_every_pair_with_paused_writers(sides: tuple[Side, Side]) -> None:
 
 
 def test_every_pair_among_data_commands(sides: tuple[Side, Side]) -> None:
-    """The pauses are short, because no command can end a CLIENT PAUSE ALL early."""
+    """Run every pair of admin commands, mixed with reads and writes, on shardis and on Redis.
+
+    Each CLIENT PAUSE is short, because no command can end a CLIENT PAUSE ALL early.
+    """
     commands = ["CLIENT PAUSE 2 WRITE", "CLIENT PAUSE 2 ALL", *COMMANDS]
     for first, second in product(commands, repeat=2):
         if scaled({first, second} & SLOW, False) and not first.startswith("CLIENT PAUSE"):

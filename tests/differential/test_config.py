@@ -1,8 +1,9 @@
 """Compare configuration with Redis: CONFIG GET, SET and REWRITE, invalid files, and options.
 
 Most tests call the router's `Config` class directly, without starting a server. The last one uses a
-real connection. We refuse some directives that have no effect here (router/config/no_effect.py), so
-that list is emptied for the comparison. With a Redis 7.0 oracle, 7.2's changes are skipped.
+real connection. shardis normally refuses some settings that it does not implement
+(router/config/no_effect.py), but the comparisons turn that check off. Against Redis 7.0, whatever
+changed in 7.2 is not compared.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ def alone() -> Iterator[Oracle]:
 
 @pytest.fixture
 def all_acted_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Accept every value, even for directives that are not implemented."""
+    """Make the config accept values that it normally rejects as not implemented."""
     monkeypatch.setattr("router.config.values.NOT_ACTED_ON", {})
 
 

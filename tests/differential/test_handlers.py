@@ -532,7 +532,10 @@ def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
 
 
 def is_string(shard: Handlers, args: list[bytes]) -> bool:
-    """Return whether the key in `args` is missing or an unexpired string, without expiring it."""
+    """Return whether the key `args[-1]` either is missing or holds an unexpired string.
+
+    The check does not delete an expired key.
+    """
     keyspace, key = shard.keyspace, args[-1]
     kept = keyspace.begin_unseen()
     type_, expire_ms = keyspace.type(shard.database, key), keyspace.expire_ms(shard.database, key)

@@ -1,11 +1,13 @@
-"""JSON commands against valkey-json's recorded replies to sequences from json_calls.random_call.
+"""Compares our JSON commands with replies that were recorded from valkey-json.
 
+The command sequences come from json_calls.random_call, without JSON.MERGE, which valkey-json lacks.
 A line of the recording is [command, arguments after the key, reply], plus the document if it has
 changed. A blank line starts a new sequence. Strings in replies keep their RESP type byte, and
-errors only their code. valkey-json has no JSON.MERGE.
+errors keep only their code.
 
-Redis 8 decides where the two differ. `as_in_redis` converts differences of form, and DIFFERENCES
-lists those of behaviour, after which the replay continues from the recorded document.
+Where valkey-json and Redis 8 differ, we follow Redis. `as_in_redis` converts replies that differ
+only in format. DIFFERENCES lists the cases that differ in behavior. After such a case, the replay
+continues from the recorded document.
 """
 
 from __future__ import annotations

@@ -66,7 +66,10 @@ def test_replies_match_redis_8(
 
 
 class Events(list[tuple[bytes, bytes]]):
-    """Collects a shard's keyspace events of class A as (channel, message)."""
+    """Collects a shard's keyspace events as (channel, message), except "new" and "keymiss".
+
+    These are the events that `notify-keyspace-events KA` publishes.
+    """
 
     def changed(self, _database: int, key: bytes, event: bytes, *_: int) -> None:
         if event not in (b"", b"new", b"keymiss"):

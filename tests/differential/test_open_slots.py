@@ -226,7 +226,10 @@ def test_a_node_with_an_open_slot_answers_as_one_of_redis(
 def test_a_command_with_some_keys_gone_ahead_is_to_try_again(
     oracles: list[Server], server_pool: ServerPool
 ) -> None:
-    """Redis 7.0 instead redirects the client to the target, which replies TRYAGAIN."""
+    """The source shard replies TRYAGAIN, as in Redis 7.2.
+
+    Redis 7.0 redirects the client to the target, which then replies TRYAGAIN.
+    """
     ours = server_pool.get(Configuration(shards=SHARDS, extra=MODE))
     steps = [(0, "SET <t>a 1"), *OPEN, (0, "MGET <t>a <t>b")]
     replies = play([ours.node(shard) for shard in range(SHARDS)], steps)

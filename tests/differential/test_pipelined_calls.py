@@ -1,4 +1,7 @@
-"""Random scripts and transactions run by a worker have Redis's replies, data, events and stats."""
+"""Compares random scripts and transactions that run in a worker with the same ones on Redis.
+
+The replies, the data, the keyspace events and the command stats must all match.
+"""
 
 import re
 from contextlib import ExitStack
@@ -33,7 +36,10 @@ def stats(server):
 
 
 def compare(servers, oracle, events, seeds):
-    """Compare random requests with the oracle. `servers` are our primary and its replicas."""
+    """Check that random requests give the same replies, data and keyspace events as on Redis.
+
+    `servers` are our primary and then its replicas. `events` is the notify-keyspace-events value.
+    """
     with ExitStack() as stack:
         stack.callback(call, oracle, "CONFIG", "SET", "notify-keyspace-events", "")
         ours, theirs = (stack.enter_context(one.client(60)) for one in (servers[0], oracle))

@@ -92,7 +92,10 @@ def test_a_cursor_clears_what_an_earlier_timeout_left(replay: Replay) -> None:
 
 
 def test_a_sorted_set_keeps_its_encoding_on_the_way_to_another_shard(replay: Replay) -> None:
-    """A sorted set with equal scores is rebuilt member by member, not copied as it is."""
+    """Covers a sorted set whose scores are all equal.
+
+    The receiving shard rebuilds such a set member by member, instead of using its bytes unchanged.
+    """
     replay(
         3,
         Step(0, (command(b"ZADD", b"{x}lex", b"7", b"9999", b"7", b"a", b"7", b"b"),)),
@@ -109,7 +112,11 @@ def test_the_greatest_time_to_live_is_rounded_without_overflow(replay: Replay) -
 
 
 def test_a_list_keeps_its_limits_on_the_way_to_another_shard(server_pool: ServerPool) -> None:
-    """Only DEBUG OBJECT shows the limits. No oracle is used, since Redis 7.0's nodes differ."""
+    """A list keeps the list-max-listpack-size that it was created with.
+
+    Only DEBUG OBJECT shows this. The result is not compared with Redis, since Redis 7.0 splits the
+    list into different nodes.
+    """
     with server_pool.get(Configuration(shards=3)).client() as client:
         try:
             client.call("CONFIG", "SET", "list-max-listpack-size", "2")
@@ -152,7 +159,7 @@ def test_an_error_comes_after_the_same_lookups(
 
 
 def test_a_wrong_id_of_one_stream_takes_nothing_from_others(replay: Replay) -> None:
-    """Regression: other shards read for the group before one shard rejected its stream's ID."""
+    """Regression: one shard rejected an XREADGROUP's ID, but the others still delivered entries."""
     streams = (b"a", b"b", b"c")
     pending = tuple(command(b"XPENDING", key, b"g") for key in streams)
 

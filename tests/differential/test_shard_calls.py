@@ -1,4 +1,7 @@
-"""Random calls in one shard have Redis's replies, dirty count, hits and misses."""
+"""Run random commands on one shard and on Redis, and compare the replies and counters.
+
+The counters are the dirty count, and the keyspace hits and misses.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +119,11 @@ def counters(client):
 
 
 def compare(oracle, calls, resp, limits):
-    """Assert equal replies. Return the increases in `COUNTERS`, for our shard and for Redis."""
+    """Run `calls` on an in-process shard and on Redis, and assert that the replies match.
+
+    `limits` has the encoding limits to set on both. Return how much each of the INFO fields in
+    `COUNTERS` grew, as (ours, Redis's).
+    """
     shard = Shard()
     shard.keyspace.set_limits(limits)
     sent, ours = [], []
@@ -167,7 +174,10 @@ def test_calls_from_templates_behave_as_in_redis(redis72, family, resp, limits):
 
 @pytest.mark.parametrize(("resp", "limits"), [(2, {}), (2, SMALL), (3, {}), (3, SMALL)])
 def test_stream_deletions_reply_as_in_redis_8(redis8, resp, limits):
-    """The counters differ: Redis counts XACKDEL's lookup as a read, for example."""
+    """Only the replies are compared, not the keyspace stats.
+
+    Those differ: for example, Redis counts XACKDEL's lookup as a read.
+    """
     compare(redis8, drawn("deletions", Random(f"{resp} {bool(limits)}")), resp, limits)
 
 

@@ -1,4 +1,7 @@
-"""XADD IDMP replies as in Redis 8, and its state survives persistence, replication and moves."""
+"""Idempotent XADD (the IDMP option) behaves as in Redis 8.
+
+Its deduplication state survives reloads, replication and a RENAME to another shard.
+"""
 
 from __future__ import annotations
 

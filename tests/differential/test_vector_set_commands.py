@@ -66,7 +66,11 @@ def random_command(rng):
 
 
 def comparable(command, raw, resp, approximately=float):
-    """Reduce a reply to what is independent of the graph, randomness, ties and summation order."""
+    """Return the parts of a raw reply that must be equal on both servers.
+
+    This drops what depends on the HNSW graph, on randomness or on the order of ties. Scores are
+    passed through `approximately`, since their rounding depends on the order of summation.
+    """
     if raw.startswith(b"-"):
         return raw.lower()  # Redis spells these commands in upper case
     found = plain(raw)

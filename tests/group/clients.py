@@ -70,7 +70,11 @@ class Clients(contextlib.ExitStack):
         self._running = [pool.submit(self._reconnecting, *job) for job in jobs]
 
     def _reconnecting(self, step, number):
-        """Call `step` repeatedly. After a connection error, move on to the next machine."""
+        """Call `step(number, client, machine)` repeatedly, until the clients are stopped.
+
+        `number` identifies this client, and selects the first of the three machines that it
+        connects to. After a connection error, it moves on to the next one.
+        """
         for turn in itertools.count(number):
             machine = self.machines[turn % 3]
             with (

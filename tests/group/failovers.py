@@ -209,7 +209,7 @@ def first_byte(run):
 
 @schedule
 def abstain(run):
-    """B, the only replica with the last writes, loses its volume before it reports."""
+    """Replica B, the only one with the last writes, loses its disk before it sends its ballot."""
     a, (b, c) = run.primary, run.replicas
     with a.muted(c, FROM_SERVER):
         run.clients.await_writes(20)
@@ -223,7 +223,10 @@ def abstain(run):
 
 @schedule
 def remember(run):
-    """B reports, restarts and replicates from A again, while C's promotion is delayed."""
+    """Replica B sends its ballot and restarts, while the promotion of replica C is delayed.
+
+    B then replicates from the old primary again.
+    """
     a, (b, c) = run.primary, run.replicas
     c.ask_sentinel("SET", "main", "quorum", 3)  # so that B's sentinel leads
     for one in a, b, c:

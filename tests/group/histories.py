@@ -63,9 +63,10 @@ class Histories(contextlib.ExitStack):
                         job(client, random, f"{threading.get_native_id()}:{next(self._ids)}")
 
     def _attempt(self, call, *arguments):
-        """Run `call` and return it as an `Operation`, built from `arguments` and its result.
+        """Run `call`, and return `Operation(start, end, *arguments)` with its result.
 
-        Return None after an error reply, since a refused command must have had no effect.
+        If no reply arrives, `end` is infinite. After an error reply, return None, since a refused
+        command must have had no effect.
         """
         start = time.monotonic()
         try:
@@ -158,7 +159,10 @@ class Histories(contextlib.ExitStack):
         return max(later - earlier for earlier, later in itertools.pairwise(ends))
 
     def complete(self):
-        """Return each key's history so far, ending with a read. The group must be healthy."""
+        """Pause the clients, read every key, and return each key's history including that read.
+
+        The clients then resume. The group of servers must be healthy.
+        """
         self._is_paused = True
         until(lambda: not any(lock.locked() for lock in self._busy), what="a client hangs")
         found = {key: list(history) for key, history in self.operations.items()}

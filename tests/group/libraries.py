@@ -1,4 +1,7 @@
-"""An unmodified application: redis-py with its default retries, its Lock, RQ and BullMQ."""
+"""A workload of unmodified client libraries, to run against a group of servers during failovers.
+
+It uses redis-py with its default retries, redis-py's Lock, and the job queues RQ and BullMQ.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,10 @@ class Libraries(contextlib.ExitStack):
             self._worker.start(may_log_tracebacks=True)
 
     def _lock(self, client, name):
-        """Try to take the lock, and sometimes hold it for longer than a failover takes."""
+        """Try to take the shared lock "mutex", and record in `grants` when it was held.
+
+        It is sometimes held for longer than a failover takes. `name` is unused.
+        """
         lock, expiry = client.lock("mutex", LOCK_SECONDS), time.monotonic() + LOCK_SECONDS
         if lock.acquire(blocking=False):
             granted = time.monotonic()
@@ -84,7 +90,10 @@ class Libraries(contextlib.ExitStack):
         return set(re.findall(rf"^{state} (\d+)\n", text, re.MULTILINE))
 
     def violations(self):
-        """Yield a message for each lock overlap or lost write. The group must be healthy."""
+        """Yield a message if two clients held the lock at once, or acknowledged writes were lost.
+
+        Call this only while the group is healthy.
+        """
         assert not [client.result() for client in self._running if client.done()]
         for first, second in itertools.pairwise(sorted(self.grants)):
             if second[0] < first[1]:

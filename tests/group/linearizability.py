@@ -1,7 +1,8 @@
 """A linearizability checker for one object, and models of a register and a queue.
 
-It sweeps the history in time order, and keeps every configuration that explains it so far: a state,
-and the operations in flight that have already taken effect. Written values must be unique.
+The checker goes through the history in time order, and keeps every possible explanation of it so
+far. An explanation is a state of the object, plus the operations in flight that have already taken
+effect. Written values must be unique.
 """
 
 from __future__ import annotations

@@ -52,7 +52,10 @@ def private_network():
 
 
 def poll(condition, seconds=SETTLE_SECONDS, what=None):
-    """Like `until`, but less often: each attempt opens connections to several processes."""
+    """Call `condition` until it returns a true value, and return that. Fail after `seconds`.
+
+    Connection errors are ignored. Attempts are 0.4 s apart, as each connects to several processes.
+    """
     for _ in attempts(seconds, what, pause_seconds=0.4):
         with contextlib.suppress(*UNREACHABLE):
             if result := condition():
@@ -212,7 +215,10 @@ class Machine:
 
     @contextlib.contextmanager
     def _rule(self, rule, first_priority):
-        """Add a routing rule temporarily. Its priority is unique, and the lowest applies first."""
+        """Add an `ip rule` for the duration of the `with` block.
+
+        It gets a unique priority, counted up from `first_priority`. Lower priorities apply first.
+        """
         command, priority = (*self._inside, "ip", "rule"), str(first_priority + next(self._rules))
         subprocess.check_call([*command, "add", "priority", priority, *rule.split()])
         try:
@@ -221,9 +227,10 @@ class Machine:
             subprocess.check_call([*command, "delete", "priority", priority])
 
     def muted(self, towards, selector=""):
-        """Drop packets to the machine `towards` that match the `ip rule` selector.
+        """Return a context manager that drops this machine's packets to the machine `towards`.
 
-        Connections stay open, and resume without backoff.
+        `selector` is an `ip rule` selector that limits which packets are dropped. Connections stay
+        open, and resume afterwards without a retransmission backoff.
         """
         return self._rule(f"to {towards.host} {selector} blackhole", 10_000)
 
@@ -266,7 +273,10 @@ class Machine:
 
 
 class Group(contextlib.ExitStack):
-    """Three machines, and a `shardctl backup --follow` on the last one's `primary-port`."""
+    """Three machines, each with a server and a sentinel, and a continuous backup.
+
+    The backup connects to the third machine's `primary-port`, which always leads to the primary.
+    """
 
     def __init__(self, tree=TREE, skipped_rule=""):
         super().__init__()

@@ -91,7 +91,10 @@ def resize(run):
 
 @routine
 def reshape(run):
-    """With `shards auto`, the replicas copy the primary's resize, even across a failover."""
+    """Resize the primary, maybe switch primaries, and wait until all have the same shard count.
+
+    The replicas resize by themselves, because all servers are set to `shards auto`.
+    """
 
     def counts():
         found = [machine.info("shards") for machine in run.group.machines]

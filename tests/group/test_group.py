@@ -17,7 +17,10 @@ STEPS_PER_SEED = 9
 
 
 def schedule(seed):
-    """Return a seed's steps. Consecutive seeds share one shuffle, so a few cover every step."""
+    """Return the names of the steps to run for `seed`, unless SHARDIS_GROUP_STEPS lists them.
+
+    Consecutive seeds take consecutive slices of one shuffled list, so a few seeds cover every step.
+    """
     if names := os.environ.get("SHARDIS_GROUP_STEPS"):
         return names.split(",")
     deck, hand = divmod(seed, -(-len(STEPS) // STEPS_PER_SEED))

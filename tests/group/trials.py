@@ -1,4 +1,7 @@
-"""Run a group behind the manual's HAProxy, with clients that record histories and never WAIT."""
+"""Run a group of servers behind HAProxy, and check the history of what its clients saw.
+
+HAProxy is configured as in docs/availability.md. The clients never use WAIT.
+"""
 
 from __future__ import annotations
 

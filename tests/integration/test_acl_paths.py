@@ -39,7 +39,10 @@ QUEUED = {
 
 @pytest.fixture(scope="module", params=["tcp", "tls", "unix", "node"])
 def server(request: pytest.FixtureRequest) -> Iterator[Shardis]:
-    """A server with a user `nobody` who has no permissions. `node` yields a shard's own port."""
+    """A server with a user `nobody` who has no permissions, for each way of connecting.
+
+    For the "node" parameter, it is reached through one shard's port in cluster mode.
+    """
     if request.param == "tls" and not HAS_OPENSSL:
         pytest.skip("no openssl command to make certificates with")
     at_node = request.param == "node"

@@ -1,4 +1,4 @@
-"""AOFs whose commands span the shards that load them, and AOFs that end with zeros."""
+"""Loading AOFs that end with zeros, or that have commands whose keys are now on several shards."""
 
 from __future__ import annotations
 

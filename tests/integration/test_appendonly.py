@@ -37,7 +37,10 @@ def write_something(client: RespClient, seed: int, count: int = 400) -> None:
 
 
 def drop_new(client: RespClient) -> None:
-    """If the oracle is Redis 7.0, delete the keys for which it computes a different digest."""
+    """If the oracle is Redis 7.0, delete the keys whose DEBUG DIGEST would differ from ours.
+
+    These are streams, listpack sets, and sorted sets with fractional or very large scores.
+    """
     for database in ("0", "1") if OLD else ():
         client.call("SELECT", database)
         keys = [item.split(b"\r\n", 1)[1][:-2] for item in elements(client.call("KEYS", "*")) or []]
@@ -287,7 +290,10 @@ def test_logs_are_written_anew_for_another_number_of_shards(tmp_path: Path) -> N
 
 
 def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
-    """Before the first base is complete, a crashed shard loads its snapshot and WAITAOF gives 0."""
+    """A newly enabled AOF is not relied on until its first base file is complete.
+
+    Until then, a crashed shard loads its snapshot instead, and WAITAOF returns 0.
+    """
     with started(ours(tmp_path, shards=2)) as server, server.client() as client:
         for number in range(100):
             client.call("SET", f"key{number}", number)
@@ -359,7 +365,10 @@ def test_a_backup_is_of_one_moment_and_any_server_restores_it(tmp_path: Path) ->
 
 
 def test_slots_go_back_with_the_logs_to_an_earlier_moment(tmp_path: Path) -> None:
-    """At the restored time, the keys of the moved slots were in another shard's AOF."""
+    """A point-in-time restore also restores which shard owned each slot at that time.
+
+    This matters because the keys of slots that moved later were then in another shard's AOF.
+    """
     data, backup = tmp_path / "data", tmp_path / "backup"
     data.mkdir()
     with started(ours(data, *LOGGED, "--aof-timestamp-enabled", "yes", shards=3)) as server:

@@ -1,4 +1,4 @@
-"""The benchmark's workloads run on a real server, and a result can be published."""
+"""The benchmark's workloads run on a real server, and its results can be written into the docs."""
 
 from __future__ import annotations
 

@@ -270,7 +270,7 @@ def test_membership_changes_name_the_directive_they_need(nodes: list[RespClient]
 
 
 def test_the_slots_with_most_keys_come_first(cluster: Shardis, nodes: list[RespClient]) -> None:
-    """CLUSTER SLOT-STATS replies as in Redis 8.2 without cluster-slot-stats-enabled."""
+    """CLUSTER SLOT-STATS replies as Redis 8.2 does when cluster-slot-stats-enabled is off."""
     tags = [f"{{{key_of(0)}}}", f"{{{key_of(0)}x}}"]
     with cluster.client() as client:
         stats = ("CLUSTER", "SLOT-STATS")

@@ -1,4 +1,7 @@
-"""auto-unite brings a queue's hot keys together without copying a large backlog."""
+"""Tests auto-unite, which moves keys that are often used together onto one shard.
+
+It must not copy a queue's large backlog to do so.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,10 @@ def test_the_small_key_moves_to_the_large_one(own_server):
 
 
 def first_move(client):
-    """Use the keys a and b together until auto-unite's first move ends, and return that job."""
+    """Use the keys a and b together until auto-unite has tried to move them onto one shard.
+
+    Return that first move's entry in SHARDIS MOVES, once it has ended in any way.
+    """
     for _ in attempts(120, pause_seconds=0):
         client.pipeline([("SUNION", "a", "b")] * 100)
         jobs = json.loads(client.call("SHARDIS", "MOVES").partition(b"\r\n")[2])

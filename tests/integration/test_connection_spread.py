@@ -37,7 +37,10 @@ class Pool:
         return [worker["connections"] for worker in self.workers()]
 
     def other_worker(self):
-        """Return a worker that has no connection. Call this before opening more connections."""
+        """Return the status of a worker that has no connections.
+
+        Call this while only the INFO connection is open. Later, every worker may have some.
+        """
         return next(worker for worker in self.workers() if not worker["connections"])
 
     def one_by_one(self, count: int) -> list[RespClient]:

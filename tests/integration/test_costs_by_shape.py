@@ -54,7 +54,7 @@ class Shape:
         return int(re.search(rf"^{field}:(\d+)", self.info(section), re.MULTILINE)[1])
 
     def costs(self, step: Callable[[int], None]) -> tuple[float, float]:
-        """Return the messages and reads per call of `step`, summed over all internal links."""
+        """Return how many internal messages and read system calls `step` causes on average."""
         for number in range(STEPS):  # warm up: connect and read every link
             step(number)
         assert self.admin.call("CONFIG", "RESETSTAT") == b"+OK\r\n"

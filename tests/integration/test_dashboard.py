@@ -254,7 +254,10 @@ def test_keys_are_those_of_their_slot_and_database(browser: Browser, client: Res
     browser.sign_in("default", PASSWORD)
 
     def rows() -> list[dict[str, Any]]:
-        """Return the largest-keys rows for `strange`, which are empty until the scan reaches it."""
+        """Return the dashboard's largest-keys rows for the key whose name is not UTF-8.
+
+        The list is empty until the background scan reaches that key.
+        """
         return [one for one in browser.request("/api/keys").json["largest"] if "xff" in one["key"]]
 
     until(rows, PATIENCE_SECONDS, ignoring=())

@@ -105,7 +105,10 @@ def test_shards_follow_the_topology_while_the_socket_directory_cannot_be_recreat
 def test_a_long_load_is_unhealthy_and_outlives_the_socket_directory(
     tmp_path: Path, sockets: Path
 ) -> None:
-    """Shards bind their sockets before they load, but workers connect only after the load."""
+    """Workers still reach the shards if the socket directory is deleted while the data loads.
+
+    That is a risk because shards bind their sockets before loading, but workers connect after it.
+    """
     with started(server := sharded(tmp_path)):
         call(server, "DEBUG", "POPULATE", 30_000)
         call(server, "SAVE")

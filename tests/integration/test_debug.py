@@ -77,7 +77,7 @@ def raw(server: Shardis, resp: int, *words: str) -> bytes:
 
 
 def test_samples_that_are_more_than_a_reply(server: Shardis) -> None:
-    """The push comes after the reply, as in Redis 7.2. Redis 7.0 sends it first."""
+    """DEBUG PROTOCOL sends its push message after the reply, as in Redis 7.2 but unlike 7.0."""
     plain = b"$39\r\nSome real reply following the attribute\r\n"
     attribute = b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n"
     assert raw(server, 2, "DEBUG", "PROTOCOL", "attrib") == plain
@@ -233,7 +233,7 @@ def test_nothing_expires_by_itself_while_the_cron_rests(server: Shardis) -> None
 
 
 def test_what_comes_after_shutdown_is_not_executed(doomed: Shardis) -> None:
-    """Shutdown waits neither for the SHUTDOWN command itself nor for a blocked client."""
+    """The server exits promptly, though SHUTDOWN gets no reply and another client is blocked."""
     with doomed.client() as client, doomed.client() as blocked:
         assert client.call("CONFIG", "SET", "shutdown-timeout", 3600) == b"+OK\r\n"
         blocked.send(b"BLPOP nothing 0\r\n")

@@ -1,4 +1,4 @@
-"""With `shards 0`, an existing data directory keeps its shard count."""
+"""With the default `shards 0` (choose a count), an existing data directory keeps its count."""
 
 from dataclasses import replace
 

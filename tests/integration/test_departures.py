@@ -1,4 +1,4 @@
-"""No job is lost to a blocked client that has closed its socket, or was killed."""
+"""No element is popped, and so lost, for a blocked client that has disconnected or died."""
 
 from __future__ import annotations
 

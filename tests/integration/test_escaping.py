@@ -1,4 +1,7 @@
-"""Names that clients choose cannot control a terminal, reorder a page or break a parser."""
+"""Names that clients choose are escaped wherever they are displayed or exported.
+
+They cannot send terminal control codes, reverse the direction of text or break a parser.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,11 @@ def port() -> int:
 
 @pytest.fixture(scope="module")
 def server(port: int) -> Iterator[Shardis]:
-    """NAME is a key, a slow log argument, a config value, an error code and a connected user."""
+    """A server whose diagnostics contain NAME, a string with control characters.
+
+    NAME is used as a key, a slow log argument, a config value, an error code and the name of a
+    connected user.
+    """
     server = Shardis(Configuration(shards=2, workers=2, extra=("--dashboard-port", str(port))))
     server.start()
     with server.client() as client:

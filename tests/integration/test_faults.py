@@ -108,10 +108,11 @@ def bystanders(server: Shardis, keys: list[bytes]) -> Iterator[None]:
 
 
 def await_service(server: Shardis, tag: bytes, since: float) -> dict[bytes, bytes]:
-    """Write fresh keys with `tag` until one is accepted, and return each key's reply.
+    """SET new keys prefixed with `tag` until one succeeds, and return each key's reply.
 
-    Fail if that takes more than TIMEOUT_SECONDS from the monotonic time `since`. A write that
-    arrives before the server notices the crash is disconnected, like the writes in flight.
+    Fail if that takes more than TIMEOUT_SECONDS from the monotonic time `since`. A reply may be
+    DISCONNECTED: a client that writes before the server notices a crash loses its connection, as do
+    the clients with writes in flight.
     """
     told: dict[bytes, bytes] = {}
     while True:
@@ -187,7 +188,7 @@ def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer
 
 @dataclass
 class Outcomes:
-    """One writer's results. `answers` maps each key to the time it was sent and its reply."""
+    """One writer's results. `answers` maps each key to (when its write was sent, the reply)."""
 
     answers: dict[bytes, tuple[float, bytes]] = field(default_factory=dict)
     told_after: float = 0.0  # the longest wait for a reply or a disconnect, in seconds

@@ -1,4 +1,4 @@
-"""A step that needs disk space fails before it changes anything."""
+"""On a full disk, large writes and AOF rewrites are refused before they change anything."""
 
 from __future__ import annotations
 

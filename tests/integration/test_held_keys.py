@@ -221,7 +221,10 @@ def test_an_element_is_given_to_one_client_only(shards: int, server: Server) -> 
 def test_a_key_that_comes_first_is_not_overwritten_unseen(
     made: str, shards: int, server: Server
 ) -> None:
-    """Two clients race to create each key. The loser must see what the winner wrote."""
+    """Two clients race to create each key. The loser must see what the winner wrote.
+
+    One client uses the command `made`, and the other APPEND or RPUSH.
+    """
     source, *targets = keys_of(shards, ROUNDS)
     clients = Clients(server)
     clients.ends += 20  # the clients stop when they run out of keys

@@ -115,7 +115,11 @@ SLOW_PUSH = "for _ = 1, 1e8 do end return redis.call('RPUSH', KEYS[1], 'element'
 
 
 def test_a_pop_that_a_move_resumes_waits_for_the_end_of_a_pause(server: Shardis) -> None:
-    """The push is in flight when the migration pauses the slots, and when CLIENT PAUSE starts."""
+    """A BLPOP that is retried after a slot migration must not pop during CLIENT PAUSE.
+
+    A slow script pushes the element. It is still running when the migration pauses the slots, and
+    also when CLIENT PAUSE starts.
+    """
     for shard in (1, 0, 1):
         with blocked(server, ["BLPOP a b 0"]) as (popper,), server.client(60) as admin:
             with server.client(60) as pusher:
@@ -152,7 +156,10 @@ def test_pops_that_a_pause_postpones_keep_their_order(server: Shardis) -> None:
 
 
 def test_a_pop_that_a_pause_postpones_is_not_lost_in_a_demotion() -> None:
-    """The first client disconnects. The pop queued behind it in the shard is not lost either."""
+    """A pushed element stays in its list if the server is demoted while the pops are paused.
+
+    This holds even if the first blocked client disconnects, so that the next one is due to pop.
+    """
     with (
         running("--auto-unite", "no", shards=3) as server,
         blocked(server, ["BLPOP a b 0", "BLPOP b 0", "BLPOP a b 0"]) as (gone, *clients),

@@ -38,9 +38,9 @@ OK = b"+OK\r\n"
 
 
 def previous_release_refuses(directory: Path, *, logged: bool) -> bool:
-    """Return whether a release without key groups would reject a manifest in `directory`.
+    """Return whether a release that predates key groups would reject a manifest in `directory`.
 
-    `logged` means that the AOF is enabled, so that its manifests are read too.
+    `logged` means that the AOF is enabled, so that the release would also read the AOF manifests.
     """
     maps = [directory / name for name in ("shards.manifest", "shards.slots")]
     lines = [line for path in maps if path.exists() for line in path.read_text().splitlines()]

@@ -1,4 +1,7 @@
-"""Key groups on a running server: which rules apply, conversion, and the tools around them."""
+"""Tests key groups, the rules that keep keys with a common prefix in one slot, on a real server.
+
+Covers which rules apply, how stored data is converted when they change, and the related tools.
+"""
 
 from __future__ import annotations
 

@@ -207,7 +207,10 @@ def test_a_bulk_beyond_proto_max_bulk_len_is_refused(
 def test_only_an_argument_that_comes_in_counts_as_query_buffer(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """As in Redis 7.2, complete commands and a command's earlier arguments do not count."""
+    """As in Redis 7.2, client-query-buffer-limit applies only to the argument being received.
+
+    Complete commands, and the earlier arguments of the current one, do not count.
+    """
     server = own_server(
         shards=2, extra=("--client-query-buffer-limit", "1mb", "--redis-version", "7.2.6")
     )

@@ -23,7 +23,10 @@ def shardis(server_pool):
 
 
 def messages(subscriber, publisher, channel):
-    """Return all messages that `subscriber` receives after its subscription is confirmed."""
+    """Return the payloads that `subscriber` has received since its subscription was confirmed.
+
+    `publisher` sends an "end" marker to `channel`, to show where to stop reading.
+    """
     while b"subscribe" not in subscriber.read_reply():
         pass
     publisher.call("PUBLISH", channel, "end")
@@ -87,7 +90,11 @@ def all_stopped(pids):
 
 @pytest.mark.parametrize("is_tls", [False, True], ids=["tcp", "tls"])
 def test_a_subscription_in_a_later_read_does_not_get_its_own_message(shardis, is_tls):
-    """The SUBSCRIBE arrives before the PUBLISH runs, but may be read only after its reply."""
+    """A client that pipelines PUBLISH and then SUBSCRIBE does not receive its own message.
+
+    The SUBSCRIBE reaches the socket before the PUBLISH runs, but the worker may read it only after
+    the PUBLISH has been answered.
+    """
     calls = [("PUBLISH", "mine", "x"), ("CLIENT", "UNBLOCK", 0), *[("ECHO", "x" * 4000)] * 50]
     workers = shardis.worker_pids()
     with RespClient(shardis.port) as publisher:

@@ -36,7 +36,7 @@ def blocks(page, language):
 
 
 def steps(page):
-    """Yield each command of a page with its expected output."""
+    """Yield (command, expected output) for each console example in the file docs/`page`."""
     text = "".join(blocks(page, "console")).replace("\\\n", "")
     for port in ("7000", "8379"):
         text = re.sub(rf"\b{port}\b", str(free_port()), text)
@@ -47,7 +47,10 @@ def steps(page):
 
 @pytest.fixture
 def shell(tmp_path):
-    """Subprocess options that run a command in an empty directory, with PROGRAMS on the PATH."""
+    """Keyword arguments for `subprocess` that run a command in an empty directory.
+
+    Wrappers for shardis-server, shardctl and redis-cli come first on the PATH.
+    """
     programs, home = tmp_path / "bin", tmp_path / "home"
     programs.mkdir()
     home.mkdir()

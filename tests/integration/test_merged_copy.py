@@ -1,4 +1,8 @@
-"""With several shards, dump.rdb is a current backup, and a backup copied there is loaded."""
+"""Tests dump.rdb on a server with several shards, where it is merged from their snapshots.
+
+Each save must bring it up to date, so that it can serve as a backup. If a backup is copied over
+dump.rdb, the next start must load that backup.
+"""
 
 from __future__ import annotations
 
@@ -251,7 +255,10 @@ def test_the_copy_can_be_turned_off_and_follows_the_configuration(tmp_path: Path
 def test_kill_9_before_each_rename_of_a_save(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, keys: int
 ) -> None:
-    """tests/unit/persistence/files/test_merged_copy.py has more steps and starting points."""
+    """A kill at any rename during SAVE leaves either all of the old data or all of the new.
+
+    tests/unit/persistence/files/test_merged_copy.py covers more crash points and initial states.
+    """
     data, killer, arming = tmp_path / "data", tmp_path / "killer.py", tmp_path / "arming"
     data.mkdir()
     killer.write_text(KILLER)

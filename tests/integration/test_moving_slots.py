@@ -141,7 +141,10 @@ VICTIMS = ("source", "target", "bystander", "worker", "router")
 
 
 def kill_meanwhile(server: Shardis, turn: int, victim: str, chance: Random) -> None:
-    """Move all slots from shard `turn` % 3 to the next one, and kill `victim` at a random time."""
+    """Move all slots from shard `turn` % 3 to the next one, and kill a process at a random time.
+
+    `victim` is "router", "worker", or a shard: the "source", the "target" or the "bystander".
+    """
     source, target, bystander = ((turn + distance) % 3 for distance in range(3))
     shards = {"source": source, "target": target, "bystander": bystander}
     with server.client(PATIENCE_SECONDS) as client:
@@ -211,7 +214,10 @@ KINDS = ("list", "hash", "set", "zset", "string", "stream")
 
 
 def unlike(client: RespClient) -> list[str]:
-    """Return the data types whose {moves} and {stays} values differ or are missing."""
+    """Return the data types whose migrated key is missing, or differs from its unmoved twin.
+
+    The twins are named like "{moves}hash" and "{stays}hash".
+    """
     found = []
     for kind in KINDS:
         pair = [

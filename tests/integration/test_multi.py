@@ -162,7 +162,7 @@ def ours(request: pytest.FixtureRequest, server_pool: ServerPool) -> Shardis:
 
 
 def play(server: Server, script: Script, resp: int) -> list[bytes]:
-    """Flush `server`, run `script` on it, and return the replies."""
+    """Flush `server`, send each (client number, command) in `script`, and return the replies."""
     with server.client() as upkeep:
         upkeep.call("FLUSHALL")
     clients: dict[int, RespClient] = {}

@@ -1,4 +1,4 @@
-"""A whole request sees one instant for key expiry, and the clock still advances."""
+"""Time stands still during a request as far as key expiry goes, but advances between requests."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def while_a_is_held_up(server, client, seconds, *commands):
 
 @contextlib.contextmanager
 def repeating(*steps):
-    """Run each function over and over, in a thread of its own."""
+    """During the `with` block, call each of `steps` in a loop, each in its own thread."""
     done = threading.Event()
 
     def repeat(step):
@@ -126,7 +126,10 @@ def test_keys_expire_while_the_only_worker_is_stopped(own_server):
 
 
 def assert_one_instant(client, keys, between):
-    """TIME and the TTLs in an EXEC agree, before and after some slow commands."""
+    """Assert that the clock stands still within an EXEC, as seen by TIME and the TTLs of `keys`.
+
+    They are read twice, with a slow LCS and the command `between` in between.
+    """
     deadline = time.time_ns() // 1_000_000 + 10**6
     client.pipeline([("SET", key, "ab" * 700, "PXAT", deadline) for key in keys])
     readings = [("TIME",), *[("PTTL", key) for key in keys]]
@@ -190,7 +193,7 @@ def test_deadlines_survive_slot_moves_on_the_primary_its_replica_and_its_aof(own
 
 
 class Application:
-    """Locks, rate limits and queues with short TTLs, on four shards."""
+    """A workload for four shards, which uses locks, rate limits and queues with short TTLs."""
 
     TTL_MS = 40
 

@@ -64,7 +64,10 @@ def is_synced(disk, data, shard):
 
 
 def commit_only_on_b(server, data, client):
-    """Commit `MSET a 1 b 1` on shard B only. Stop shard A before its commit, and return its pid."""
+    """Leave `MSET a 1 b 1` committed on the shard of `b`, but not on the shard of `a`.
+
+    The latter is stopped with SIGSTOP before it can commit. Return its pid.
+    """
     pids = server.shard_pids()
     os.kill(pids[B], signal.SIGSTOP)
     with server.client() as other:
@@ -89,7 +92,10 @@ def test_a_write_survives_a_power_failure_only_with_those_acknowledged_before_it
 
 
 def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, disk):
-    """The write depends on the stopped shard's AOF, so the other shards fsync that file too."""
+    """Shard A is stopped in the middle of an MSET, and shard B then accepts another write.
+
+    That write can only be recovered together with A's AOF, so the other shards fsync A's file too.
+    """
     with started(disk.attach(server_on(data, "everysec"))) as server, server.client() as client:
         with server.client() as other:
             commit_only_on_b(server, data, client)

@@ -90,7 +90,8 @@ class Model:
 def run_client(server: Shardis, number: int, spoil: Callable[[int, bytes], bytes]) -> str:
     """Run one client's pipelines. Return a description of the first mismatch, or "" if none.
 
-    `spoil` takes a pipeline's number and its expected replies, and may corrupt them.
+    `spoil(pipeline number, expected replies)` returns the replies to compare with. A test can alter
+    them to prove that mismatches are detected.
     """
     draw = random.Random(f"{SEED}:{number}")
     model = Model(draw, f"client{number}")
@@ -115,7 +116,7 @@ def run_client(server: Shardis, number: int, spoil: Callable[[int, bytes], bytes
 
 
 def first_difference(first: bytes, second: bytes) -> int:
-    """Return the offset of the first differing byte, by binary search as values are large."""
+    """Return the offset of the first differing byte. Binary search is fast on large values."""
     low, high = 0, min(len(first), len(second))
     while low < high:
         middle = (low + high + 1) // 2
@@ -157,7 +158,10 @@ def exchange(client: RespClient, data: bytes, draw: random.Random, count: int) -
 def run_clients(
     server: Shardis, spoil: Callable[[int, bytes], bytes] = lambda _, data: data
 ) -> list[str]:
-    """Run all clients concurrently, and return an error message for each one that failed."""
+    """Run all clients concurrently, and return an error message for each one that failed.
+
+    `spoil(pipeline_number, replies)` may corrupt the expected replies, to test the check itself.
+    """
     problems: list[str] = []
 
     def target(number: int) -> None:

@@ -1,4 +1,4 @@
-"""Workers answer INFO, ROLE and CONFIG GET themselves, within the promised staleness limits."""
+"""Workers answer INFO, ROLE and CONFIG GET from a cache, whose stats lag by at most 100 ms."""
 
 from __future__ import annotations
 

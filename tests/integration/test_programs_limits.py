@@ -35,7 +35,7 @@ def test_as_many_pass_as_a_limit_says(strategy: type[RateLimiter], server_pool: 
         return strategy(RedisStorage(f"redis://127.0.0.1:{server.port}"))
 
     def knock(own: RateLimiter) -> list[int]:
-        """Make ALLOWED attempts for each user, and return how many passed, per user."""
+        """Hit the limiter ALLOWED times per user, and return each user's accepted count."""
         passed = [0] * USERS
         for _ in range(ALLOWED):
             for number, user in enumerate(users):

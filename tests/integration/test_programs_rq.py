@@ -110,7 +110,7 @@ def test_jobs_wait_for_those_that_they_depend_on(server: Server, connection: red
 
 
 def test_jobs_for_later_are_scheduled(server: Server, connection: redis.Redis) -> None:
-    """One of two workers is the scheduler."""
+    """Two RQ workers start with --with-scheduler, and only one of them becomes the scheduler."""
     queue = rq.Queue("later", connection=connection)
     jobs = [queue.enqueue_in(timedelta(seconds=1), rq_jobs.add, n, 1) for n in range(5)]
     assert {job.get_status() for job in jobs} == {JobStatus.SCHEDULED}

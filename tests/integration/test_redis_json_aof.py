@@ -1,6 +1,7 @@
 """An imported Redis AOF is replayed with the JSON path rules of the version that wrote it.
 
-The version comes from the base file. Any other load follows the rules of shardis 0.2.0.
+That version is read from the AOF's base file. When the AOF is loaded by a starting server or a
+restore instead of an import, the rules of shardis 0.2.0 apply.
 """
 
 from __future__ import annotations
@@ -42,7 +43,11 @@ def imported(directory, key="k"):
 
 
 def loaded(directory):
-    """Load the AOF as a server or a restore does, not as an import, and return the key `k`."""
+    """Replay the AOF in `directory`, and return the JSON text of the key `k`.
+
+    JSON paths are interpreted as in a server's startup or a restore, not as in an import from
+    Redis.
+    """
     return parse(call_in(load(aof_files(directory))[1], "JSON.GET", "k")).value
 
 

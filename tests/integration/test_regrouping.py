@@ -1,4 +1,7 @@
-"""Changing the key groups of a running single-shard server, then splitting or restarting it."""
+"""Changes the key groups of a running single-shard server, then adds shards or restarts it.
+
+A key group is a rule that keeps keys with a common prefix in one slot.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Random writes through Redis -> shardis (3 shards) -> shardis (2) -> Redis, with faults.
 
-A replica forwards its primary's bytes, so in half the rounds the 3-shard server is promoted and
-takes the writes itself. A full sync would hide a wrong stream: only crashes may cause one.
+As a replica, shardis only forwards its primary's bytes. To test the replication stream that it
+generates itself, half the rounds promote the 3-shard server and write to it directly. Only a crash
+may cause a full sync, since a full sync would hide errors in the stream.
 """
 
 from __future__ import annotations

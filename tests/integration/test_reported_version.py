@@ -120,9 +120,10 @@ def test_rehashing_is_reported(own_server: Callable[..., Shardis]) -> None:
     )
 
     def table_sizes() -> list[int]:
-        """Return the size of all tables and of those being rehashed, and the number rehashing.
+        """Return three hash table figures from MEMORY STATS.
 
-        The sizes are in units of 4096 buckets.
+        They are the total size of all tables, the size of the old tables that are being rehashed,
+        and the number of rehashes in progress. The sizes are in units of 4096 buckets.
         """
         flat = ask(client, "MEMORY", "STATS")
         tables, old, count = (int(flat[flat.index(name.encode()) + 1]) for name in names)

@@ -209,7 +209,10 @@ RSS_SLACK_BYTES = (16 if uses_stand_in() else 1) << 20
 def test_thousands_of_dropped_connections_leave_nothing_behind(
     server_pool: ServerPool,
 ) -> None:
-    """Each round opens many connections and drops them in five ways. The first is a warm-up."""
+    """Each round opens many connections, and drops them in five different states.
+
+    The first round is a warm-up, which sets the baseline for memory use.
+    """
     server = server_pool.get(Configuration(shards=2, workers=2))
     draw = random.Random(1)
     after: list[int] = []

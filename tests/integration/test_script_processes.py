@@ -170,7 +170,7 @@ def test_scripts_call_what_the_router_answers(server: Shardis) -> None:
 
 
 def test_a_pipeline_of_scripts_is_answered_to_its_end(server: Shardis) -> None:
-    """This holds even if a script needs another shard, and the client has half-closed."""
+    """All replies arrive, even if a script needs another shard and the client has half-closed."""
     here, there = key_in(0), key_in(SHARDS - 1)
     declared = "return redis.call('INCR', KEYS[1])"
     undeclared = "redis.call('SET', ARGV[1], 'x') return redis.call('INCR', KEYS[1])"

@@ -320,7 +320,10 @@ def test_what_scripts_call_is_counted_as_by_redis(
 
 
 def until_busy(server: Server) -> None:
-    """Wait until the server replies BUSY. Earlier commands block, so each has a short timeout."""
+    """Wait until the server replies BUSY.
+
+    A command that is sent too early blocks behind the script, so each attempt has a short timeout.
+    """
     answer = b""
     for _ in attempts(30, "no BUSY", pause_seconds=0):
         if answer.startswith(b"-BUSY"):

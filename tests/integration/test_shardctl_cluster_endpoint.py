@@ -68,7 +68,10 @@ def cluster():
 
 @pytest.fixture
 def resolve(monkeypatch):
-    """A function that makes NAME resolve to each of the given local ports in turn."""
+    """A function that takes local ports, and redirects connections to the hostname NAME to them.
+
+    Each DNS lookup of NAME returns 127.0.0.1 with the next port, round-robin.
+    """
     real = socket.getaddrinfo
 
     def to(ports):

@@ -1,4 +1,4 @@
-"""shardctl import of several files, export for a named server, and auxiliary module records."""
+"""`shardctl import` of several files, `export --for` other servers, and RDB module aux data."""
 
 from __future__ import annotations
 
@@ -176,7 +176,10 @@ def test_export_of_a_remote_server_does_not_take_local_files(
 
 
 def test_export_leaves_the_running_servers_own_file_to_it(server: Shardis) -> None:
-    """Otherwise a restart loads the export, here without its TTL, as a restored backup."""
+    """`shardctl export` does not overwrite the dump.rdb of a running server.
+
+    A restart would take the export for a restored backup and load it, here losing a field's TTL.
+    """
     dump = server.directory / "dump.rdb"
     run(server, "HSETEX h EX 5000 FIELDS 1 f v")
     lossy = ("export", str(dump), "--for=redis-7.2", "--drop-field-ttls")

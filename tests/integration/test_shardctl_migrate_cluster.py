@@ -132,7 +132,7 @@ def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
 
 
 def once_synced(monkeypatch: pytest.MonkeyPatch, event: Callable[[], None], times: int = 1) -> None:
-    """Run `event` right after each of the target's first `times` syncs."""
+    """Call `event` whenever a live migration's target has synced, but at most `times` times."""
     real, left = migrate_live.sync, iter(range(times))
 
     def sync(*arguments):

@@ -1,4 +1,7 @@
-"""The files that a backup job copies are complete before and after `shards auto` resizes."""
+"""A plain copy of the AOF or RDB files has all keys, even after the shard count has changed.
+
+With `shards auto`, the server changes that count by itself, and a backup job does not know of it.
+"""
 
 import itertools
 import re
@@ -230,7 +233,10 @@ def test_restore_at_goes_back_past_a_split_and_never_restores_half_the_keys(star
 
 @pytest.mark.distributed
 def test_only_a_continuous_backup_covers_the_times_of_a_removed_shard(started, tmp_path):
-    """The refusal lists exactly the times that a copy of the AOF can restore."""
+    """A copy of the AOFs cannot restore a time at which a since-removed shard held data.
+
+    The error lists exactly the times that it can restore.
+    """
     archive, backup, digests = tmp_path / "archive", tmp_path / "backup", {}
     options = "--aof-timestamp-enabled", "yes", "--repl-diskless-sync-delay", "0"
     server = started(auto(*AOF, *options))

@@ -123,10 +123,11 @@ def refusals():
 
 
 def refused_blocks(server, commands, *, is_queued):
-    """Return the replies to a MULTI block for each of CALLS, while the server refuses writes.
+    """Run a MULTI block for each of CALLS while writes are refused, and return the replies.
 
-    `commands` is a pair of pipelines that start and end the refusal. With `is_queued`, the blocks
-    are queued before the refusal starts, and only EXEC comes during it.
+    `commands` is a pair of pipelines. The first makes the server refuse writes, and the second
+    undoes that. With `is_queued`, the blocks are queued beforehand, and only EXEC is sent while
+    writes are refused.
     """
     begin, end = commands
     with contextlib.ExitStack() as stack:

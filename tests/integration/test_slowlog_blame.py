@@ -24,7 +24,7 @@ def client(connect):
 
 
 def durations(client, *commands):
-    """Run `commands` with everything logged, and return the shortest time logged for each name."""
+    """Run `commands`, and return the shortest SLOWLOG duration for each command name, in µs."""
     client.pipeline([("CONFIG", "SET", "slowlog-log-slower-than", 0), ("SLOWLOG", "RESET")])
     replies = client.pipeline(commands)
     assert b"-" not in {reply[:1] for reply in replies}

@@ -102,7 +102,8 @@ def write_as(how, samples):
 def write_concurrently(server, keys, meanwhile):
     """Add samples to `keys` from several clients, calling `meanwhile` until they finish.
 
-    The clients share one timestamp counter, so each closes buckets that others are still filling.
+    The clients share one timestamp counter, so one client's sample may end a compaction bucket that
+    the others are still adding to.
     """
     clock = count()
 
@@ -231,7 +232,10 @@ def test_deleting_the_open_bucket_reopens_the_previous_one(client):
 
 
 def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
-    """RedisTimeSeries 1.12.2 adds that bucket to the next one, and stores only (20, 7)."""
+    """The late sample's bucket sums to 3, and the next bucket to 4.
+
+    RedisTimeSeries 1.12.2 differs: it merges the two, and stores only the sum 7 at time 20.
+    """
     ask(client, "TS.ADD", SOURCE, 15, 1)
     run(client, f"TS.CREATE {FAR}; TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum 10")
     ask(client, "TS.MADD", SOURCE, 12, 2, SOURCE, 25, 4, SOURCE, 35, 8)
@@ -240,7 +244,11 @@ def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
 
 @pytest.mark.parametrize(("late", "expected"), [(102, [(100, 4)]), (112, [(100, 4), (110, 2)])])
 def test_a_wider_rule_keeps_its_destination_sorted_and_unique(client, late, expected):
-    """RedisTimeSeries 1.12.2 appends (100, 4) after the late sample's bucket."""
+    """Widening a compaction rule's buckets leaves no duplicate or out-of-order timestamp.
+
+    RedisTimeSeries 1.12.2 differs: it appends the wider bucket's sample (timestamp 100, value 4)
+    after the bucket of the sample at `late`, which starts at 100 or 110.
+    """
     rule = f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum"
     run(client, f"TS.ADD {FAR} 0 1; TS.ADD {SOURCE} 125 1; {rule} 10; TS.ADD {SOURCE} {late} 2")
     run(client, f"TS.DELETERULE {SOURCE} {FAR}; {rule} 100; TS.MADD {SOURCE} 130 4 {SOURCE} 205 8")

@@ -1,4 +1,4 @@
-"""shardctl reads and replaces the same files that the server loads."""
+"""shardctl agrees with the server on which data files to use, and on which ones are valid."""
 
 from __future__ import annotations
 

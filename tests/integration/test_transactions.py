@@ -51,7 +51,7 @@ def ask(server: Server, *call: bytes | str | int) -> bytes:
 
 @pytest.mark.timed
 def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server) -> None:
-    """The serialized key is larger than any limit that applies to clients."""
+    """The value moves between shards, and once serialized it exceeds any client size limit."""
     source, target = keys_of(2, 2)
     other = keys_of(2, 4)[3]
     with server.client(timeout=60.0 * server.slowness) as client:
@@ -222,8 +222,9 @@ ROUNDS = 100
 def compare_sizes(client: RespClient, call: Callable[[list[bytes], int], Call]) -> None:
     """Record the ratio of a command's median latency on large keys to that on small keys.
 
-    The first two of `keys_of(2, 4)` must be the large pair, and the other two the small pair.
-    `call` builds the command from a pair and a round number, and the pairs take turns.
+    The caller fills the four keys of `keys_of(2, 4)`: the first two with large values, and the last
+    two with small ones. `call(pair, round_number)` builds the command. Each round runs it on both
+    pairs.
     """
     keys = keys_of(2, 4)
     times = [

@@ -1,4 +1,4 @@
-"""shardctl undo while an application is running, from backups that the tests write directly."""
+"""Tests `shardctl undo` on a server that is in use. The tests write the backup files by hand."""
 
 from __future__ import annotations
 

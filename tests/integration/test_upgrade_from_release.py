@@ -81,9 +81,10 @@ def server(request, released, tmp_path):
 
 
 def upgrade(server, code):
-    """Write, upgrade, and check that whichever version serves afterwards has all the data.
+    """Write some keys, run `shardctl upgrade`, and return its JSON output.
 
-    `code` is shardctl's expected exit code. Return its JSON output.
+    `code` is shardctl's expected exit code. Whichever version serves afterwards must have all the
+    data.
     """
     assert call(server, "MSET", "a", os.urandom(1 << 20), "b", os.urandom(8), "c", 3) == OK
     digest = call(server, "DEBUG", "DIGEST")

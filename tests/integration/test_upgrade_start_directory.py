@@ -19,7 +19,10 @@ from tests.support.servers import ROOT, free_ports
 
 @contextlib.contextmanager
 def started_in(directory, *words):
-    """Start a server in `directory`, delete the directory, and yield a function that upgrades."""
+    """Start a server with the extra arguments `words` in `directory`, then delete the directory.
+
+    Yield a function that runs `shardctl upgrade` on the server and returns its JSON output.
+    """
     directory.mkdir()
     port, log = str(free_ports(1)), directory.with_name("log")
     options = "--port", port, "--bind", "127.0.0.1", "--shards", "1", "--io-workers", "1"

@@ -1,4 +1,7 @@
-"""The benchmark's virtual cores. Rates are in virtual time, which other load barely affects."""
+"""The benchmark's emulator that gives each server process a virtual CPU core of its own.
+
+Rates are measured in virtual time, so other load on the machine barely affects them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A server forked by the test launcher behaves like an exec'd one, and tests get the right kind."""
+"""A server forked by the test launcher behaves like one started with exec.
+
+Tests that need a fresh interpreter, or that change the environment, still get an exec'd server.
+"""
 
 from __future__ import annotations
 

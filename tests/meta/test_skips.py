@@ -1,4 +1,7 @@
-"""A missing oracle skips tests with advice, and fails them under --fail-on-skip."""
+"""Tests that need a missing redis-server are skipped, with advice on how to install it.
+
+With --fail-on-skip, they fail instead.
+"""
 
 from __future__ import annotations
 

@@ -172,7 +172,10 @@ def test_a_process_that_dies_between_two_changes_gets_both(pair: Pair, name: str
 
 @pytest.mark.parametrize("in_exec", [False, True])
 def test_a_running_script_keeps_its_view(pair: Pair, in_exec: bool) -> None:
-    """A running script or EXEC keeps the old slot map. The new one would refuse the missing key."""
+    """A running script or EXEC keeps the slot map that it started with.
+
+    The slot of the nonexistent key b starts migrating meanwhile, so the new map would give -ASK.
+    """
     script = f"""redis.call('CLUSTER', 'NODES')  -- this may restart the script
         redis.log(redis.LOG_WARNING, 'waiting {in_exec}')
         while not redis.call('CLUSTER', 'NODES'):find('->-', 1, true) do end

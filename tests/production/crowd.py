@@ -128,7 +128,7 @@ class Client:
 
 
 class Crowd:
-    """All the clients, which run in a background thread for the duration of the `with` block."""
+    """Thousands of clients, which run in one background thread during the `with` block."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -186,14 +186,14 @@ class Crowd:
         return longest
 
     def counts(self) -> list[int]:
-        """Return each client's last acknowledged counter value."""
+        """Return, for each client, the last acknowledged value of the counters it increments."""
         return [client.count for client in self._clients]
 
 
 def check_and_remove_writes(node: Production, counts: list[int]) -> None:
-    """Check that each client's counters are equal and at least its entry in `counts`.
+    """Check the clients' writes, then remove them so that only the original dataset is left.
 
-    Then remove everything that the clients wrote, leaving only the dataset.
+    Client n increments two counters together. They must be equal, and at least `counts[n]`.
     """
     keys = [_keys(number) for number in range(CLIENTS + 10)]
     members = [left for left, _, _ in keys]

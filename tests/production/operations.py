@@ -1,4 +1,7 @@
-"""Admin operations to run on a busy server. To add one, use `@operation` or `@replacement`."""
+"""Admin operations to run on a busy server.
+
+To add one, decorate it with `@operation`, or with `@replacement` if it restarts processes.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from tests.swarm.nodes import until
 
 
 class Round(contextlib.ExitStack):
-    """The state of one pass over all operations."""
+    """The servers and clients of one soak test round, which runs each admin operation once."""
 
     def __init__(self, primary: Production, random: Random) -> None:
         super().__init__()

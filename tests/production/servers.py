@@ -34,7 +34,10 @@ class Production(Node):
         self.insist("CONFIG", "REWRITE")
 
     def digest(self) -> str:
-        """Return DEBUG DIGEST, with the health check off because it would report stuck shards."""
+        """Return the reply to DEBUG DIGEST.
+
+        The health check is off meanwhile, because it would report the busy shards as stuck.
+        """
         grace = self.insist("CONFIG", "GET", "health-grace-period")
         self.insist("CONFIG", "SET", "health-grace-period", 0)
         digest = self.insist("DEBUG", "DIGEST")

@@ -1,7 +1,7 @@
 """Compares a shard's table of blocked clients with a model made of lists and dicts.
 
-The model has a queue of owners (client IDs) for each key, and the list of ready keys in `noted`.
-The rules change a real keyspace, whose hooks update the table.
+The model has a queue of client IDs for each key, and a list of the keys that are ready. Each
+Hypothesis rule acts on a real keyspace, whose hooks update the table.
 """
 
 from __future__ import annotations

@@ -32,7 +32,10 @@ class Host(Rig):
 
 
 def messages_of(rig: Rig) -> list[bytes]:
-    """Return valid messages from shard 0: replies to its pending requests, and the other kinds."""
+    """Return assorted valid messages from shard 0 to the worker.
+
+    They include replies to the pending requests, invalidations, pub/sub messages and a wake-up.
+    """
     runs = rig.shards[0].runs()
     answers = (b"$1\r\nx\r\n", CLOCK, CLOCK + b"*1\r\n$1\r\nx\r\n")  # to a GET, MSET and MGET
     parts = [reply_to(run, data) for run in runs for data in answers]

@@ -1,6 +1,7 @@
-"""Compares the log of pending transaction outcomes (redo, abort, in doubt) with a model.
+"""Compares Debts with a model.
 
-The worker that writes the log may crash in the middle of any record.
+Debts is a worker's log of the transactions that a shard must still redo, abort or resolve. The
+worker may crash in the middle of writing any record.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Compares a process's buffer of MONITOR lines with a list."""
+"""Compares `Feed`, a process's buffer of MONITOR lines, with a model made of Python lists."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ def line(word: bytes) -> bytes:
 
 
 class FeedMachine(RuleBasedStateMachine):
-    """Models committed lines in `settled`, and the running command's lines in `fresh`.
+    """Models a Feed, which buffers one process's MONITOR lines.
 
-    Only committed lines can be read. Fresh ones can still be retracted.
+    `settled` has the committed lines, which can be read. `fresh` has the running command's lines,
+    which cannot be read yet and may still be retracted.
     """
 
     def __init__(self) -> None:

@@ -29,7 +29,10 @@ encodings = pytest.mark.parametrize("listpack_max", [0, 6, 512])
 
 
 def stored(shard: Shard) -> dict[bytes, Fields]:
-    """Check all invariants and return every field, including expired ones."""
+    """Return the stored fields of each hash, including expired ones, as (value, expiry time).
+
+    Also run the consistency checks of the keyspace and of each hash.
+    """
     found = {}
     shard.keyspace.check()
     with unseen(shard.context):
@@ -180,7 +183,10 @@ def test_a_writable_replica_expires_only_the_hashes_written_to_it(listpack_max: 
 
 @encodings
 def test_a_late_replay_of_hpersist_keeps_the_fields(listpack_max: int) -> None:
-    """This matches Valkey 9. Redis 8.8 uses the time of the replay here, and loses the fields."""
+    """Fields that HPERSIST saved from expiring survive a replay after their old expiry time.
+
+    Valkey 9 keeps them too. Redis 8.8 uses the time of the replay, and so loses them.
+    """
     shard, log = limited(listpack_max), Logged()
     shard.context.effects.attach(log)
     shard.call("HSETEX", "a", "PX", 10, "FIELDS", 1, "expired", 1)

@@ -89,7 +89,7 @@ class HashMachine(RuleBasedStateMachine):
 
     @rule(key=keys, one=fields, value=values)
     def set_one(self, key: bytes, one: bytes, value: bytes) -> None:
-        """Set one field as HINCRBY does, which checks the entry limit only after the write."""
+        """Set one field as HINCRBY does: hash-max-listpack-entries is checked after the write."""
         model = self.models.setdefault(key, Model())
         added = model.put([(one, value)], max(self.entries, 1), self.longest)
         model.listpack = model.listpack and len(model.content) <= self.entries

@@ -1,4 +1,4 @@
-"""Compares FT.HYBRID with a fusion of separate queries, without a server."""
+"""Compares FT.HYBRID with text and vector rankings that the test merges itself. No server runs."""
 
 import random
 import struct

@@ -1,4 +1,4 @@
-"""Queries do not wait for the background work that they do not depend on."""
+"""Search queries wait for background index maintenance only if their results depend on it."""
 
 from itertools import count
 from random import Random

@@ -59,7 +59,10 @@ def random_write(rng, keys):
 
 
 def expected(shard, name, keys):
-    """Map each key that the index `name` should contain to its field n, using ordinary commands."""
+    """Return {key: value of its field "n"} for the `keys` that index `name` should contain.
+
+    The values are read with HGET or JSON.GET, not through the index.
+    """
     found = {}
     for key in keys:
         if not key.startswith(PREFIXES[name]):
@@ -85,7 +88,11 @@ def indexed(shard, name):
 
 
 def roll_back_everything(shard, rng, keys, name):
-    """Run and roll back a transaction whose writes get indexed, and which may change indexes."""
+    """Run a random transaction, roll it back, and check that the index definitions are unchanged.
+
+    The transaction writes to `keys` and lets the index `name` catch up. It may then drop or alias
+    that index, or flush or swap databases.
+    """
     before = shard.context.search.commands()
     undo = Undo(shard.keyspace)
     undo.begin()
@@ -100,9 +107,10 @@ def roll_back_everything(shard, rng, keys, name):
 
 
 def move_slot(shard, rng, key, keys):
-    """Move the slot of `key` off the shard or back onto it, and update the owned `keys`.
+    """Take the slot of `key` away from the shard, or give it back, as a migration would.
 
-    As in a migration, the key may be deleted while it is away without the index being notified.
+    `keys` lists the keys whose slots the shard owns, and is updated. A key may be deleted while its
+    slot is away, without the search index being notified.
     """
     if key not in keys:
         keys.append(key)
@@ -252,7 +260,11 @@ def test_a_value_beyond_the_limit_is_an_indexing_failure(kind):
 
 
 def test_a_build_goes_before_linking_vectors(monkeypatch):
-    """Queries wait for the build, but can scan vectors that are not in the graph yet."""
+    """A new index first indexes all existing keys, and only then links vectors into its graph.
+
+    Queries must wait for the first step. They need not wait for the second, because they can scan
+    the vectors that are not in the graph yet.
+    """
     shard, clock = new_shard(), iter(range(1 << 60))
     for module in (follower, catalog):
         monkeypatch.setattr(module, "monotonic", lambda: next(clock))

@@ -23,7 +23,7 @@ from tests.support.snapshots import digest, load, save
 def merged(
     folder: Path, files: list[bytes], draw: Random | None, patch: pytest.MonkeyPatch
 ) -> bytes:
-    """Write `files` to `folder`, merge them, and return the result.
+    """Write the RDB contents in `files` to `folder`, merge them, and return the merged RDB.
 
     If the RNG `draw` is given, the files start empty, and grow whenever the merge waits for data.
     """

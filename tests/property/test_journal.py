@@ -1,4 +1,4 @@
-"""Compares a worker's intent log (Journal) with a dict of its open entries."""
+"""Compares Journal, a worker's log of its unfinished transaction requests, with a dict model."""
 
 from __future__ import annotations
 

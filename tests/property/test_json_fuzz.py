@@ -55,7 +55,10 @@ def stored(shard):
 
 
 def call_compiled(shard, name, key, *args):
-    """Send an equivalent call that cannot take the shortcut for simple paths."""
+    """Run an equivalent of the JSON command `name` that avoids the fast path for simple paths.
+
+    For example, JSON.SET is sent as JSON.MSET.
+    """
     if name == b"JSON.GET":
         return shard.call(name, key, "NOESCAPE", *args)
     return shard.call("JSON.MSET" if name == b"JSON.SET" and len(args) == 2 else name, key, *args)

@@ -1,4 +1,4 @@
-"""A listpack and an intset against plain Python: every operation, checked after every step."""
+"""Compares listpacks and intsets with plain Python models after every random operation."""
 
 from __future__ import annotations
 

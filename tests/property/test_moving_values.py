@@ -126,9 +126,9 @@ def test_a_value_that_changes_while_it_is_copied_arrives_as_it_is(
 
 
 def copied(pair: Pair, given: Iterator[Sequence[bytes]], chance: Random) -> bool:
-    """Copy all keys to the target while the source runs commands from `given`.
+    """Copy all keys to the target shard while the source runs commands from `given`.
 
-    Return False if the copy has to start over, as after a database was emptied.
+    Return True on success, or False if the copy must start over, for example after FLUSHDB.
     """
     pair.begin()
     for _ in range(20):

@@ -1,4 +1,4 @@
-"""Number parsing and printing against Python's own."""
+"""Compares the protocol's number parsing and formatting with Python's."""
 
 import random
 import re

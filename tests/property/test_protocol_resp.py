@@ -108,10 +108,10 @@ class Model:
         self.unauthenticated = unauthenticated
 
     def line(self, start: int, end: bytes, tail: int, error: bytes) -> int | None:
-        """Return the index of the terminator `end` of the line at `start`, or None if incomplete.
+        """Return the index of the first `end` from `start` on, or None if the line is incomplete.
 
-        `tail` is the length of the whole line ending, and `error` is the message for a line that is
-        too long.
+        `tail` is the length of the whole line ending, such as 2 for CRLF. If the line is too long,
+        raise ProtocolError with the message `error`.
         """
         found = self.data.find(end, start)
         nul = self.data.find(b"\x00", start)

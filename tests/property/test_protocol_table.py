@@ -93,7 +93,10 @@ def keys_of_spec(spec: Keys, args: list[bytes], none_is_fine: bool) -> list[int]
 
 
 def joined(specs: tuple[Keys, ...]) -> bool:
-    """Return whether these key specs form one contiguous range, which is validated as a whole."""
+    """Return whether two or more key specs cover adjacent arguments, as those of RENAME do.
+
+    Key extraction treats such specs as one range.
+    """
     plain = all(not (s.keyword or s.count_at) and s.step == 1 for s in specs)
     return (
         len(specs) > 1

@@ -34,7 +34,10 @@ def no_rules_afterwards():
 
 
 class Regrouped:
-    """Keeps changing the key group rules, with random operations between the steps of a change."""
+    """A keyspace whose `key-group` rules keep changing, with a dict model to compare it with.
+
+    A change moves keys to their new slots in steps, and random operations run between the steps.
+    """
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)

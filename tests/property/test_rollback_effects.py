@@ -1,7 +1,8 @@
 """Rollbacks and slot migrations are invisible to the hooks that observe a shard's writes.
 
-A random history runs on a shard, and its committed part on a reference shard without any undo log.
-tests/differential/test_effects.py compares the effects of such a reference with Redis's.
+One shard runs random transactions and rolls some of them back. A reference shard, which has no undo
+log, runs only the committed ones. tests/differential/test_effects.py compares the effects of such a
+reference shard with Redis's.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def draw(rng: Random) -> list[list[str]]:
 
 
 def execute(shard: Shard, *commands: list[str]) -> None:
-    """Run commands without sending anything to a worker."""
+    """Run commands directly on the shard, bypassing worker messages, and discard the replies."""
     shard.executor.runner.refresh_time()
     for command in commands:
         shard.executor.runner.run_arguments([word.encode() for word in command], Reply(2))

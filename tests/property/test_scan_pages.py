@@ -13,7 +13,11 @@ from tests.support.resp_client import encode, parse
 
 
 def page(keys, cursor, count):
-    """Return a model shard's raw SCAN page. It visits whole slots, and omits keys that end in 0."""
+    """Return the raw SCAN page that a shard holding `keys` would send to the worker.
+
+    `cursor` is a slot number, and a page covers whole slots. Keys that end in "0" are visited but
+    not returned, as if MATCH had rejected them.
+    """
     later = [key for key in keys if key_slot(key) >= cursor]
     visited = [key for key in later if key_slot(key) <= key_slot(later[:count][-1])]
     following = key_slot(later[len(visited)]) if len(visited) < len(later) else 0

@@ -1,4 +1,4 @@
-"""Compares search's native column operations, key order and sort columns with plain Python."""
+"""Compares the native array code of search with plain Python: sorting, grouping and expressions."""
 
 import math
 import random

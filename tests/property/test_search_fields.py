@@ -28,9 +28,10 @@ def create(kind, name, **options):
 
 
 def churn(index, rng, make_values):
-    """Write to `index` at random, and yield (model, random document IDs) after each phase.
+    """Add and remove random documents in `index`, pausing at times for the caller to check it.
 
-    Finally remove all documents, and check that this frees memory.
+    Each pause yields (model, a random set of document IDs). The model maps each indexed ID to its
+    list of `make_values()` results. Finally remove all documents, and check that this frees memory.
     """
     model = {}
     for chance in (0.9, 0.9, 0.5, 0.1, 0.8):

@@ -73,7 +73,10 @@ def test_postings_and_stems_match_the_model(seed):
 
 @pytest.fixture(params=[False, True], ids=["plain", "suffix trie"])
 def thinned(request):
-    """A vocabulary with free term IDs and merged pages after deletions, and its non-empty words."""
+    """Return a vocabulary from which most words were deleted, and its remaining words, sorted.
+
+    The deletions leave free term IDs and merged pages. The empty word is not in the list.
+    """
     rng, vocabulary = random.Random(0), create(suffix_trie=request.param)
     words = [random_word(rng) for _ in range(1500)]
     for doc_id, word in enumerate(words):

@@ -139,10 +139,10 @@ class SessionMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.runs)
     @rule(which=st.integers(0, 50), cut=CUTS, is_large=st.booleans(), early=st.booleans())
     def answer(self, which: int, cut: float, is_large: bool, early: bool) -> None:
-        """Have a shard send the fraction `cut` of the remaining reply to a pending run.
+        """Have a shard send the fraction `cut` of the remaining reply to pending request `which`.
 
-        With `is_large`, the data uses the bulk link. With `early`, it arrives before its
-        announcement.
+        With `is_large`, the data goes over the separate link for large values, and the main link
+        only announces it. With `early` as well, the data arrives before that announcement.
         """
         shard, run, answer = self.runs[which % len(self.runs)]
         size = round(len(answer.rest) * cut)

@@ -1,4 +1,4 @@
-"""Cuckoo filters, count-min sketches and Top-K through rollbacks, snapshots and damaged input."""
+"""Tests rollbacks, snapshots and corrupt input for cuckoo filters, count-min and Top-K."""
 
 from __future__ import annotations
 

@@ -296,7 +296,10 @@ def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) ->
 @pytest.mark.parametrize("is_undone", [False, True])
 @pytest.mark.parametrize("steps", [0, 2, 6])
 def test_a_database_that_is_emptied_is_written_later(steps: int, is_undone: bool) -> None:
-    """Regression: FLUSHALL ASYNC wrote all remaining keys to the snapshot, which took seconds."""
+    """Regression: FLUSHALL ASYNC blocked for seconds while a snapshot was in progress.
+
+    It first wrote all remaining keys to the snapshot. With `is_undone`, the flush is rolled back.
+    """
     shard = Shard()
     for database in range(3):
         for number in range(1000):

@@ -1,6 +1,8 @@
-"""Tests the shared timeline against a list of pins, and with concurrent processes.
+"""Tests the timeline, which gives a request the same time on all shards.
 
-A pin assigns a time to a position in the global order (see docs/decisions/one-clock.md).
+The timeline holds pins. A pin assigns a time to a position in the global order of requests (see
+docs/decisions/one-clock.md). The tests compare it with a plain list, and use it from concurrent
+processes.
 """
 
 import bisect

@@ -57,9 +57,10 @@ DUMPED = bytes.fromhex(
 
 @pytest.fixture(autouse=True)
 def forget_marks():
-    """Reset the global record of keys that compaction rules link, after each test.
+    """After each test, clear the process-wide record of which keys have compaction rules.
 
-    Otherwise simulated servers in this process would treat these tests' key names as linked.
+    Otherwise later simulated servers in this process would assume that keys with the same names
+    have rules too.
     """
     yield
     renew_marks()

@@ -42,7 +42,10 @@ class TrackingMachine(RuleBasedStateMachine):
         self.prefixes: dict[int, set[bytes]] = {}
 
     def told(self) -> dict[int, list[Entry]]:
-        """Take each link's pending invalidations. Omit departed clients, as a worker would."""
+        """Remove and return the pending invalidations for each of LINKS: two workers and the port.
+
+        Disconnected clients are left out, as a worker would leave them out.
+        """
         told: dict[int, list[Entry]] = {link: [] for link in LINKS}
         for link in LINKS:
             for kind, by, transaction, key, ids in entries(take_invalidations(self.tracking, link)):
@@ -54,10 +57,10 @@ class TrackingMachine(RuleBasedStateMachine):
         return [client for client in clients if client not in self.gone]
 
     def expected(self, key: bytes, by: int, cause: int) -> dict[int, list[Entry]]:
-        """Return the invalidations that each link should get for a change of `key`.
+        """Return the invalidations that a change of `key` should send, by link from the shard.
 
-        `by` is the client whose command was running. `cause` is the same client, or 0 if the key
-        expired.
+        `by` is the ID of the client whose command was running. `cause` is the same ID if that
+        command changed the key, or 0 if the key expired.
         """
         readers = [client for client in self.read.pop(key, []) if client not in self.gone]
         found: dict[int, list[Entry]] = {}

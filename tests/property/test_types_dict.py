@@ -169,7 +169,7 @@ def test_a_scan_without_changes_finds_each_member_once() -> None:
 
 
 def test_a_random_member_is_a_fair_choice() -> None:
-    """Each of 100 members is drawn about 1000 times; chi-square at 99 degrees of freedom."""
+    """100,000 random draws from 100 members pass a chi-square test for uniformity."""
     table = DictProbe()
     for n in range(100):
         table.set(b"%d" % n)

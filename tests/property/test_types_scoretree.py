@@ -304,7 +304,7 @@ def test_negative_zero_replaces_zero() -> None:
 
 
 def test_a_random_member_is_a_fair_choice() -> None:
-    """Each of 100 members is drawn about 1000 times; chi-square at 99 degrees of freedom."""
+    """100,000 random draws from 100 members pass a chi-square test for uniformity."""
     zset = ZsetProbe()
     for n in range(100):
         zset.set(b"%d" % n, 0.0)

@@ -1,4 +1,4 @@
-"""Everything that a transaction changes in undo mode can be rolled back, whatever its commands.
+"""A transaction with an undo log (RUN_UNDO) can always be rolled back, whatever its commands.
 
 Random commands of all families run on a shard, some of them in transactions that end without a
 COMMIT. Afterwards each key must have its old value, encoding, expiry time and LRU or LFU data.

@@ -1,4 +1,7 @@
-"""Vector sets against a model, their decoders against bad input, and bugs reported in Redis's."""
+"""Compares vector sets with a model, and feeds bad input to their decoders.
+
+Other tests check for bugs that were reported in Redis's vector sets.
+"""
 
 from __future__ import annotations
 
@@ -366,7 +369,7 @@ def test_bad_input_changes_nothing(shard, command, error):
 
 @pytest.fixture(scope="module")
 def large():
-    """A shard with two sets that are decoded in steps, and its RDB file."""
+    """A shard with two vector sets large enough to need several load steps, and its RDB file."""
     shard = Shard()
     fill(shard, Random(0), 200, 1024, "NOQUANT", "EF", 4)
     for command in (("COPY", "k", "j"), ("PEXPIREAT", "k", 2**42), ("SET", "other", 1)):

@@ -42,9 +42,10 @@ class Node:
         self.restart(0, 0)
 
     def restart(self, kept, voted):
-        """Restart with the first `kept` writes, or with a lost volume if `kept` is None.
+        """Restart with only the first `kept` writes. None means that the whole disk was lost.
 
-        `voted` is the highest epoch in which the sentinels have voted.
+        A lost disk also loses the stored election epochs. `voted` is the highest epoch in which the
+        sentinels have voted.
         """
         self.stored_epoch = max(self.stored_epoch, self.ballot().epoch) if self.log else NONE
         if kept is None:
@@ -120,7 +121,10 @@ class Node:
 
 
 class Trio:
-    """A group whose election steps can run in any order. `nodes[0]` is the primary of epoch 1."""
+    """Replicated servers that elect a primary, in steps that the test can run in any order.
+
+    There are three by default. `nodes[0]` starts as the primary, elected in epoch 1.
+    """
 
     def __init__(self, members=3):
         self.ledger, self.voted, self.ballots = Ledger(), 0, {}

@@ -1,4 +1,7 @@
-"""Three servers with sentinel-group and one sentinel, with short timeouts."""
+"""A test setup of three servers that share a `sentinel-group`, and one sentinel.
+
+The timeouts are short, so that failovers are quick.
+"""
 
 from __future__ import annotations
 

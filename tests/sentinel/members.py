@@ -57,9 +57,10 @@ class Member(Redis):
 
     @property
     def position(self):
-        """The replication position, with the time of the last write as its offset.
+        """The replication position, whose offset is the time of the last write.
 
-        Epochs never overlap in time, so one constant epoch gives the same order.
+        It is None if the disk was lost. The epoch is always 1: real epochs never overlap in time,
+        so the times alone give the same order.
         """
         at = self.data[-1][0] if self.data else 0
         return Position(1, at, at, "id") if self.has_volume else None
@@ -202,7 +203,10 @@ class Member(Redis):
 
 
 class Deployment(World):
-    """Three simulated machines with the manual's timeouts, once the group has formed."""
+    """Three simulated servers and three sentinels, with the timeouts that the docs recommend.
+
+    The constructor runs the simulation until the sentinels have discovered the whole group.
+    """
 
     def __init__(self, seed):
         Network.__init__(self, seed)

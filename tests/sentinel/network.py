@@ -98,7 +98,7 @@ class Stream:
 
 
 class Socket:
-    """Requests in flight still arrive after the client has closed, as with TCP."""
+    """A simulated TCP connection. Requests in flight still arrive after the client closes it."""
 
     def __init__(self, client: Host, server: Host, receiver: Receiver) -> None:
         self.client, self.server = client, server

@@ -1,4 +1,7 @@
-"""A real group of three with short timeouts, and clients that record acknowledged writes."""
+"""Three real servers and three sentinels with short timeouts, and clients to write to them.
+
+The clients record which writes were acknowledged.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +86,10 @@ class Group(Fleet):
 
     @contextlib.contextmanager
     def writing(self):
-        """Keep writing to single shards and across shards. On exit, check that no write is lost."""
+        """During the `with` block, keep sending single-shard and cross-shard writes.
+
+        On exit, check that the primary has every acknowledged write.
+        """
         acknowledged, stop = {name: set() for name in ("a", "b", "c", "d", "ab")}, threading.Event()
 
         def write(name):

@@ -25,7 +25,10 @@ def fleet() -> Iterator[Fleet]:
 
 
 def crash_primary(primary: Process, sentinels: list[Process]) -> None:
-    """Kill the primary, and only then shorten the timeouts, so a slow start causes no failover."""
+    """Kill the primary, and then shorten the sentinels' timeouts so that they fail over quickly.
+
+    With short timeouts from the beginning, a slow start could cause a failover.
+    """
     primary.crash()
     for one in sentinels:
         assert (

@@ -1,4 +1,4 @@
-"""The real Sentinel logic fails over simulated servers that use min-sync-replicas."""
+"""Failovers of simulated servers that use min-sync-replicas, driven by the real Sentinel logic."""
 
 from __future__ import annotations
 
@@ -108,7 +108,10 @@ class Member(Redis):
 
 
 class Deployment(World):
-    """Three simulated machines with the manual's timeouts, after their first election."""
+    """Three simulated servers and three sentinels, which have already elected a primary.
+
+    The sentinels use the timeouts that the documentation recommends.
+    """
 
     def __init__(self, seed=0):
         Network.__init__(self, seed)

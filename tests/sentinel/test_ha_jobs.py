@@ -80,7 +80,10 @@ class Application(contextlib.ExitStack):
         until(lambda: all(len(self.jobs(one, "added")) >= wanted[one] for one in LIBRARIES))
 
     def await_acknowledged_jobs(self, stage):
-        """Wait for a few new jobs, then until all acknowledged jobs have run."""
+        """Wait for a few new jobs, then until all acknowledged jobs have run.
+
+        `stage` names the preceding test step, for the output and the failure message.
+        """
         self.await_new_jobs(2)
         added = {one: self.jobs(one, "added") for one in LIBRARIES}
 
@@ -127,7 +130,10 @@ def routine_operations(demo):
 
 
 def flush_and_undo(demo, application, backup, prefix):
-    """Flush finished, running and waiting jobs while producers continue, then undo the flush."""
+    """Run FLUSHALL while jobs are being added, undo it, and check that no job was lost.
+
+    At the flush, some jobs are finished, some are running, and some are waiting.
+    """
     covered_second(backup)
     (application.folder / "hold").touch()
     application.await_new_jobs(10)

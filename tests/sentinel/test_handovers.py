@@ -1,4 +1,7 @@
-"""An operation that would stall a group's primary either fails over first or is refused."""
+"""Restarts and upgrades of a Sentinel group's primary fail over first, to avoid stalling clients.
+
+An operation that would stall the primary and cannot fail over is refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Test when a server closes its primary-port. test_primary_port.py covers the effect on clients."""
+"""Tests when a server that is cut off from its group closes its `primary-port`.
+
+That port connects clients to the current primary. test_primary_port.py covers the effect on them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""primary-port on a primary and a replica, without sentinels."""
+"""Tests `primary-port`, the port on which any server connects its clients to the current primary.
+
+The tests use one primary and one replica, without sentinels.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Failure schedules for servers with sentinel-group, checked against the acknowledged writes."""
+"""Simulates sequences of failures in a `sentinel-group`, and checks for lost writes."""
 
 from __future__ import annotations
 

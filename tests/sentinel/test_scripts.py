@@ -1,4 +1,7 @@
-"""The script queue, with real processes and a simulated clock."""
+"""Sentinel's queue of notification and reconfiguration scripts: retries and limits.
+
+The scripts are real processes, and the clock is simulated.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The real servers of a group share their ACL users, settings and scripts."""
+"""A primary and its replicas share their ACL users, settings and scripts. Uses real processes."""
 
 from __future__ import annotations
 

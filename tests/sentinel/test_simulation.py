@@ -1,4 +1,7 @@
-"""Random faults against the invariants in world.py, with negative controls for the checks."""
+"""Inject random faults into simulated sentinels, and check the invariants in world.py.
+
+Other tests break the election on purpose, to show that the checks notice.
+"""
 
 from __future__ import annotations
 

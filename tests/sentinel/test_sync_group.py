@@ -26,7 +26,10 @@ def fleet():
 
 
 def await_active(group):
-    """Wait until the sentinel sees all members as up to date. Return them, primary first."""
+    """Wait until all three servers have all their data and replicate synchronously.
+
+    The sentinel must have seen this too. Return the servers, primary first.
+    """
 
     def is_whole():
         _, cached = group.sentinel.ask("SENTINEL INFO-CACHE main")

@@ -1,4 +1,7 @@
-"""Migrate and restore into a group. Whenever a tool refuses, it must suggest a way that works."""
+"""`shardctl migrate` and `shardctl restore`, with a Sentinel group as the target.
+
+Whenever a tool refuses, it must suggest an alternative that works.
+"""
 
 from __future__ import annotations
 

@@ -277,7 +277,10 @@ class _Check:
         return targets
 
     def _worst_cycle(self, component: list[int]) -> tuple[str, list[int]]:
-        """Return the anomaly name and nodes of the cycle that needs the fewest kinds of edges."""
+        """Return the name and the nodes of the most severe anomaly in `component`.
+
+        The order is G0, G1c, G-single, G2, and then the same with real-time edges allowed.
+        """
         among = set(component)
         for suffix, more in (("", 0), ("-realtime", 1 << RT)):
             for name, kinds in (("G0", 1 << WW), ("G1c", 1 << WW | 1 << WR)):

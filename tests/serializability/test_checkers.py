@@ -32,7 +32,10 @@ def done(
 
 
 def at_once(*operations: Operation, outcome: Outcome = Outcome.COMMITTED) -> Transaction:
-    """Return a transaction that overlaps all others made here, so only data can order them."""
+    """Return a transaction that runs from time 0 to 100.
+
+    Such transactions all overlap, so the checker can order them only by what they read and write.
+    """
     return done(0.0, 100.0, *operations, outcome=outcome)
 
 

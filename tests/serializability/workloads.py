@@ -64,7 +64,7 @@ class Workload:
         """Initialize the subclass's own state."""
 
     def setup(self) -> Client:
-        """One client that runs before all others."""
+        """Yield the pipelines that create the initial data, before any client starts."""
         yield from ()
 
     def client(self, number: int, draw: random.Random) -> Client:
@@ -75,7 +75,7 @@ class Workload:
         yield from ()
 
     def judge(self) -> None:
-        """Check the recorded operations, and report violations with `say`."""
+        """Check the recorded operations, and call `self.say` with a message for each violation."""
 
     def say(self, text: str) -> None:
         if len(self.problems) < PROBLEMS_MAX:
@@ -204,7 +204,11 @@ class Appends(Workload):
         return in_multi(calls) if self.transactions else calls
 
     def answers(self, replies: Sequence[bytes]) -> list[Node] | None:
-        """Return each operation's reply, or None if the transaction was aborted."""
+        """Parse the raw replies to one request into one reply per operation.
+
+        Return None if the request was a transaction whose EXEC was aborted or got unexpected
+        replies.
+        """
         return self.results(replies) if self.transactions else list(map(parse, replies))
 
     def conclude(self, transaction: Transaction, replies: Sequence[bytes]) -> None:
@@ -257,8 +261,8 @@ class Pipelines(Appends):
 class Scripts(Appends):
     """Appends and reads in EVAL, with all, some or none of the keys declared, mixed with MULTI.
 
-    The server learns which keys each script needs, so there are many script texts, to include some
-    that it has not seen.
+    The server remembers which keys each script has needed. The script's text varies, so that some
+    calls are new to the server.
     """
 
     texts = 200
@@ -461,7 +465,10 @@ class AllOrNothing(Workload):
 
 
 def count_of(node: Node) -> int | None:
-    """Return the number of keys that a reply counts or lists: None for OK, and -1 for an error."""
+    """Return an integer reply's value, or the number of non-null items in an array reply.
+
+    Return None for OK, and -1 for anything else, such as an error.
+    """
     if node.kind == ":":
         return int(node.value)
     if node.kind == "*":

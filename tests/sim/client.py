@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class Client:
     """A connection that sends `quota` random commands on its own keys, and checks the replies.
 
-    It also stands in for the socket, as the driver of its server-side session.
+    There is no socket: the server's session calls `flush_session` and `close_session` directly.
     """
 
     def __init__(self, world: World, worker: SimWorker, number: int, quota: int) -> None:
@@ -50,7 +50,8 @@ class Client:
     def close_session(self, session: Any) -> None:
         """Handle a disconnect by the server, and fail the run unless a shard crash justifies it.
 
-        A crash justifies it if a write, a large reply or the commit of a batch may have been lost.
+        A crash justifies it if the client may have lost a write or a large reply. It also does if
+        the client's request was part of a batched transaction that lost a shard while committing.
         """
         session.closed_by_driver()
         self.world.note(f"{self.name} is disconnected")

@@ -113,15 +113,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return asyncio.Task(coroutine, loop=self, **options)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Save a callback's or task's exception for `run_ready`, unless the loop is abandoned.
+        """Save a callback's or task's exception, so that `run_ready` raises it.
 
         It cannot be raised here, because a task reports its exception from its destructor.
+        Exceptions are ignored once the simulated process was killed or the run was aborted.
         """
         if "exception" in context and not self.abandoned:
             self.failure = context["exception"]
 
     def run_ready(self) -> None:
-        """Run until nothing is ready."""
+        """Run the queued callbacks, including any that they queue, without advancing the clock."""
         if not self.ready:
             return
         asyncio._set_running_loop(self)

@@ -21,7 +21,8 @@ from tests.support.envelopes import (
 def is_main(link: MemoryLink) -> bool:
     """Return whether `link` is a main link, as opposed to a bulk link for large values.
 
-    Faults spare the bulk links, because a shard exits if it receives another command's payload.
+    Faults are injected only on main links. On a bulk link, a fault could give a command the payload
+    of another, which makes the shard exit.
     """
     return ".bulk" not in link.name
 
@@ -48,9 +49,9 @@ class LosingNetwork(Network):
 
 
 class RepeatingNetwork(Network):
-    """Occasionally delivers a reply message twice.
+    """A network that occasionally delivers a shard's reply message twice.
 
-    It duplicates no requests, because a shard ignores those whose position it has already passed.
+    It duplicates no requests, because a shard would recognize and ignore the duplicates.
     """
 
     def carry(self, link: MemoryLink, data: bytes) -> None:

@@ -1,9 +1,9 @@
 """A model of one client's keys, which computes the replies that the client may receive.
 
 A key's value is usually known exactly. It has several possible values after a lost connection,
-because each unanswered write may or may not have run. The same is true if a shard crashed, and lost
-its data, either before or after a command. A `Possible` pairs a value with the number of crashes of
-its shard that it already accounts for.
+because each unanswered write may or may not have run. It also has several when a shard crashes and
+loses its data, because a command may have run before or after the crash. A `Possible` is one
+candidate value, paired with how many times the key's shard had crashed when it had that value.
 """
 
 from __future__ import annotations

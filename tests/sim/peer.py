@@ -1,4 +1,4 @@
-"""Model replicas and primaries for a simulated server to talk to. Their data is INCR counters."""
+"""Fake replicas and primaries for a simulated server to talk to. They store only INCR counters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A simulated primary whose shards' streams are merged at random times and applied by a replica."""
+"""A simulated sharded primary, with a replica that applies its replication stream.
+
+That stream is merged from the shards' own streams at random times.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +85,10 @@ class Primary(MovingWorld):
         return topology
 
     def full_sync(self) -> None:
-        """Replace the replica with a snapshot. No transaction may be in flight."""
+        """Replace the replica with a new one, loaded from a snapshot of every shard.
+
+        No transaction may be in flight.
+        """
         self.drain()
         self.merger.reselect()
         self.selected = b"invalid"
@@ -121,7 +127,7 @@ class Primary(MovingWorld):
         self.on_applied()
 
     def drain(self) -> None:
-        """Merge and apply the stream until the shards have no published record left."""
+        """Merge the shards' pending replication records, and apply them all to the replica."""
         self.merge()
         while not self.merger.idle:
             unflushed = [producer for producer in self.producers if not producer.flush()]

@@ -84,7 +84,10 @@ class Queues:
 
 
 def push_and_wait(world: World, options: Options) -> None:
-    """Run the workload to the end with the faults in `options`, and check the result."""
+    """Run three clients that push jobs and eight that block for them, and check the result.
+
+    `options` selects the faults to inject.
+    """
     queues = Queues(world)
     pushing = [
         Sharer(world, world.random.choice(world.workers), number, queues.push, queues.heard)

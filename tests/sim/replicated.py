@@ -291,7 +291,11 @@ class Server(World):
 
     @contextlib.asynccontextmanager
     async def _snapshot(self, *, on_cut: Any, record: bool, **_: Any) -> AsyncIterator[Rdb]:
-        """Yield a JSON snapshot for a full sync. No write may be in flight when it starts."""
+        """Yield a JSON snapshot for a full sync. No write may be in flight when it starts.
+
+        `on_cut` is called at the snapshot point. `record` starts the replication stream there, if
+        it is not running.
+        """
         await self.replicator.stream._at_cut(on_cut, record)
         data = json.dumps(self.data).encode()
 

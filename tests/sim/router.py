@@ -1,4 +1,4 @@
-"""Adds the router's slot migration to the simulation, in which processes may crash at any time."""
+"""Adds the router's slot migration to the simulation. Processes may crash at any step of it."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ class SimSupervisor:
 
 
 class ShardLoop(VirtualLoop):
-    """An event loop that calls `wake` for every new callback, so that its tasks keep running."""
+    """An event loop that asks the simulation to run it whenever a callback is queued."""
 
     def call_soon(self, callback: Callable[..., object], *args: Any, **given: Any) -> Any:  # type: ignore[override]
         handle = super().call_soon(callback, *args, **given)

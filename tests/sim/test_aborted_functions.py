@@ -1,4 +1,7 @@
-"""A function whose speculative run succeeds, but is not committed, leaves no trace."""
+"""An FCALL that is rolled back leaves no trace, not even in its library's Lua variables.
+
+In these tests, a shard runs the function successfully before its transaction is aborted.
+"""
 
 from unittest.mock import patch
 
@@ -27,7 +30,7 @@ def world(request):
 
 
 def await_speculation(world):
-    """Run until a shard has executed the function speculatively, and return that shard."""
+    """Run until a shard has executed the test function's INCR, uncommitted. Return that shard."""
     while True:
         assert world.clock.step()
         for shard in world.shards:

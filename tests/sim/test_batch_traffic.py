@@ -31,10 +31,10 @@ class Pair:
         return direct(self.world, *args), parse(self.reference.run(*args)).value
 
     def check(self, calls, keys, form="exec"):
-        """Run `calls` on both, and compare the replies, the lookup counts and the values of `keys`.
+        """Run `calls` on the server and on the reference shard, and compare the results.
 
-        `form` says how the server gets the calls: as a "pipeline", in an "exec", or else in a
-        script.
+        This covers the replies, the lookup counts and the values of `keys`. `form` says how the
+        server gets the calls: as a "pipeline", in an "exec", or else in a script.
         """
         ours, theirs = [one.keyspace for one in self.world.shards], self.reference.runner.keyspace
         for keyspace in (*ours, theirs):

@@ -127,9 +127,10 @@ class OneShard:
 
 
 def cases(line):
-    """Yield the variants of a line of CHEAP as (args, keys).
+    """Yield (args, keys) for each variant of a command template in CHEAP, such as "SINTER S! S".
 
-    `keys` maps each key to its type letter and to whether its value is large.
+    The keys marked "!" are large, first one at a time and then all together. `keys` maps each key
+    to (its type letter, whether it is large).
     """
     words = line.split()
     places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXTJE")]

@@ -1,6 +1,7 @@
-"""Tests for delegation, in which a shard itself serves a client blocked on several shards.
+"""Tests delegation: one shard serves a client blocked on several shards, without its worker.
 
-Otherwise the shard reserves the keys, and the client's worker completes the command under locks.
+Without delegation, the shard reserves the keys, and the client's worker completes the command under
+locks.
 """
 
 from __future__ import annotations

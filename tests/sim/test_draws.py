@@ -1,4 +1,4 @@
-"""Draws yields the same numbers as the standard RNG, so a seed gives the same run with either."""
+"""The faster RNG class `Draws` produces the same numbers as `random.Random` for the same seed."""
 
 from random import Random
 

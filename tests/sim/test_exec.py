@@ -22,7 +22,7 @@ KEYS = keys_of_all_shards(4)
 
 
 class Chains(Sharer):
-    """A client that sends the transaction returned by `chain` as one pipeline."""
+    """A client whose pipelines are whole transactions. The test sets `chain` to generate them."""
 
     chain: Callable[[], list[Call]]
 

@@ -1,4 +1,8 @@
-"""Keyless commands run on all shards at one point in the global order, without locks or a task."""
+"""Tests keyless commands that run on every shard, such as DBSIZE and KEYS.
+
+All shards run such a command at the same point relative to other cross-shard commands. It needs no
+locks, and no asyncio task in the worker.
+"""
 
 from __future__ import annotations
 

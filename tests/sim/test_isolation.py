@@ -119,12 +119,15 @@ class Whole(Row):
 
 
 class Queues(Row):
-    """A Row workload of MULTI blocks, most of which have a separate command for each key."""
+    """A workload of MULTI blocks on keys that only ever change together.
+
+    Most blocks have a separate command for each key.
+    """
 
     first = 0  # index of the first reply in EXEC's array that is checked
 
     def chain(self) -> list[Call]:
-        """Return a MULTI block or an MGET, which one client must send as a whole."""
+        """Return one random request, an MGET or a MULTI block, as a list of commands."""
         chance = self.world.random
         self.number += 1
         if chance.random() < 0.2:
@@ -339,9 +342,9 @@ def test_nor_of_one_with_large_values(options: Options) -> None:
 
 
 class Ladder:
-    """One client writes increasing numbers to the keys in turn, while others read all the keys.
+    """One client writes 1, 2, 3, ... to the keys round-robin, while others MGET all the keys.
 
-    The writer waits for each reply, so a reader must see the latest numbers without a gap.
+    The writer waits for each reply, so every MGET must return consecutive numbers, in some order.
     """
 
     def __init__(self, world: World) -> None:
@@ -410,7 +413,7 @@ def test_nor_of_one_that_runs_step_by_step(options: Options) -> None:
 @pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues, Steps, Counted])
 @pytest.mark.parametrize("first", range(0, 1000, 50))
 def test_a_thousand_seeds(kind: type[Row], first: int) -> None:
-    """The seeds are split into blocks, so that parallel test processes share the work evenly."""
+    """Each case runs 50 seeds from `first`, so that parallel test processes share the work."""
     for seed in range(first, first + 50):
         for options in (DEADLY, NARROW, STOPPING, MORTAL, replace(MORTAL, workers=1)):
             try:

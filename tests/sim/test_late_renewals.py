@@ -1,4 +1,4 @@
-"""Keys expire while requests that set TTLs wait for busy shards and for locks."""
+"""Key expiry stays consistent when a busy shard or a lock delays a request that sets a TTL."""
 
 from __future__ import annotations
 

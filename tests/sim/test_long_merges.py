@@ -13,7 +13,10 @@ SCRIPT = ("EVAL", "return redis.call('SET', 'rows', #redis.call(unpack(ARGV)))",
 
 
 class Merges:
-    """A world with a search index. After `make_long`, each merge yields at every opportunity."""
+    """A simulated server with a search index, for testing how a worker merges shards' replies.
+
+    After `make_long`, each merge pauses for other clients at every opportunity.
+    """
 
     def __init__(self, monkeypatch):
         self.world = calm_world(1, CALM)

@@ -138,7 +138,7 @@ class Busy(MovingWorld):
 
 @pytest.mark.parametrize("operation", ["heartbeat", "slots-read", "slots-put"])
 def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
-    """Regression: moving slots, EXECs and scripts stayed paused for as long as a shard was busy."""
+    """Regression: a busy shard prolonged a migration's pause of slots, EXECs and scripts."""
     for seed in seeds(5):
         world = Busy(seed, tmp_path, operation)
         world.run()
@@ -149,7 +149,10 @@ def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
 
 
 class Unasked(Busy):
-    """A Busy world whose migration is optional, like those that auto-unite starts."""
+    """A Busy simulation, in which processes stall, with its slot migration marked as optional.
+
+    An optional migration, such as one that auto-unite starts, fails rather than delay clients.
+    """
 
     def some_slots(self) -> list[int]:
         return [slot(key) for key in KEYS]
@@ -174,7 +177,7 @@ MANY = keys_of_all_shards(150)
 
 
 class Crowded(MovingWorld):
-    """A MovingWorld in which every migrating slot has a key."""
+    """A simulation of slot migrations in which every migrating slot has at least one key."""
 
     def __init__(self, seed: int, directory: Path) -> None:
         super().__init__(seed, Options(deaths=0, hang_ups=0, clients=0), directory, moves=4)

@@ -184,7 +184,10 @@ def test_replicas_follow_a_move_whose_source_expires_at_any_reading_of_the_clock
 
 
 def history(*requests):
-    """Build a client's history from (commands, replies) pairs, all in flight in the same 20 ms."""
+    """Build one client's history from (commands, replies) pairs.
+
+    Every request is sent at time 0 and answered at 20 ms.
+    """
     return [[Request(tuple(one), replies, 0, 20_000, len(one) > 1) for one, replies in requests]]
 
 

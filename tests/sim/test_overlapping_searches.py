@@ -1,4 +1,8 @@
-"""Searches share their locks, so one with an earlier time can run after one with a later time."""
+"""A search must not expire documents that an earlier, still running search should see.
+
+Each search sees the keys as of its own start. Searches share their locks, so a later one can
+overtake an earlier one.
+"""
 
 import pytest
 

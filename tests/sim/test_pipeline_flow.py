@@ -1,4 +1,7 @@
-"""Pipelines continue behind blocking commands, scripts and PUBLISH, and keep their order."""
+"""A worker forwards pipelined commands without waiting for earlier replies, yet keeps their order.
+
+These tests cover commands that follow a blocking command, a script or PUBLISH.
+"""
 
 from __future__ import annotations
 

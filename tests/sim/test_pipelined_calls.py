@@ -1,4 +1,7 @@
-"""Scripts and MULTI blocks that run in a worker: round trips, locks, discarded runs and crashes."""
+"""Tests the scripts and MULTI blocks that a worker runs because they span several shards.
+
+The tests cover the number of round trips, locking, discarded speculative runs, and crashes.
+"""
 
 import hashlib
 import logging

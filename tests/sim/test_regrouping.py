@@ -1,4 +1,7 @@
-"""Key group rules change under load while one shard has all slots, which are then spread again."""
+"""Changes the key groups under load on one shard, then spreads the slots over the shards again.
+
+A key group is a rule that keeps keys with a common prefix in one slot.
+"""
 
 from __future__ import annotations
 

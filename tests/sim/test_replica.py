@@ -21,9 +21,10 @@ dependent = pytest.mark.parametrize("renames", [False, True], ids=["plain", "dep
 
 
 def stream_of(renames: bool) -> bytes:
-    """Return a stream that, for each version, sets DATA and COPY atomically and increments READY.
+    """Return a replication stream that sets the keys DATA and COPY to 1, then 2, and so on.
 
-    With `renames`, COPY is written by a cross-shard RENAME instead of a SET.
+    Each pair of writes is one transaction, followed by an INCR of the key READY. With `renames`,
+    COPY is written by a cross-shard RENAME instead of a SET.
     """
     commands: list[Call] = []
     for version in range(1, VERSIONS + 1):

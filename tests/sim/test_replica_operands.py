@@ -1,4 +1,7 @@
-"""A replica copies no large source for a command that reads only part of it."""
+"""A replica does not copy a large key between shards for a command that reads only part of it.
+
+An example is `ZRANGESTORE target large 0 9`, with its two keys on different shards.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The replicator process is stopped only while nothing needs it."""
+"""An idle replicator process is shut down, but never while a replica or a write needs it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LONGER_US = int(UNUSED_SECONDS + 2) * 1_000_000
 
 @pytest.fixture
 def idle(tmp_path: Path) -> Iterator[Server]:
-    """A primary whose replicator has been unused for long enough to be stopped."""
+    """A primary whose replication process has been unused for so long that it may be stopped."""
     with Server(1, tmp_path) as server:
         server.supervisor.end_replicator = AsyncMock()
         server.sleep(LONGER_US)

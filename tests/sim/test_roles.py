@@ -272,7 +272,10 @@ def test_a_shard_that_returns_empty_never_reaches_the_replica(seed: int, tmp_pat
 def test_a_write_that_waits_for_a_slot_move_does_not_outlive_a_demotion(
     server: Server, replica: ModelReplica, fence: Call
 ) -> None:
-    """Regression: such a write succeeded on the new replica, as a demotion does not wait for it."""
+    """Regression: the paused write ran after the server had become a replica.
+
+    A demotion does not wait for writes that a slot migration has paused.
+    """
     primary, clients = ModelPrimary(server), server.workers[0].host.clients
     replica.acknowledge_often()
     clients.hold(mask_of([0]))

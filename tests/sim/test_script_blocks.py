@@ -1,4 +1,8 @@
-"""An EXEC with scripts runs on its keys' shard, or in the worker if a script needs other shards."""
+"""Tests where a MULTI block that contains scripts runs.
+
+It runs on the shard that owns its keys. If a script accesses another shard's key, the block goes
+back to the worker, which runs it across shards.
+"""
 
 from __future__ import annotations
 

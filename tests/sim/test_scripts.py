@@ -152,7 +152,7 @@ def test_a_script_is_whole_or_absent(options: Options, count: int) -> None:
 
 
 def test_scripts_are_rehearsed_together() -> None:
-    """Check that the Scripts workload really exercises batches with several scripts."""
+    """Check that the Scripts workload really gets several scripts batched into one transaction."""
     seen = sum((stats(world_of(seed, replace(CALM, workers=1))) for seed in seeds(5)), Counter())
     assert seen["batched"] > max(100, seen["batches"])
 
@@ -223,7 +223,10 @@ class Ordered:
 
 
 def pipelining(world: World, clients: Sequence[Ordered]) -> list[Sharer]:
-    """Connect each of `clients` to a random worker, and return the connections."""
+    """Return a connection to a random worker for each workload in `clients`.
+
+    Each connection sends its workload's commands in pipelines of up to 20.
+    """
     sharers = [
         Sharer(world, world.random.choice(world.workers), number, client.choose, client.heard)
         for number, client in enumerate(clients, 1)
@@ -236,7 +239,10 @@ def pipelining(world: World, clients: Sequence[Ordered]) -> list[Sharer]:
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.parametrize("narrow", [False, True])
 def test_a_pipeline_has_its_order_whatever_its_scripts_need(workers: int, narrow: bool) -> None:
-    """A shard returns a script that needs other shards, along with the commands that follow it."""
+    """A pipeline keeps its order even if one of its scripts turns out to need other shards.
+
+    The shard hands that script back to the worker, along with the commands that follow it.
+    """
     options = replace(NARROW, worker_deaths=0, hang_ups=0) if narrow else CALM
 
     def run(seed: int) -> None:
@@ -251,7 +257,7 @@ def test_a_pipeline_has_its_order_whatever_its_scripts_need(workers: int, narrow
 
 
 class Alternating(Ordered):
-    """An Ordered workload of scripts only. Most need a single shard, which varies at random."""
+    """A workload of scripts on one client's own keys. Most touch one randomly chosen shard."""
 
     def choose(self) -> Call:
         chance = self.random

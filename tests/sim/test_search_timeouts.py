@@ -12,9 +12,9 @@ from tests.support.resp_client import parse
 
 
 def replies(query, monkeypatch):
-    """Run `query` repeatedly, making it time out at a later reading of the clock each time.
+    """Run `query` repeatedly, making it time out at a later point of its execution each time.
 
-    Return the reply without a timeout, and the set of all other replies.
+    Stop once it finishes in time. Return that complete reply, and the set of all other replies.
     """
     world = calm_world(1, CALM)
     together(world, ("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC", "t", "TEXT"))

@@ -1,4 +1,4 @@
-"""Randomness, time and iteration order have Redis's properties, wherever a script runs."""
+"""Random numbers, time and iteration order behave as in Redis, in any process that runs Lua."""
 
 from __future__ import annotations
 
@@ -133,7 +133,10 @@ return redis.call('RPUSH', ARGV[1] .. time, time)"""
 
 @pytest.mark.parametrize("where", ["shard", "worker"])
 def test_times_increase_on_undeclared_keys_that_differ_in_every_attempt(world, monkeypatch, where):
-    """Each time the script reads TIME, an earlier request writes a timestamp to its next key."""
+    """The script names a key after TIME, so every retry needs a different key.
+
+    Each time it reads TIME, a rival request first pushes a timestamp to the key that it will use.
+    """
     prefix, keys, executor = b"{%b}" % C, [], world.shards[2].executor
     call = "EVAL", UNBATCHABLE + STAMP_NAMED_BY_TIME, 1, B, prefix
     text = "ARGV[1] = redis.call('GET', KEYS[1]) " + STAMP
@@ -267,7 +270,10 @@ LATE_WRITES = {
 
 @pytest.mark.parametrize("write", LATE_WRITES)
 def test_a_read_behind_a_delayed_write_sees_one_instant(world, write):
-    """The write finds A expired. A read that sees the write must find C expired too."""
+    """Keys A and C expire at the same time, while a write to A waits for a stalled shard.
+
+    The write then finds A expired. An MGET that sees the write's result must find C expired too.
+    """
     together(world, ("MSETEX", 2, A, 1, C, 1, "PX", 500))
     _, reader = behind_a_busy_shard(world, LATE_WRITES[write], ("MGET", A, C))
     assert reader.replies == encode(1, 1) or reader.replies.endswith(b"$-1\r\n")

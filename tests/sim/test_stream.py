@@ -237,7 +237,11 @@ def test_a_rollback_restores_the_function_libraries(world: Primary) -> None:
 
 
 def test_no_key_is_removed_under_a_prepared_global_command(world: Primary) -> None:
-    """The SWAPDB could overtake the key's DEL. Eviction uses the same check as active expiry."""
+    """Active expiry removes no key while a SWAPDB is prepared but not yet committed.
+
+    Otherwise the SWAPDB could overtake that key's DEL in the replication stream. Eviction is
+    guarded by the same check.
+    """
     world.call(("SET", A, 1, "PX", 50))
     world.wait(100_000)
     Script(world, [[("SWAPDB", 0, 1)]])

@@ -1,4 +1,7 @@
-"""An unbatched PFCOUNT of many keys takes no locks, and still behaves as it does on one shard."""
+"""A cross-shard PFCOUNT takes no locks, and still behaves as it does on one shard.
+
+This applies unless it is batched into one transaction with other clients' requests.
+"""
 
 from random import Random
 

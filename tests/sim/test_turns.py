@@ -20,7 +20,10 @@ LATER_US = 30_000  # by this time, all clients have blocked
 
 
 class Line:
-    """A world whose clients send one call at a time. It records all replies and counts wake-ups."""
+    """A simulated server whose clients send one call at a time.
+
+    `heard` records every reply, and `turns` counts how often a blocked client was woken.
+    """
 
     def __init__(self, workers: int) -> None:
         self.world = World(1, replace(CALM, workers=workers))
@@ -50,7 +53,10 @@ class Line:
         return client
 
     def live(self, waiting: list[Sharer], *calls: Call) -> None:
-        """Let the clients in `waiting` block, send `calls` to the last worker, and finish."""
+        """Run the simulation to its end, and assert that every client gets its replies.
+
+        The clients in `waiting` block first. Then a new client of the last worker sends `calls`.
+        """
         later: list[Sharer] = []
         last = len(self.world.workers) - 1
         self.world.clock.after(LATER_US, lambda: later.append(self.client(last, 99, *calls)))
@@ -77,7 +83,10 @@ def test_of_a_group_one_has_a_turn_for_each_entry(workers: int) -> None:
 
 
 def test_nobody_waits_for_those_who_only_read() -> None:
-    """Regression: woken XREADs kept their streams locked, so a stalled worker blocked writers."""
+    """A writer does not wait for the XREADs that it wakes, even if their worker is stalled.
+
+    Regression: woken XREADs kept their streams locked until their worker had completed them.
+    """
     line = Line(2)
     streams = keys_of_all_shards(2)
     read: Call = ("XREAD", "BLOCK", 0, "STREAMS", *streams, "$", "$")

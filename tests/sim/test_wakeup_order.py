@@ -1,4 +1,7 @@
-"""A push's wake-ups, and those that they cause, complete before the next command, as in Redis."""
+"""As in Redis, the blocked clients that a push wakes are served before the next command runs.
+
+This includes chains, where a woken BLMOVE pushes to a list that another client is blocked on.
+"""
 
 from __future__ import annotations
 

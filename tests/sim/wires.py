@@ -85,7 +85,10 @@ class Wire:
 
 
 class Requests:
-    """Sends control requests from the loop `source` to `target`, where `answer` handles them."""
+    """A simulated control link that carries requests from one event loop to another.
+
+    `answer(message)` runs on the loop `target`, and its result goes back to `source`.
+    """
 
     def __init__(self, source: Loop, target: Loop, answer: Callable[[ToChild], Any]) -> None:
         self.there = source.wires.setdefault(target, Wire(target))

@@ -86,7 +86,10 @@ FIRST_RANGES = ranges_of(FIRST_OWNERS)
 
 
 def only(index: int) -> bytes:
-    """Return a `bytes.translate` table that turns slot owners into the slot mask of one shard."""
+    """Return a `bytes.translate` table that maps the byte `index` to 1, and all others to 0.
+
+    Applied to the shard number of each slot, it marks the slots that shard `index` owns.
+    """
     return bytes(index) + b"\1" + bytes(255 - index)
 
 
@@ -184,7 +187,7 @@ class SimShard:
 
 
 class SimHost(Host):
-    """A worker's Host, which runs its sessions and transactions, on simulated links."""
+    """A worker's real session and transaction logic, with simulated links to the shards."""
 
     def __init__(self, worker: SimWorker) -> None:
         self.worker = worker
@@ -476,10 +479,11 @@ class World:
         shards: list[SimShard],
         sent: list[tuple[int, int, bytes]],
     ) -> None:
-        """Close a shard's links to a dead worker, and add its open transactions to `reports`.
+        """Close `shard`'s links to the dead `worker`, and collect that worker's open transactions.
 
-        Once all `shards` have reported, commit or abort those transactions. `sent` holds the
-        entries of the worker's intent log. This mirrors router/control/supervisor/fence.py.
+        They are appended to `reports`. Once all `shards` have reported, they are committed or
+        aborted. `sent` holds the transaction requests that the worker logged before it died. This
+        mirrors router/control/supervisor/fence.py.
         """
         report: Report = {}
         if shard.alive:
@@ -518,7 +522,10 @@ class World:
             self.clock.after(self.random.randrange(10, 3000), partial(complete, one))
 
     def adopt(self, shard: SimShard, sent: list[tuple[int, int, bytes]]) -> None:
-        """Give `shard` its entries from `sent`, the intent log of a dead worker."""
+        """Pass `shard` the requests that a dead worker's intent log has for it.
+
+        `sent` is that log, as (shard index, position in the global order, encoded commands).
+        """
         shard.executor.adopt([entry[1:] for entry in sent if entry[0] == shard.index])
 
     def stop_one(self) -> None:

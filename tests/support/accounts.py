@@ -1,4 +1,4 @@
-"""Build ACL user messages, as the router sends them to other processes, and permission objects."""
+"""Test helpers that build Permissions objects, and the router's messages about ACL users."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from sessions.acl.permissions import Permissions
 
 
 def password_message(password: str) -> dict[str, Any]:
-    """Return the message that CONFIG SET requirepass sends for an unrestricted default user."""
+    """Return the message that the router sends to its children after CONFIG SET requirepass.
+
+    It describes a default user with this password and all permissions.
+    """
     from router.acl.rules import hashed
 
     hashes = [hashed(password.encode())] if password else []

@@ -35,7 +35,10 @@ class AofFiles:
         self.writers: list[Log] = []
 
     def start(self) -> list[list[int]]:
-        """Recover and load the AOFs, open them for writing, and return each shard's `ids` list."""
+        """Simulate a restart: recover and load the AOFs, and open them for writing.
+
+        Return the IDs of the writes that survived on each shard (see `execute`).
+        """
         self.kill()
         plan = recover(self.root, self.logs, None)
         number = max(log.generation.number for log in plan.logs)
@@ -64,7 +67,7 @@ class AofFiles:
         return [[int(item.value) for item in items] for items in lists]
 
     def execute(self, shard: int, id: int, participants: int = 0) -> None:
-        """Append `id` to a shard's list, and buffer the AOF entry without writing it to the file.
+        """Run `RPUSH ids <id>` on a shard. Its AOF entry is buffered, but not written to the file.
 
         If `participants` is not 0, the write belongs to transaction `id`, which spans that many
         shards.

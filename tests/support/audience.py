@@ -63,7 +63,10 @@ def listen(port: int, subscribers: int, messages: int) -> int:
 
 @dataclass
 class Audience:
-    """The result of `audience`. On exit, `complete` is how many subscribers got all messages."""
+    """What the context manager `audience` yields.
+
+    After its block has ended, `complete` is the number of subscribers that got all messages.
+    """
 
     complete: int = 0
 

@@ -78,5 +78,8 @@ def covered_second(destination):
 
 
 def all_marks(archive):
-    """All recorded positions in clock order. Downloads every merged segment."""
+    """Return all (time, replication ID, offset) marks that a backup has recorded, oldest first.
+
+    This downloads every backup segment that was merged from smaller ones.
+    """
     return sorted(mark for segment in archive.segments for mark in archive.marks_of(segment))

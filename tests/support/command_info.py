@@ -66,7 +66,7 @@ def entries(described: Node) -> Iterator[tuple[str, str]]:
 
 
 def digest(text: str) -> str:
-    """A short digest of one entry's text."""
+    """Return a short hash of the text of one command's COMMAND INFO entry."""
     return hashlib.sha256(text.encode()).hexdigest()[:DIGEST_CHARACTERS]
 
 

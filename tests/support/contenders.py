@@ -38,7 +38,10 @@ class Leases:
         self._held_until: dict[str, float] = {}
 
     def hold(self, client: redis.Redis, name: str) -> bool:
-        """Try to take a lock, keep it briefly and release it. Raises the client's errors."""
+        """Try to take the lock `name`, keep it briefly and release it.
+
+        Return whether the lock was acquired. Errors from `client` propagate.
+        """
         lock = client.lock(name, timeout=self.seconds)
         asked = time.monotonic()
         if not lock.acquire(blocking=False):

@@ -57,7 +57,7 @@ class Writer(threading.Thread):
         self.problem = ""
 
     def again(self, server: Server, seed: int) -> Writer:
-        """Return a new thread that continues this writer's keys and counts after a crash."""
+        """Return a new thread that takes over this writer's keys and counters after a crash."""
         writer = Writer(server, self.label, seed)
         writer.counter, writer.pushed = self.counter, self.pushed
         writer.value, writer.both = self.value, self.both

@@ -156,7 +156,10 @@ def damaged(chance: Random, whole: bytes, words: Sequence[bytes]) -> bytes:
 
 @lru_cache(maxsize=1)
 def rdb_file(family: int) -> tuple[Writer, bytes]:
-    """Return the writer and contents, without a checksum, of the RDB file for the seed `family`."""
+    """Generate a random, possibly corrupt RDB file from the seed `family`.
+
+    Return the Writer that generated it, and the file's bytes without the checksum.
+    """
     chance = Random(family)
     writer = Writer(chance, chance.choice(LIES))
     return writer, writer.file(chance.choice([1, 2, 4]))
@@ -164,7 +167,10 @@ def rdb_file(family: int) -> tuple[Writer, bytes]:
 
 @lru_cache(maxsize=1)
 def dump_value(family: int) -> tuple[Writer, bytes]:
-    """Return the writer and contents, without a footer, of the DUMP payload for seed `family`."""
+    """Generate a random, possibly corrupt DUMP payload from the seed `family`.
+
+    Return the Writer that generated it, and the payload without its version and checksum.
+    """
     chance = Random(family)
     writer = Writer(chance, chance.choice(LIES))
     kind, value = writer.value()
@@ -239,7 +245,10 @@ class Tester:
         return log
 
     async def agree(self, message: dict[str, Any]) -> dict[str, Any] | None:
-        """Reply to a shard's recovery message as the router would if the other AOF were empty."""
+        """Return the router's answer to a shard's request during AOF recovery.
+
+        The answer is for a server with two shards, where the other shard's AOF is empty.
+        """
         if message["op"] == "recover":
             return {"lead": 2, "debts": []}
         return {"generation": None, "released": False, "scan": True, "owed": [], "aborted": []}
@@ -317,7 +326,7 @@ class Tester:
     # Checking the loaded data
 
     def use(self, chance: Random) -> None:
-        """Read and modify every key, then save the data and load it into the second shard."""
+        """Run random commands on every key, then check that a snapshot loads into `self.copy`."""
         shard, keyspace = self.shard, self.shard.keyspace
         assert keyspace.used_memory < DATA_BYTES_MAX
         for database in range(DATABASES):
@@ -370,7 +379,11 @@ def strings(reply: bytes) -> list[bytes]:
 
 
 def main(kind: str, first: int, count: int, note: Path) -> None:
-    """Load `count` files, and fail at the first that is neither rejected nor consistent."""
+    """Generate and load `count` damaged files of type `kind`, numbered from `first`.
+
+    Each must either be rejected or yield consistent data. The current file's number is written to
+    `note`, in case the process crashes.
+    """
     logging.getLogger("shardis").setLevel(logging.CRITICAL)
     if not SANITIZED:
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))

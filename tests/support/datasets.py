@@ -23,7 +23,10 @@ STREAM_FACTS = (b"length", b"last-generated-id", b"entries-added")
 
 
 def fill(server: Server, release: str, seed: int) -> None:
-    """Write keys that no other seed uses, also with the commands that only `release` has."""
+    """Write random keys of the core types. Different seeds write different keys.
+
+    `release` is the server's release, such as "redis8". Commands specific to it are used too.
+    """
     draw = Random(seed)
     commands: list[Command] = [("FUNCTION", "LOAD", "REPLACE", LIBRARY % seed)]
     for size in SIZES:
@@ -42,7 +45,10 @@ def _ttl(draw: Random) -> int:
 
 
 def _words(draw: Random, count: int) -> list[bytes]:
-    """Distinct integers, short binary strings or long compressible ones."""
+    """Return `count` distinct integers as bytes, all with the same suffix.
+
+    The suffix is empty, short and binary, or long and compressible.
+    """
     numbers = draw.sample(range(-(2**40), 2**40), count)
     suffix = draw.choice([b"", draw.randbytes(3), b"ab" * 50])
     return [b"%d%b" % (number, suffix) for number in numbers]

@@ -62,7 +62,7 @@ def shapes(reply: Node) -> dict[str, Any]:
 
 
 def digest(shape: Any) -> str:
-    """A short digest of one command's shape."""
+    """Return a short hash of `shape`, which is one command's COMMAND DOCS without the prose."""
     text = json.dumps(shape, sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:DIGEST_CHARACTERS]
 

@@ -45,7 +45,11 @@ FORWARD = struct.Struct("=qIIIB3x")  # time, length of the channel, of the messa
 
 
 def bulk_number(ordinal):
-    """Return the wire number of a connection's nth bulk message. Run and Part hold n (0: none)."""
+    """Return the sequence number of a connection's nth large payload, or 0 if `ordinal` is 0.
+
+    The `bulk` field of Run and Part holds n, counting from 1. On the wire, the numbers start just
+    below 2**32 and wrap around.
+    """
     return (COUNTER_START + ordinal) % 2**32 if ordinal else 0
 
 
@@ -81,7 +85,7 @@ class Run:
 
 @dataclass(slots=True)
 class Part:
-    """A chunk of a shard's replies to a Run."""
+    """A chunk of a shard's replies to a Run, which is one client's consecutive commands."""
 
     client: int
     sequence: int
@@ -103,7 +107,10 @@ class Part:
 
 
 def read_run(data: bytes, at: int) -> tuple[Run, int]:
-    """Decode the Run at offset `at`, and return it with the offset of its end."""
+    """Decode the Run (one client's consecutive commands for a shard) at offset `at`.
+
+    Return it with the offset of its end.
+    """
     client, sequence, size, bulk, _, client_id, count, database, flags, resp, watches = (
         RUN.unpack_from(data, at)
     )
@@ -124,7 +131,11 @@ def read_run(data: bytes, at: int) -> tuple[Run, int]:
 
 
 def read_requests(data: bytes) -> tuple[int, list[Run]]:
-    """Decode a worker's request message, and return its shard epoch and runs."""
+    """Decode a worker's request message, and return (shard epoch, runs).
+
+    The epoch identifies the shard process that the message is meant for. A run is one client's
+    consecutive commands.
+    """
     kind, epoch, count = REQUEST_HEADER.unpack_from(data)
     assert kind == MESSAGE_RUNS
     at = REQUEST_HEADER.size
@@ -137,7 +148,7 @@ def read_requests(data: bytes) -> tuple[int, list[Run]]:
 
 
 def requests(epoch: int, runs: Sequence[Run]) -> bytes:
-    """Encode a worker's request message."""
+    """Encode a worker's message to a shard. Each of `runs` is a batch of one client's commands."""
     head = REQUEST_HEADER.pack(MESSAGE_RUNS, epoch, len(runs))
     return head + b"".join(run.packed() for run in runs)
 
@@ -173,7 +184,11 @@ def read_replies(data: bytes) -> tuple[int, list[Part]]:
 
 
 def replies(epoch: int, parts: Iterable[Part], durable: int = 0) -> bytes:
-    """Encode a shard's reply message. `durable` is how far the shard's AOF is on disk."""
+    """Encode the message in which a shard sends the replies `parts` to a worker.
+
+    `epoch` identifies this run of the shard process. `durable` is the fsynced position of the
+    shard's AOF, or 0 without an AOF.
+    """
     packed = [part.packed() for part in parts]
     return REPLY_HEADER.pack(MESSAGE_REPLIES, 1, epoch, len(packed), durable) + b"".join(packed)
 
@@ -184,7 +199,11 @@ def cancelled(data: bytes) -> int | None:
 
 
 def cancel(epoch: int, client: int, action: int = CANCEL_GONE, sequence: int = 0) -> bytes:
-    """Encode a worker's message that a client has disconnected or its blocked command must end."""
+    """Encode a worker's message that tells a shard to cancel a client's waiting commands.
+
+    `action` is the reason, by default a disconnect. For other reasons, `sequence` identifies the
+    blocked command. `epoch` says which incarnation of the shard the message is for.
+    """
     return CANCEL.pack(MESSAGE_CANCEL, action, epoch, client, sequence)
 
 

@@ -45,7 +45,11 @@ def serve(channel: socket.socket) -> dict[str, Any]:
 
 
 def become_router(request: dict[str, Any], parent: int) -> None:
-    """Set up this forked process as if it had been started with the request's command line."""
+    """Make this forked process look like a newly started server.
+
+    `request` gives its command line, environment, working directory and log file. The process is
+    killed when `parent` exits.
+    """
     os.setsid()
     die_with_parent(signal.SIGKILL, parent)
     with open(request["log"], "ab") as log:

@@ -1,4 +1,4 @@
-"""Decodes the invalidation entries of protocol/envelope.pxd."""
+"""Decodes the CLIENT TRACKING invalidations that shards send to workers (protocol/envelope.pxd)."""
 
 import struct
 
@@ -6,7 +6,11 @@ HEADER = struct.Struct("=QQIIB7x")
 
 
 def entries(data):
-    """Return (kind, changing client's ID, transaction, key, client IDs) for each entry."""
+    """Decode a shard's CLIENT TRACKING invalidations into a list of tuples.
+
+    Each is (kind, ID of the client that made the change, transaction ID, key, IDs of the clients to
+    notify).
+    """
     found, at = [], 0
     while at < len(data):
         changed_by, transaction, length, clients, kind = HEADER.unpack_from(data, at)

@@ -18,8 +18,8 @@ READS = ["GET", "GET", "TYPE", "STRLEN", "ARRLEN", "OBJLEN", "OBJKEYS", "ARRINDE
 def random_value(rng, depth=2, *, edges=False):
     """Return a random JSON value, nested up to `depth` levels.
 
-    With `edges`, it may contain boundary numbers, long strings and objects large enough to have an
-    index.
+    With `edges`, it may contain boundary numbers, long strings, and objects so large that the
+    server indexes their members by name.
     """
     kind = rng.random()
     if depth == 0 or kind < 0.3:
@@ -32,7 +32,10 @@ def random_value(rng, depth=2, *, edges=False):
 
 
 def random_steps(rng, value):
-    """Return the steps of a random path that usually matches something in `value`."""
+    """Return a random JSON path that usually matches something in `value`.
+
+    The path is a list of steps, such as member names and array indexes.
+    """
     steps = []
     while rng.random() < (0.8 if children(value) else 0.08):
         parts = children(value)

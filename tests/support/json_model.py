@@ -84,7 +84,7 @@ def children(value):
 
 
 def places(value, step):
-    """The (container, name or index) pairs that a step selects from a value."""
+    """Return the (container, name or index) pairs that one JSON path step selects in `value`."""
     parts = children(value)
     match step:
         case Below():

@@ -14,6 +14,9 @@ REPORT = ROOT / "build" / "knobs"
 
 
 def shrunk(seed: object) -> str:
-    """Return the SHARDIS_KNOBS value for a seed. Items already in that variable take precedence."""
+    """Return a SHARDIS_KNOBS value that lowers internal thresholds at random, based on `seed`.
+
+    Settings that are already in that environment variable take precedence.
+    """
     REPORT.mkdir(parents=True, exist_ok=True)
     return f"seed={seed},report={REPORT},{os.environ.get(VARIABLE, '')}".rstrip(",")

@@ -51,7 +51,7 @@ def _end_with_parent() -> None:
 
 
 def _split_prefix(command: list[str]) -> tuple[dict[str, str], list[str]]:
-    """The environment that a command's `env` prefixes produce, and the rest of the command."""
+    """Split `env NAME=value ...` off a command. Return the full environment, and the rest."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     words = list(map(os.fsdecode, command))
     while words and (words[0] == "env" or "=" in words[0]):

@@ -47,12 +47,15 @@ def message(*words: Word) -> bytes:
 
 
 def template(*words: Word) -> Template:
-    """Encode a command and split it at each HOLE, so that `member.join(...)` fills in 8 bytes."""
+    """Encode a command, and return the pieces between its HOLE placeholders.
+
+    `member.join(pieces)` then gives the message with an 8-byte `member` in place of each HOLE.
+    """
     return tuple(message(*words).split(HOLE))
 
 
 def text(n: int) -> bytes:
-    """Return the nth 8-byte member that is an integer, and so also a valid score or stream ID."""
+    """Return the nth 8-digit number, for use as a collection member, score or stream ID."""
     return b"%d" % (10_000_000 + n)
 
 
@@ -103,14 +106,17 @@ class Driver(Shard):
 
 
 def stages(count: int) -> Iterator[tuple[int, bool]]:
-    """Yield each size below `count`, with whether to probe the collection at that size."""
+    """Yield (size, whether to run extra test commands at that size) for each size below `count`."""
     step = max(count // STAGES, 1)
     for n in range(count):
         yield n, n % step == 0 or (n < SMALL and n % SMALL_STEP == 0) or n == count - 1
 
 
 def probe(probes: list[bytes | Callable[[bytes], Life]]) -> Life:
-    """Yield the steps of `probes`, each of which is a request message or a result of `scan`."""
+    """Yield (request message, True) for each request in `probes`. True means that it is timed.
+
+    A probe is either an encoded request, or a function from `scan` that generates several.
+    """
     for one in probes:
         if isinstance(one, bytes):
             yield one, True
@@ -119,7 +125,10 @@ def probe(probes: list[bytes | Callable[[bytes], Life]]) -> Life:
 
 
 def scan(*words: Word) -> Callable[[bytes], Life]:
-    """Return a probe that runs four iterations of a SCAN-like command, filling in "cursor"."""
+    """Return a generator function that fetches four pages with the SCAN-like command `words`.
+
+    The word "cursor" stands for the current cursor, as in `scan("HSCAN", "key", "cursor")`.
+    """
 
     def pages(cursor: bytes) -> Life:
         for _ in range(4):
@@ -194,9 +203,11 @@ def simple(
     probes: list[bytes | Callable[[bytes], Life]],
     remove: list[Template],
 ) -> Life:
-    """Yield a life that adds `count` members, frees copies, and removes them in a different order.
+    """Yield commands that grow a collection to `count` members, and then empty it.
 
-    The templates in `add` and in `remove` take turns, and `member(n)` is the nth member.
+    The templates in `add` are used in turn, as are those in `remove`. `member(n)` is the nth
+    member, and members are removed in a different order than they were added. Along the way,
+    `probes` run at various sizes, and copies of the collection are made and freed.
     """
     for n, staged in stages(count):
         yield member(n * 7919 % count).join(add[n % len(add)]), True
@@ -269,7 +280,7 @@ def set_life(driver: Driver, count: int) -> Life:
 
 
 def intset_life(driver: Driver, count: int) -> Life:
-    """Yield the life of a set of integers, which shrinks by SPOP."""
+    """Yield the commands that grow a set to `count` integers, probe it, and empty it with SPOP."""
     add, pop = template("SADD", "key", HOLE), message("SPOP", "key")
     yield from simple(driver, count, [add], text, set_probes(), [(pop,)])
 
@@ -358,7 +369,7 @@ def list_life(driver: Driver, count: int, size: int = -2, depth: int = 0) -> Lif
 
 
 def compressed_life(driver: Driver, count: int) -> Life:
-    """Yield the life of a list with the largest node size, compressed except at its ends."""
+    """Yield the commands of `list_life`, for a compressed list with the largest node size."""
     yield from list_life(driver, count, -5, 1)
 
 
@@ -441,7 +452,10 @@ def bitmap_life(driver: Driver, count: int) -> Life:
 
 
 def log_life(driver: Driver, count: int) -> Life:
-    """Yield the life of a HyperLogLog, which changes from sparse to dense as it grows."""
+    """Yield commands that add `count` elements to a HyperLogLog, and read it as it grows.
+
+    Its encoding changes from sparse to dense along the way.
+    """
     add = template("PFADD", "key", HOLE)
     for n, staged in stages(count):
         yield text(n).join(add), True
@@ -533,9 +547,10 @@ def shown(message: bytes) -> str:
 
 def live(name: str, count: int, threshold_us: float,
          steps_max: int = sys.maxsize) -> dict[int, tuple[float, str]]:  # fmt: skip
-    """Run a life for at most `steps_max` steps, and return those that exceeded the threshold.
+    """Run the command sequence `LIVES[name]` once, and return the steps over `threshold_us`.
 
-    The result maps each step's number to its time in microseconds and its command.
+    The sequence grows a collection to `count` elements, and is cut off after `steps_max` steps. The
+    result maps each slow step's number to its time in microseconds and its command.
     """
     driver = Driver()
     steps = LIVES[name](driver, count)
@@ -557,9 +572,11 @@ def live(name: str, count: int, threshold_us: float,
 
 def longest(name: str, count: int,
             threshold_us: float = LIMIT_US) -> dict[int, tuple[float, str]]:  # fmt: skip
-    """Repeat a life, and return the steps that exceeded the threshold every time.
+    """Repeat the command sequence `LIVES[name]`, and return the steps that were always slow.
 
-    The result maps each step's number to its shortest time in microseconds and its command.
+    The sequence grows a collection to `count` elements. A step is slow if it exceeds
+    `threshold_us`. The result maps each step's number to its shortest time in microseconds and its
+    command.
     """
 
     def once(*args: int) -> dict[int, tuple[float, str]]:

@@ -20,9 +20,9 @@ PATIENCE_SECONDS = 60.0
 class Load:
     """Client threads that know the exact reply that each of their commands must get.
 
-    Each of the `clients` threads runs one kind of workload. The seventh is pub/sub, so pass 6 if
-    connections may be closed: the subscriber would not resubscribe. Loads with the same `clients`
-    and different seeds use different keys.
+    There are `clients` threads and seven workloads, which are assigned to the threads in order. The
+    last workload is pub/sub, whose subscriber does not resubscribe, so pass `clients=6` if
+    connections may be closed. Loads with the same `clients` and different seeds use different keys.
     """
 
     def __init__(self, server: Server, clients: int = 7, seed: int = 1) -> None:
@@ -69,7 +69,10 @@ class Load:
         assert reply == wanted, (command, wanted, reply)
 
     def count(self, number: int, chance: Random) -> None:
-        """Increment counters, and check that no INCR is lost or repeated."""
+        """Increment counters until the load stops, and check that no INCR is lost or repeated.
+
+        `number` goes into the key names, so that each client has its own counters.
+        """
         counts = [0] * 200
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():

@@ -1,4 +1,4 @@
-"""Multi-key commands that the server does not have. Run this module to start one that has them."""
+"""Made-up multi-key commands for tests. Run this module to start a server that includes them."""
 
 import sys
 

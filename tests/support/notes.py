@@ -1,4 +1,7 @@
-"""Problems other than test failures, which all pytest processes collect for the final summary."""
+"""Lists of problems other than test failures, for the summary at the end of a test run.
+
+Every pytest process adds to them.
+"""
 
 LEAKS: list[str] = []  # tests that leaked native memory blocks; these fail the run
 SANITIZER_REPORTS: list[str] = []  # found in server logs; these fail the run

@@ -48,7 +48,11 @@ def until(
     ignoring: tuple[type[BaseException], ...] = UNREACHABLE,
     progress: Callable[[], int] = lambda: 0,
 ) -> Any:
-    """Return the condition's first true result. An exception in `ignoring` counts as false."""
+    """Poll `condition` and return its first true result, or fail after `seconds`.
+
+    An exception in `ignoring` counts as false. `what` goes into the failure message. The time limit
+    restarts whenever the result of `progress` increases.
+    """
     for _ in attempts(seconds, what, progress=progress):
         with contextlib.suppress(*ignoring):
             if result := condition():

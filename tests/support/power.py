@@ -90,7 +90,7 @@ class Disk:
         self.pending.setdefault(os.path.dirname(path), []).append((path, file))
 
     def take(self, record: Entry) -> None:
-        """Apply the next record of the trace."""
+        """Replay one traced file operation, such as a write, fsync or rename, on this disk."""
         kind, path, offset, data = record
         file = self.names.get(path)
         match kind:

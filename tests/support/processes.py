@@ -140,7 +140,7 @@ def cpu_seconds(pids: list[int]) -> float:
 
 @contextlib.contextmanager
 def stopped(pid: int) -> Iterator[None]:
-    """Stop a process with SIGSTOP for the duration of the block, which may also kill it."""
+    """Suspend a process with SIGSTOP during the `with` block. The block is free to kill it."""
     os.kill(pid, signal.SIGSTOP)
     try:
         yield
@@ -150,6 +150,9 @@ def stopped(pid: int) -> Iterator[None]:
 
 
 def loaded_code(pids: list[int]) -> str:
-    """Return the executable mappings of processes. Files mapped only to pin them are excluded."""
+    """Return the lines of /proc/PID/maps that describe executable memory, for all `pids`.
+
+    A library that is mapped only to pin its file, and not loaded, does not appear.
+    """
     maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in pids)
     return "\n".join(line for line in maps.splitlines() if " r-xp " in line)

@@ -1,4 +1,7 @@
-"""Random scripts and MULTI blocks that cannot be batched, for comparing results with Redis."""
+"""Random scripts and MULTI blocks, for comparing results with Redis.
+
+They are built so that the server cannot batch them into one transaction with other requests.
+"""
 
 from random import Random
 
@@ -115,7 +118,10 @@ def command(rng: Random) -> list[str]:
 
 
 def request(rng: Random) -> list[tuple]:
-    """Return the commands that run one random script, function or MULTI block."""
+    """Return the commands for one random request: an EVAL, an FCALL or a MULTI block.
+
+    The EVAL may be repeated. The FCALL follows the FUNCTION LOAD that defines its function.
+    """
     keys = [f"s{n}" for n in range(rng.choice([0, 1, 4]))]
     draw = rng.random()
     if draw < 0.55:

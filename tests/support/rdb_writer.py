@@ -1,8 +1,8 @@
-"""An independent writer of random RDB files up to version 11, optionally with wrong numbers.
+"""Generates random RDB files up to version 11, independently of the server's own writer.
 
-The numbers include offsets, stream IDs, and the lengths and counts of strings, collections,
-listpacks and ziplists. Everything around a wrong number is valid, so that a loader gets far enough
-to use it.
+It can deliberately corrupt numbers, such as offsets, stream IDs, and the lengths and counts of
+strings, collections, listpacks and ziplists. Everything around a corrupt number is valid, so that a
+loader gets far enough to use it.
 """
 
 from __future__ import annotations
@@ -77,7 +77,10 @@ class Writer:
         self.version = VERSIONS
 
     def number(self, true: int, size: int = 8) -> int:
-        """Return `true`, or with probability `lies` a wrong number, truncated to `size` bytes."""
+        """Return the correct value `true`, or a wrong one with probability `self.lies`.
+
+        Either is truncated to `size` bytes.
+        """
         if self.lies and self.chance.random() < self.lies:
             wrong = true + self.chance.choice([1, -1, 2, -2, 8, *LENGTHS])
             true = self.chance.choice([wrong, wrong, wrong - true, self.chance.getrandbits(16)])
@@ -303,12 +306,15 @@ class Writer:
         return self.listpack(node), live
 
     def signed(self, true: int) -> int:
-        """Like `number`, but return a signed 64-bit integer for a listpack."""
+        """Return `true`, or with probability `lies` a wrong number, as a signed 64-bit integer."""
         number = self.number(true)
         return number - (1 << 64) if number >> 63 else number
 
     def pending(self, ids: Sequence[tuple[int, int]], kind: int) -> bytes:
-        """Encode a consumer group's pending entries list and its consumers."""
+        """Encode a consumer group's pending entries list and its consumers.
+
+        `kind` is the stream's RDB type. Type 21 also stores each consumer's active time.
+        """
         content = self.length(len(ids))
         for ms, sequence in ids:
             content += self.id(ms, sequence) + pack("<Q", self.number(END_MS)) + self.length(1)

@@ -87,7 +87,10 @@ class Shard:
 
 
 def reply_to(run: Run, data: bytes, status: int = PART_DONE, **more: Any) -> Part:
-    """Return a reply chunk that answers all commands of `run` with `data`."""
+    """Return a shard's reply to `run`, a batch of one client's commands.
+
+    `data` has the encoded replies to all of the commands.
+    """
     return Part(run.client, run.sequence, data, len(run.commands), status, **more)
 
 

@@ -34,7 +34,7 @@ def enable_scripts(shard: Shard) -> Shard:
 
 
 def new_shard() -> Shard:
-    """A shard that runs scripts and owns every slot except that of FOREIGN."""
+    """Return a shard that runs scripts and owns every slot except that of the key FOREIGN."""
     shard = Shard()
     shard.executor.runner.set_slots(OWNED)
     return enable_scripts(shard)
@@ -43,7 +43,8 @@ def new_shard() -> Shard:
 def run_script(shard: Shard, commands: Sequence[Sequence[Word]], *, commit: bool) -> None:
     """Run commands in a script that the shard has not seen before.
 
-    Without `commit`, the script ends with DBSIZE. That needs other shards, so it is rolled back.
+    If `commit` is false, the script ends with DBSIZE. That command needs other shards, so the shard
+    rolls the script back.
     """
     if not commit:
         commands = [*commands, ["DBSIZE"]]

@@ -65,9 +65,9 @@ class SearchShard:
 
 
 def serialized_index(version: int) -> bytes:
-    """Return an index as RediSearch 2.10 serializes it, plus later versions' vector and rule data.
+    """Return a sample search index definition in RediSearch's RDB format, for encoding `version`.
 
-    `version` is the encoding version to follow.
+    The bytes are those of RediSearch 2.10, plus the vector and rule data of later releases.
     """
     return bytes.fromhex(
         "0502690002800008d35b0207050274000200020102000281ffffffffffffffff020004000000000000004005"

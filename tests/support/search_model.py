@@ -50,7 +50,8 @@ class Clause:
 def frequency_of(words, is_inflection=False):
     """Return a function that counts `words` in a document's text fields.
 
-    The count uses the field weights unless `is_inflection` is true.
+    Each match counts with its field's weight. Set `is_inflection` for words that match only through
+    stemming, which count as 1 in any field.
     """
     return lambda document: sum(
         (1 if is_inflection else weight) * sum(word in words for word in words_of(document, name))

@@ -124,7 +124,7 @@ def oracle_predates(*release: int) -> bool:
 
 
 def oracle_binary(release: str = "redis72") -> str:
-    """Return the server to compare with, or skip the test if there is none."""
+    """Return the path of the server binary to compare with, or skip the test if there is none."""
     binary = _find_oracle() if release == "redis72" else oracles.find(release)
     if binary is None or (
         release != "redis72"
@@ -268,7 +268,7 @@ class Server:
         return False
 
     def ends_within(self, seconds: float) -> bool:
-        """Return whether the server exits within `seconds`. A reply to PING means False at once."""
+        """Return whether the server exits within `seconds`. Give up early if it answers PING."""
         deadline = time.monotonic() + seconds
         while not self.ended and time.monotonic() < deadline:
             if self.answers():

@@ -72,7 +72,7 @@ def header(command: Sequence[Word]) -> tuple[int, int, int, int, int]:
 
 
 def run(commands: Sequence[Sequence[Word]], **more: int) -> Run:
-    """Encode commands as one client's Run. `more` sets other fields of the Run."""
+    """Encode commands as a Run, one client's request to a shard. `more` sets its other fields."""
     raw = b"".join(encode(*command) for command in commands)
     return Run(commands=[header(command) for command in commands], raw=raw, **more)
 

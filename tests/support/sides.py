@@ -63,7 +63,7 @@ class Pair:
         self.source.ask("slots-leave", slots=ALL, keys=0)
 
     def copy(self, between: Callable[[], object] = lambda: None) -> None:
-        """Copy until no keys are left, calling `between` between two messages."""
+        """Copy all remaining keys to the target. Call `between` after each message but the last."""
         while True:
             found = self.source.read()
             assert not found["void"]
@@ -104,7 +104,7 @@ class Pair:
         return len(some) == count
 
     def copy_some(self, messages: int) -> bool:
-        """Copy this many messages of keys. Return False if the copy must start over."""
+        """Copy `messages` batches of keys to the target. Return False if the copy must restart."""
         for _ in range(messages):
             found = self.source.read()
             if found["void"] or not self.target.ask("slots-put", **found):

@@ -94,7 +94,10 @@ def calls(family, draw, count):
 
 
 def transcript(call, seed):
-    """Run a seed's commands and yield a line for each reply, abbreviating long ones."""
+    """Run random commands generated from `seed` through `call`, and yield a line per reply.
+
+    A line has the command name and the reply, or the reply's CRC32 if it is long.
+    """
     for family in (cuckoo_calls, count_min_calls, top_k_calls, t_digest_calls):
         call("FLUSHALL")
         call("SET", "s", "text")

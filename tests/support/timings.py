@@ -7,7 +7,10 @@ import os
 
 
 def record(name: str, value: float) -> None:
-    """Report a measurement named in bench.limits.LIMITS. Mark the test with `timed`."""
+    """Report a measurement. `name` must be in bench.limits.LIMITS.
+
+    The calling test needs the `timed` marker, or `make limits` will not run it.
+    """
     if path := os.environ.get("SHARDIS_TIMINGS"):
         with open(path, "a") as file:
             print(json.dumps([name, value]), file=file)

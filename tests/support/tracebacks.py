@@ -20,14 +20,17 @@ _logs: dict[tuple[int, int], tuple[Path, BinaryIO]] = {}
 
 
 def watch(path: Path) -> None:
-    """Check this log from now on. It is kept open, so its owner may delete it at any time."""
+    """Have `collect` search this log for tracebacks from now on.
+
+    The file is kept open, so it can still be read after the test deletes it.
+    """
     status = path.stat()
     if (identity := (status.st_dev, status.st_ino)) not in _logs:
         _logs[identity] = path, path.open("rb")
 
 
 def collect() -> list[str]:
-    """Return the first new traceback of each log, and forget the logs that were deleted."""
+    """Return the first new traceback in each watched log, and stop watching deleted logs."""
     found = []
     for identity, (path, log) in list(_logs.items()):
         status = os.fstat(log.fileno())

@@ -113,10 +113,11 @@ def tell(
     port: int | None = None,
     expected: Replies | None = None,
 ) -> Replies:
-    """Return the replies to each step of a story, starting from an empty keyspace.
+    """Flush `server`, run the (client, command) steps in `story`, and return the replies.
 
-    INFO counts a client as blocked while its cross-shard wake-up is in flight, so each step also
-    waits for the clients that have a reply in `expected`.
+    Each step gives a sorted list of (client, reply), since it may also wake blocked clients. INFO
+    counts a client as blocked while its cross-shard wake-up is in flight, so each step also waits
+    for the clients that have a reply in `expected`.
     """
     room = Room(server, clients, resp, port)
     with contextlib.closing(room):

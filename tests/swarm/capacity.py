@@ -1,4 +1,4 @@
-"""Swarm features that add megabytes of data, and set a `maxmemory` that it only just fits."""
+"""Swarm test actions that add megabytes of data, and set `maxmemory` just above the usage."""
 
 from __future__ import annotations
 

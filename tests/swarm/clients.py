@@ -59,7 +59,11 @@ class Client:
         self._connection = None
 
     def rebalance(self) -> None:
-        """Occasionally reconnect, so that new replicas also get clients on their `primary-port`."""
+        """Occasionally disconnect, so that clients also spread to newly added replicas.
+
+        This applies only if replicas relay connections to the primary, through their
+        `primary-port`.
+        """
         if self.group.has_relays and self.random.random() < 0.05:
             self.close()
 

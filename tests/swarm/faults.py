@@ -1,4 +1,7 @@
-"""Faults, each with the recovery that the manual prescribes and the losses that it allows."""
+"""The faults that the swarm test injects, such as killed processes, full disks and cut links.
+
+Each one is followed by the documented recovery, and may lose only what the documentation allows.
+"""
 
 from __future__ import annotations
 
@@ -95,10 +98,10 @@ def _any_process(node: Node, random: Random, *roles: str) -> int:
 
 
 def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | None:
-    """Return the time after which a crash of `node` may lose unconfirmed writes, or None.
+    """Get ready to crash `node`, and return the time from which writes may be lost, or None.
 
-    None means that it must lose nothing: it is a replica, or `is_durable` says that it will recover
-    from its AOF.
+    Writes that WAIT confirmed must survive regardless. None means that no write may be lost,
+    because the node is a replica, or because it will recover from its AOF (`is_durable`).
     """
     if node is not group.primary:
         return None
@@ -111,9 +114,9 @@ def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | Non
 
 
 def _recover(group: Group, node: Node, random: Random, replicated: float | None) -> None:
-    """Recover from a shard crash, failing over only if the primary reports itself damaged.
+    """Recover from a shard crash, failing over only if the primary reports that it lost data.
 
-    `replicated` is the result of `_prepare_crash`.
+    `replicated` is the time after which unconfirmed writes may be lost, or None if none may be.
     """
     node.await_loaded()
     if node is not group.primary:

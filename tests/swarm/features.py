@@ -73,7 +73,10 @@ def pause(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def save(group: Group, node: Node, random: Random) -> None:
-    """Save or rewrite the AOF. Another background job may delay that, but traffic must not."""
+    """Run SAVE, BGSAVE or BGREWRITEAOF, and wait for it to succeed.
+
+    Another background job may delay it, but client traffic must not.
+    """
     group.await_replication()
     command = random.choice(["BGSAVE", "SAVE", "BGREWRITEAOF"])
 
@@ -127,7 +130,7 @@ def restart_shard(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def eviction(group: Group, node: Node, random: Random) -> None:
-    """Briefly lower `maxmemory`. Only keys with a TTL are evicted, so tracked writes survive."""
+    """Briefly lower `maxmemory`, evicting only keys with a TTL so that no checked write is lost."""
     primary = group.primary
     used = int(primary.fields("memory")["used_memory"])
     primary.configure("maxmemory-policy", f"volatile-{random.choice(['lru', 'lfu', 'ttl'])}")

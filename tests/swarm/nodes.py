@@ -37,9 +37,10 @@ def until(
     seconds: float = PROGRESS_SECONDS,
     progress: Callable[[], int] = lambda: 0,
 ) -> Any:
-    """Poll, allowing for connections that a restarting process closes or refuses.
+    """Poll `condition` and return its first true result, or fail with `what` after `seconds`.
 
-    The time limit starts again whenever `progress` grows.
+    A ConnectionError, as from a restarting process, counts as false. The time limit restarts
+    whenever the result of `progress` increases.
     """
     return patience.until(condition, seconds, what, (ConnectionError,), progress)
 
@@ -128,7 +129,10 @@ class Node(Server):
         return fields["master_replid"], int(fields["master_repl_offset"])
 
     def await_position(self, replid: str, offset: int) -> None:
-        """Wait until this server reaches `offset` or beyond. Even a paused primary sends PINGs."""
+        """Wait until this server has the replication ID `replid` and has reached `offset`.
+
+        It may be past `offset`, because even a paused primary replicates PINGs.
+        """
 
         def has_arrived() -> bool:
             history, reached = self.position()

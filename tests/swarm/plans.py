@@ -95,7 +95,10 @@ class Plan:
         return is_known and self.random(*names).random() < probability
 
     def _add_setup(self) -> None:
-        """Add the initial steps, which give the single server replicas and an AOF under load."""
+        """Add the plan's first steps, which may add replicas and turn on the AOF.
+
+        Every run starts with a single server, so this setup happens under load.
+        """
         random = self.random("setup")
         actions = ["replicas"] * random.choice([0, 1, 1, 1, 2])
         if self.settings["appendonly"] == "no" and random.random() < 0.5:

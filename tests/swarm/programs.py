@@ -1,4 +1,4 @@
-"""Workloads whose results depend on state that Redis holds once: the clock and math.random."""
+"""Workloads that rely on all shards sharing one clock and one math.random, as in Redis."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def unique_ids(client: Client) -> None:
 def slow_scripts(client: Client) -> None:
     """Stall a shard with a slow script, then send a cross-shard read.
 
-    The read fixes the time that is seen by the commands that wait for it.
+    The read pins the clock: the commands that wait for it see the same time as it does.
     """
     keys = some_keys(client, "id", 3)
     client.call(("EVAL", contenders.SPIN, 1, keys[0], 100), ("MGET", *keys))

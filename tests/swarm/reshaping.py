@@ -1,4 +1,7 @@
-"""Swarm steps for `shards auto`: splits and merges under load, with replicas, backups or faults."""
+"""Swarm test actions that add and remove shards under load (`shards auto`).
+
+They are combined with replicas, backups or faults.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ def interrupted_reshape(group: Group, node: Node, random: Random) -> None:
 def _prepare(group: Group, random: Random) -> int:
     """Enable `shards auto` on all servers, and return a new shard count for the primary.
 
-    The count is at most four, which a replica can follow even with only two CPUs.
+    The count is at most four, so that a replica can resize to match even with only two CPUs.
     """
     group.await_replication()
     with group.load.suspended("maintenance"):  # a manual slot move would turn it off again
@@ -86,7 +89,10 @@ def _force(node: Node, count: int) -> bool:
 
 
 def _begin(node: Node, count: int) -> bool:
-    """Request a resize and disconnect, which does not stop it. Return whether it has started."""
+    """Request a resize to `count` shards, and return whether it has started.
+
+    This disconnects without waiting for the resize to finish, which does not cancel it.
+    """
 
     def is_begun() -> bool:
         return node.report("SHARDS")["shape"]["target"] == count

@@ -1,4 +1,7 @@
-"""Carry out a plan. Its output, which pytest shows on failure, ends with the server logs."""
+"""Run one swarm test: start the servers and clients, and take each step of a Plan.
+
+On failure, the server logs are printed last, so they end the output that pytest shows.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ def run(plan: Plan) -> None:
 
 @contextlib.contextmanager
 def _unblocking(group: Group, load: Load) -> Iterator[None]:
-    """After a failure, kill the servers first, so that no client thread waits for them."""
+    """If the `with` block fails, kill the servers so that no client thread hangs on them."""
     try:
         yield
     except BaseException:

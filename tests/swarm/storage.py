@@ -99,9 +99,10 @@ def copied_directory(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def backup(group: Group, node: Node, random: Random) -> None:
-    """Back up, then start a server on the restored backup or directly on its folder.
+    """Back up the primary, then start a second server from the backup and check its data.
 
-    Flushing that server must not affect the primary's files.
+    That server uses either a restored copy or the backup folder itself. Flushing it must not affect
+    the primary's files.
     """
     primary = group.primary
     if not primary.has_aof:
@@ -159,7 +160,10 @@ def restored_from_follower(group: Group, random: Random) -> Iterator[None]:
 
 
 def _persist(group: Group, random: Random) -> float:
-    """Return a time such that all writes that were answered by then are on the primary's disk."""
+    """Get the writes so far onto the primary's disk, with SAVE or WAITAOF, and return a time.
+
+    Every write that was acknowledged before that time is on disk.
+    """
     primary = group.primary
     replicated = group.await_replication()
     if not primary.has_aof:

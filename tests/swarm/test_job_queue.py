@@ -1,8 +1,8 @@
 """A primary, a replica and three sentinels keep BullMQ running through each fault, unattended.
 
-The servers start from the config file that `make serve` uses. Once the fault begins, the test sends
-only read commands. It ends a fault as the machine would: the process continues, the disk has space
-again, or a service manager restarts the server.
+The servers start from the config file that `make serve` uses. Once a fault begins, the test sends
+only read commands. It ends the fault without an operator's help: a stopped process resumes, a full
+disk has space again, or a dead server is restarted as by a service manager.
 """
 
 from __future__ import annotations

@@ -30,7 +30,10 @@ def document_edits(key: str, token: str) -> list[Command]:
 
 
 def filter_items(token: str) -> list[str]:
-    """Return the Bloom filter items for a token. Using three makes false positives negligible."""
+    """Return the Bloom filter items that represent one write, given its unique `token`.
+
+    Using three items makes false positives negligible.
+    """
     return [f"{token}:{number}" for number in range(3)]
 
 

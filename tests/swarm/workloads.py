@@ -66,7 +66,11 @@ def transactions(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def scripts(client: Client) -> None:
-    """Push from a script. An undeclared key or DBSIZE makes the server roll back and rerun it."""
+    """Push onto several lists from a Lua script.
+
+    Some scripts also use an undeclared key or DBSIZE, so the server rolls them back and reruns
+    them.
+    """
     *declared, other = some_keys(client, "script", 3)
     ending, keys = client.random.choice(
         [
@@ -91,7 +95,10 @@ def queue(client: Client) -> None:
 
 @workload(pause_seconds=0.04)
 def short_ttls(client: Client) -> None:
-    """Keep keys expiring. A key that is recreated without a TTL after it expired must survive."""
+    """Write keys with short TTLs, and recreate some without a TTL once they have expired.
+
+    The recreated keys must survive.
+    """
     random = client.random
     key, ttl_ms = f"ttl:{random.randrange(300)}", random.choice([20, random.randrange(1, 6000)])
     names = (f"lease:{number}" for number in random.sample(range(3000), 8))
@@ -123,7 +130,10 @@ def multi_key_reads(client: Client) -> None:
 
 @workload(pause_seconds=0.15)
 def random_commands(client: Client) -> None:
-    """Send random commands for all data types. Only the replicas' digests check the results."""
+    """Send random commands for all data types, without checking the replies.
+
+    The only check comes later, when the replicas' digests are compared with the primary's.
+    """
     commands = next_commands(Draw(client.random.random()))
     if not AFFECT_OTHER_CLIENTS & {word.upper() for command in commands for word in command}:
         client.send(*commands)
@@ -135,7 +145,11 @@ def random_commands(client: Client) -> None:
 
 @workload(pause_seconds=0.06)
 def json_writes(client: Client) -> None:
-    """Add tokens to JSON documents. The first of each group of related documents is large."""
+    """Write unique tokens, which the checks later look for, into JSON documents.
+
+    The documents come in groups of four that one command may use together. The first of each group
+    is large.
+    """
     random, ledger = client.random, client.group.ledger
     related = client.group.related_keys(f"{DOCUMENT}{random.randrange(2)}", 4)
     *keys, other = random.sample(related, 3)

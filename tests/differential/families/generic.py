@@ -98,7 +98,7 @@ def scan(draw: Draw) -> list[Args]:
 
 
 def scan_options(draw: Draw) -> Args:
-    """Options of SCAN, right ones mostly; also for full iterations."""
+    """Draw random MATCH, COUNT and TYPE options for SCAN. Occasionally a COUNT is invalid."""
     return optional(
         draw,
         [b"MATCH", draw.choice(PATTERNS)],

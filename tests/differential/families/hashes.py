@@ -89,7 +89,7 @@ def delete(draw: Draw) -> list[Args]:
 
 @HASHES.command(weight=2)
 def increment(draw: Draw) -> list[Args]:
-    """Draw HINCRBY, half the time after setting a number, or most replies would be errors."""
+    """Draw an HINCRBY. Half the time, HSET the field to a number first, or most would fail."""
     key, one = hash_key(draw), field(draw)
     change = [b"HINCRBY", key, one, draw.integer()]
     return [change] if draw.chance(0.5) else [[b"HSET", key, one, draw.integer()], change]

@@ -73,7 +73,10 @@ def inside(draw: Draw) -> list[Args]:
 
 @HYPERLOGLOGS.command(weight=1)
 def crafted(draw: Draw) -> list[Args]:
-    """Run a command on a handcrafted value, then delete it, since a failed PFADD may differ."""
+    """SET a handcrafted HyperLogLog, run a command on it, and delete it.
+
+    It is deleted because a failed PFADD may leave different bytes on the two servers.
+    """
     key = hll_key(draw)
     command = draw.choice(
         [[b"PFCOUNT", key], [b"PFADD", key, *elements(draw)[:1]], [b"PFCOUNT", key, b"{p}1"]]

@@ -29,7 +29,10 @@ FAR_MS = b"5000000000000"
 
 
 def stream_key(draw: Draw) -> bytes:
-    """Draw a stream key, or sometimes another family's. Not for commands that create a stream."""
+    """Draw one of the stream keys, or 10% of the time a key that other types' commands use.
+
+    Do not use it for commands that create a stream.
+    """
     return draw.choice(KEYS) if draw.chance(0.9) else draw.key()
 
 

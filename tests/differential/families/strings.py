@@ -103,7 +103,7 @@ def increment_by(draw: Draw) -> list[Args]:
 
 @STRINGS.command(weight=2)
 def increment_by_float(draw: Draw) -> list[Args]:
-    """Draw INCRBYFLOAT, half the time after setting a number, or most replies would be errors."""
+    """Draw INCRBYFLOAT. Half the time, SET a number first, so that fewer replies are errors."""
     key = draw.key()
     change = [b"INCRBYFLOAT", key, draw.float()]
     if draw.chance(0.5):

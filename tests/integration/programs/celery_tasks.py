@@ -57,7 +57,7 @@ def fail_twice(self) -> None:  # type: ignore[no-untyped-def]
 
 @app.task(acks_late=True, reject_on_worker_lost=True)
 def die_once(name: str) -> None:
-    """Kill the worker process on the first run. On later runs, append `name` to `marks`."""
+    """Kill the worker process on the first run. Later runs push `name` to the list "marks"."""
     if marks().incr("deaths") == 1:
         os.kill(os.getpid(), 9)
     marks().rpush("marks", name)

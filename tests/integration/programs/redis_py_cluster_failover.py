@@ -1,4 +1,7 @@
-"""A redis-py-cluster client for failover tests. Each line on stdin starts a set of writes."""
+"""A redis-py-cluster client for failover tests.
+
+It adds each line of stdin to 100 sets, retrying after errors, and then echoes the line.
+"""
 
 import sys
 import time

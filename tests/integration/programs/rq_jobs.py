@@ -33,7 +33,7 @@ def wait_for(path: str) -> None:
 
 
 def record(folder: str, name: str) -> None:
-    """Log the run to `folder`/rq.log, after waiting for `folder`/hold to disappear."""
+    """Wait until `folder`/hold does not exist, then append "ran `name`" to `folder`/rq.log."""
     while os.path.exists(f"{folder}/hold"):
         time.sleep(0.02)
     with open(f"{folder}/rq.log", "a") as log:

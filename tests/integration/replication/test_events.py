@@ -69,9 +69,10 @@ def test_behind_a_primary_with_other_shards(redis: Server, replica: Server) -> N
 def test_the_keys_of_one_command_keep_their_order(
     redis: Server, replica: Server, options: tuple[str, ...]
 ) -> None:
-    """Each command runs by itself, in a MULTI that is batched, and in one that runs step by step.
+    """A replica emits a multi-key command's events in Redis's order, with or without MULTI.
 
-    A FLUSHDB in the block keeps it out of batches.
+    Each command runs in two kinds of MULTI block. One may be batched with other clients' requests.
+    The other has a FLUSHDB, which makes it run one command at a time.
     """
     commands = [
         *("MSET a 1 b 2 c 3 d 4 a 5 e 6 f 7", "DEL none f d c b", "UNLINK e b a", "DEL a b c"),
@@ -86,7 +87,10 @@ def test_the_keys_of_one_command_keep_their_order(
 
 
 def test_the_commands_of_a_transaction_keep_their_order(redis: Server, replica: Server) -> None:
-    """The order is kept if the primary has keyspace events enabled, even without subscribers."""
+    """A replica publishes the events of a cross-shard MULTI block in command order.
+
+    This requires keyspace events to be enabled on the primary, which needs no subscribers itself.
+    """
     plain = "SET a 1;SET b 2;INCR c;PUBLISH channel m;SADD d 1;INCR a;DEL none;RPUSH e x y;INCR b"
     mixed = "SET b 1;SET a 2;RENAME a c;INCR b;MSET a 1 b 2;INCR c;LMPOP 2 none e LEFT;INCR a;DEL d"
     forms = ["MULTI;{};EXEC", "MULTI;SELECT 1;FLUSHDB;SELECT 0;{};EXEC"]
@@ -97,7 +101,10 @@ def test_the_commands_of_a_transaction_keep_their_order(redis: Server, replica: 
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_sort_stores_no_expired_field_on_a_replica(replica: Server, shards: int) -> None:
-    """A command deletes at most 512 expired fields of a hash, and only hides the others."""
+    """SORT reads a field that has expired, but that the primary has not deleted yet.
+
+    A command deletes at most 512 expired fields of a hash, and only hides the others.
+    """
     fields = [f"f{number}" for number in range(1200)]
     with running("--enable-debug-command", "yes", shards=shards) as primary:
         follow(replica, primary)

@@ -47,17 +47,17 @@ def primary(pair):
 
 
 def await_fence(primary):
-    """Wait until shard 1 is stuck and all workers have paused writes.
+    """Wait until shard 1 is reported stuck and all workers have paused writes.
 
-    The router pauses writes before it reports the shard as stuck, and the CONFIG SET reaches the
-    workers after the pause does.
+    The router tells the workers to pause before it reports the shard. This then sends a CONFIG SET,
+    which reaches the workers after that message, so its reply proves that they have paused.
     """
     until(lambda: info(primary, "shards")["shard1"].startswith("state=stuck"))
     assert call(primary, "CONFIG", "SET", "min-replicas-max-lag", 3600) == OK
 
 
 def test_a_paused_write_is_refused_once_the_stall_becomes_a_fault(primary):
-    """Otherwise the writer would stay blocked through a failover, while the shard is stuck."""
+    """A write that stayed paused would block its client all through a failover."""
     with primary.client(PATIENCE_SECONDS) as client, stopped(pid_of(primary, "shard1")):
         await_fence(primary)
         client.send(encode("SET", "b", 1))

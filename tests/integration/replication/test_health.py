@@ -59,9 +59,9 @@ def await_fault(server: Shardis, cause: str) -> bytes:
 
 @contextlib.contextmanager
 def no_fault(server: Shardis) -> Iterator[None]:
-    """Assert that the server detects no fault during the block.
+    """Assert that the server never considers itself stuck or damaged during the block.
 
-    Even the briefest fault would disconnect the client that this keeps blocked in BLPOP.
+    A client waits in BLPOP throughout, and even the briefest such fault would disconnect it.
     """
     with server.client(PATIENCE_SECONDS) as blocked:
         blocked.send(encode("BLPOP", "{b}canary", 0))
@@ -218,7 +218,11 @@ def test_a_stream_that_is_not_advancing_shows_at_both_ends(
 
 
 def test_saturation_is_no_fault() -> None:
-    """The router, the replicator and shard 0 share one CPU with a busy script, at idle priority."""
+    """Processes that are starved of CPU are not reported as stuck.
+
+    The router, the replicator and shard 0 run at idle priority, on the CPU where shard 1 runs an
+    endless script.
+    """
     with running(*GRACE, "--busy-reply-threshold", "3000") as server, ManualReplica(server) as one:
         one.sync()
         starved = [server.pid, pid_of(server, "shard0"), pid_of(server, "replicator")]

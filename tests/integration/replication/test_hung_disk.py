@@ -1,4 +1,4 @@
-"""A server stops serving if its requests wait for a hung disk, but not for a slow one."""
+"""A server reports a fault when requests wait for a hung disk, but tolerates a slow disk."""
 
 import contextlib
 
@@ -35,7 +35,10 @@ def primary(disk):
 
 def test_a_hung_fsync_is_a_fault_on_the_loop_and_on_the_thread(disk, primary):
     def considers_its_disk_fast():
-        """Return whether shard 1 ran an fsync on its main thread, fast enough to keep doing so."""
+        """Write a key, and return whether shard 1 fsynced it quickly and on its main thread.
+
+        A shard moves its fsyncs to a background thread after a slow one.
+        """
         call(primary, "LATENCY", "RESET")
         assert call(primary, "SET", "a", 0) == OK
         last = [sync for sync in disk.syncs() if "shard-1" in sync.path][-1]
@@ -68,7 +71,7 @@ def test_listeners_leave_a_stuck_primary_but_sentinels_stay(disk, primary):
 
 
 def test_a_slow_disk_is_no_fault(disk, primary):
-    """The fsyncs that commit the snapshot add up to more than the grace period."""
+    """Each fsync is shorter than `health-grace-period`, but a snapshot's fsyncs add up to more."""
     assert call(primary, "CONFIG", "SET", "health-grace-period", 3) == OK
     with no_fault(primary), disk.slow(0.9):
         assert call(primary, "MSET", "a", 1, "b", 2) == OK

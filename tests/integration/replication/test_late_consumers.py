@@ -1,4 +1,7 @@
-"""An AOF or a first replica that is added later is not affected by earlier transactions."""
+"""Enabling the AOF or attaching a first replica works after transactions have already run.
+
+In particular, keys that expire afterwards are logged and replicated as deleted.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +21,18 @@ SCRIPT = "redis.call('SET', 'a', 1) redis.call('SET', 'b', 1) return redis.call(
 
 
 def run_script(server: Server) -> None:
-    """Commit a cross-shard script whose writes are captured only by its undo log."""
+    """Commit a cross-shard script that records its writes for rollback.
+
+    With no AOF or replica yet, nothing else needs those writes to be recorded.
+    """
     assert call(server, "EVAL", SCRIPT, 2, "a", "b").startswith(b":")
 
 
 def run_watched(server: Server) -> None:
-    """Commit a transaction whose UNWATCH removes the only consumer of its write effects."""
+    """Commit a transaction that calls UNWATCH between two writes.
+
+    With no AOF or replica, only the WATCH observes writes, so nothing observes the second one.
+    """
     with server.client() as client:
         for command in ("WATCH a b", "MULTI", "SET a 1", "UNWATCH", "SET b 1"):
             assert not client.call(*command.split()).startswith(b"-")

@@ -152,7 +152,11 @@ def test_a_wait_can_be_unblocked_or_abandoned(primary: Shardis, replica: ManualR
 def test_a_replica_is_counted_and_killed_like_a_client(
     primary: Shardis, writer: RespClient, early: bytes
 ) -> None:
-    """A worker that has already read past PSYNC relays the connection, as it does with TLS."""
+    """`early` is sent right after PSYNC, and decides how the replica's connection is served.
+
+    Normally the worker hands the socket over. If it has already read bytes past PSYNC, it relays
+    the traffic instead, as it does with TLS.
+    """
     with ManualReplica(primary) as replica:
         replica.after_psync = early
         replica.sync()

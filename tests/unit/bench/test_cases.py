@@ -1,4 +1,7 @@
-"""Benchmark cases: preload commands, item counts for draining cases, and report verdicts."""
+"""Tests the benchmark cases: how their data is preloaded, and how their results are judged.
+
+A draining case, such as LPOP, consumes its data, so enough items must be preloaded.
+"""
 
 from __future__ import annotations
 

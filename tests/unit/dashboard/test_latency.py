@@ -1,4 +1,4 @@
-"""The dashboard's headline latency."""
+"""The latency that the dashboard shows: the slowest command's p99, or a longer queueing time."""
 
 from types import SimpleNamespace
 

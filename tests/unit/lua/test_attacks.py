@@ -105,7 +105,7 @@ def shard() -> Shard:
 def test_an_attack_ends_in_an_error_or_in_nothing(
     shard: Shard, script: str, error: bytes | None
 ) -> None:
-    """`error` is part of the expected error message. If it is None, any reply is accepted."""
+    """The reply must be an error that contains `error`, or anything if `error` is None."""
     answer = shard.call("EVAL", script, 0)
     if error is not None:
         assert answer.startswith(b"-"), answer[:100]

@@ -1,4 +1,4 @@
-"""The proof that a script uses only its KEYS accepts common scripts, and nothing unsafe."""
+"""The static check that a script uses only its KEYS: common scripts pass, and unsafe ones fail."""
 
 from __future__ import annotations
 

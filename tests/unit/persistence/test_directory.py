@@ -1,4 +1,4 @@
-"""Directory validation, the order of AOF and snapshot, and the tools that copy data files."""
+"""Data directories: validation, whether the AOF or RDB is newer, and tools that copy files."""
 
 from __future__ import annotations
 

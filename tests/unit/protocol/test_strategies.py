@@ -27,7 +27,7 @@ SEVERAL = [(Keys(1), Keys(2)), Keys(1, -1), Keys(1, 2), Keys(2, count_at=1)]
 
 def declare(arity=-2, **options):
     def handler():
-        """Nothing."""
+        """Do nothing. This docstring exists because every handler must have one."""
 
     return command("NEW", arity=arity, **options)(handler).commands[0]
 

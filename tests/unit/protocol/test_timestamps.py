@@ -1,4 +1,8 @@
-"""Timestamps that pack the expiry clock and the wall clock into one integer."""
+"""Tests timestamps that pack two times into one integer.
+
+One is the time that decides which keys have expired. The other is the wall-clock time, which can be
+later if a shard has fallen behind.
+"""
 
 from __future__ import annotations
 

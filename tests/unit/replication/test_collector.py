@@ -1,4 +1,7 @@
-"""The collector polls a busy stream less often, but never delays WAIT or a full ring buffer."""
+"""Tests how often the collector polls the shards' ring buffers for writes to replicate.
+
+It polls less often under steady load, unless that would delay WAIT or let a buffer fill up.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,10 @@ class Rig:
         return command
 
     def poll_after(self, size: int, times: int = 1) -> float:
-        """Fire the timer after each of `times` writes of `size` bytes. Return the last delay."""
+        """Write a value of `size` bytes and fire the collector's poll timer, `times` times.
+
+        Return the seconds until the next poll that the collector has scheduled.
+        """
         for _ in range(times):
             command = self.write(size)
             self.fire()

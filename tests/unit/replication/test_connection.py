@@ -13,7 +13,7 @@ from sessions.commands.replication import Handshake
 
 
 def test_a_replica_is_stalled_only_while_its_socket_takes_nothing() -> None:
-    """Otherwise repl-timeout would abort a sync that is still draining a large buffer."""
+    """A replica that reads slowly is not stalled, or repl-timeout would abort a large sync."""
     transport = Mock(asyncio.Transport)
     transport.is_closing.return_value = False
     request = SyncRequest(1, "", Handshake(), "?", -1)

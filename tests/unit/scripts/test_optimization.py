@@ -1,4 +1,4 @@
-"""Which functions in real Cython output get a lower optimization level."""
+"""Tests which C functions in real Cython output are compiled at a lower optimization level."""
 
 import re
 

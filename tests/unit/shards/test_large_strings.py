@@ -34,7 +34,10 @@ def room_for(size: int) -> Iterator[None]:
 @pytest.mark.skipif(not DIRECT, reason="libzmq's functions were not found")
 @pytest.mark.parametrize("room", [SIZE * 3, SIZE + SIZE // 2], ids=["mapped", "copied"])
 def test_a_string_leaves_the_message_that_brought_it(room: int) -> None:
-    """The value's pages are remapped, or copied if the kernel refuses to remap them."""
+    """Modifying a large value moves it out of the ZeroMQ message in which it arrived.
+
+    Its pages are remapped, or copied if `room`, the spare address space in bytes, is too small.
+    """
     value = bytes(range(256)) * (SIZE // 256) + b"end"
     command: list[bytes | str | int] = ["SET", "k", value]
     shard, main = Shard(workers=0), MemoryLink.pair("main")

@@ -29,7 +29,10 @@ pytestmark = pytest.mark.skipif(
 
 
 def grow_and_shrink(names: list[str], count: int) -> None:
-    """Fail if a command returns an error or crashes; record how many commands were slow."""
+    """Grow each named kind of collection to `count` elements, and shrink it again.
+
+    Record how many commands were slow. Fail if a command returns an error or crashes.
+    """
     slow = measure(names, count)
     print(*slow, sep="\n")
     timings.record("O(1) and O(log n) commands over 1 ms", len(slow))

@@ -1,4 +1,4 @@
-"""A search filter never matches too much, and limits are checked before the work they limit.
+"""Search filters match no extra documents, and limits are checked before the costly work.
 
 The expected matches and errors are those of RediSearch 2.10.
 """

@@ -1,4 +1,4 @@
-"""Bulletin readers always see complete values, however their reads interleave with the writer."""
+"""Tests Bulletin, a value in shared memory. Readers must never see a half-written value."""
 
 from __future__ import annotations
 

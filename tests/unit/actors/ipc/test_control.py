@@ -234,7 +234,11 @@ def test_a_late_answer_is_dropped(run: Runner) -> None:
 
 
 def test_what_arrives_during_a_request_that_blocks_is_not_overtaken(run: Runner) -> None:
-    """Regression: a shard handled "hold" after the matching "release", and paused forever."""
+    """Messages that arrive during a blocking request are handled before later ones.
+
+    Regression: a shard handled a pause message ("hold") after the "release" that should have ended
+    it, and so paused forever.
+    """
 
     async def scenario() -> None:
         left, right = socket.socketpair()

@@ -16,7 +16,7 @@ def many_processors(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def files(root: Path, contents: dict[str, str]) -> tuple[Path, Path]:
-    """Write `contents` under `root`, and return the cgroup root and the membership file."""
+    """Write `contents` under `root`. Return stand-ins for /sys/fs/cgroup and /proc/self/cgroup."""
     for name, text in contents.items():
         path = root / name
         path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Memory files work the same however they are created."""
+"""`memory_file` returns a usable anonymous file, whether or not memfd_create is available."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Key groups are learned from which keys are used together, whatever their names."""
+"""Tests learning key groups, the rules that keep keys with a common prefix in one slot.
+
+The rules must follow from which keys are used together, whatever the keys are called.
+"""
 
 from random import Random
 
@@ -128,7 +131,7 @@ def test_any_names_give_valid_rules_that_separate_fewer_requests(seed):
 
 
 def test_the_work_is_bounded_whatever_the_sample_holds(monkeypatch):
-    """Learning blocks the router's event loop, so its cost must be bounded."""
+    """Deriving key group rules from sampled requests blocks the router, so it must be cheap."""
     prefixes_of, counts = learning._prefixes_of, []
 
     def counted(key):

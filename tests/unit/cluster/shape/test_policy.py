@@ -174,7 +174,10 @@ def test_saturated_shards_grow_and_a_smaller_machine_shrinks():
 
 
 class Server:
-    """A fake server that follows an Advisor and records the ticks where its shard count changed."""
+    """A fake server that takes whatever shard count its Advisor recommends.
+
+    `changes` lists the ticks (Advisor steps) at which the count changed.
+    """
 
     def __init__(self, machine=LARGE):
         self.advisor = Advisor(machine)

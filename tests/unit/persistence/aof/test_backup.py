@@ -35,7 +35,10 @@ A, B, C = (command("SET", name, "1") for name in "abc")
 
 
 def logs(directory: Path, *shards: list[bytes]) -> list[Path]:
-    """Write one AOF per shard from the contents of its incr files. Return the AOF directories."""
+    """Write an AOF for each item of `shards`, and return the AOFs' directories.
+
+    Each item is a list with the contents of that shard's incr files.
+    """
     places = []
     for index, increments in enumerate(shards):
         log = log_directory(directory, "appendonlydir", index, len(shards))

@@ -29,7 +29,10 @@ def test_each_file_begins_with_the_time_of_its_cut(tmp_path: Path) -> None:
 
 
 def test_always_leaves_nothing_unsynced_in_a_file_that_is_done(tmp_path: Path) -> None:
-    """Regression: an fsync of the new file counted for the old one, whose tail could be lost."""
+    """With `appendfsync always`, the old AOF file is fsynced before switching to a new one.
+
+    Regression: only the new file was fsynced, so the end of the old one could be lost.
+    """
     disk = Disk()
     shard = Shard()
     log = Log(shard.keyspace, disk)

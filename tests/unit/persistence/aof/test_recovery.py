@@ -1,4 +1,7 @@
-"""Recovery of AOF format 4; tests/property/test_aof_history.py tries random histories."""
+"""Recovering the shards' AOFs to a consistent state (format 4 in docs/formats.md).
+
+tests/property/test_aof_history.py does the same with random histories.
+"""
 
 import os
 

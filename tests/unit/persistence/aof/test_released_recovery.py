@@ -93,7 +93,10 @@ def test_what_is_left_is_whole_and_the_most_that_can_be(tmp_path, monkeypatch, s
 
 
 def test_only_incomplete_transactions_are_remembered(tmp_path):
-    """Shard 2 is in few transactions, so its AOF ends long before the others."""
+    """Merging the AOFs during recovery needs little memory, even if one AOF is much shorter.
+
+    Shard 2 takes part in few transactions, so it has the short AOF.
+    """
     rng, logs, incomplete = random.Random(1), [[KILLED] for _ in range(3)], set()
     for id in range(1, 30_000):
         shards = rng.choices([(0, 1), (0, 2), (0, 1, 2)], [50, 1, 1])[0]

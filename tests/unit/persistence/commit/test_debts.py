@@ -1,4 +1,7 @@
-"""The pending transaction outcomes of a dead shard outlive the worker that recorded them."""
+"""Tests the shared records of how a dead shard must resolve its unfinished transactions.
+
+A worker writes these records ("debts"), and they must survive that worker's own death.
+"""
 
 from __future__ import annotations
 

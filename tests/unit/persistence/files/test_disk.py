@@ -41,7 +41,10 @@ def trace(tmp_path: Path) -> Iterator[Path]:
 
 
 def outcomes(disk: Disk, results: list[int], count: int) -> list[int]:
-    """Collect finished jobs until `results` has `count` entries, and return it."""
+    """Wait until the callbacks of finished disk jobs have put `count` entries in `results`.
+
+    Return `results`. Each entry is 0 or an errno.
+    """
     while len(results) < count:
         readable = is_readable(disk, SECONDS_MAX)
         assert readable, "the disk does not answer"

@@ -118,7 +118,10 @@ def test_what_logs_do_not_reach_is_forgotten(directory: Path) -> None:
 
 
 def test_a_line_that_did_not_fit_is_left_out(directory: Path) -> None:
-    """Regression: the next line was appended to the partial one, which broke every rollback."""
+    """A failed write leaves a partial line at the end of the history of slot moves.
+
+    Regression: the next line was appended to it, which broke every later rollback of the slot map.
+    """
     path = directory / slot_files.MOVED_SLOTS
     before = path.read_text()
     with files_limited_to(len(before) + 5), pytest.raises(OSError, match="File too large"):

@@ -52,7 +52,10 @@ def test_a_router_holds_the_lock_a_little_longer_than_its_shards_live(
 
 
 def test_a_killed_shard_is_exiting_until_its_last_thread_has_ended(tmp_path, monkeypatch) -> None:
-    """The main thread becomes a zombie first. The last thread frees memory and closes the AOF."""
+    """A shard whose main thread is a zombie still counts as exiting while another thread lives.
+
+    Its memory is freed and its AOF closed only when the last thread ends.
+    """
     for thread in ("77", "78"):
         (tmp_path / "77/task" / thread).mkdir(parents=True)
     (tmp_path / "77/stat").write_text("77 (shardis-s0) Z 1 77 77 0 -1 4195340 0\n")
@@ -64,7 +67,10 @@ def test_a_killed_shard_is_exiting_until_its_last_thread_has_ended(tmp_path, mon
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_root_in_a_container_sees_the_idle_aof_of_another_user(tmp_path, monkeypatch) -> None:
-    """Docker withholds CAP_LEASE, so only the owner of a file gets a lease."""
+    """Root detects an open AOF without CAP_LEASE, which Docker withholds.
+
+    The check takes a file lease (F_SETLEASE), which only the file's owner may do in that case.
+    """
 
     def without_cap_lease(file, command: int, argument: int) -> int:
         if command == fcntl.F_SETLEASE and os.geteuid() != 999:

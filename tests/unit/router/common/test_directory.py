@@ -21,7 +21,7 @@ STARTS = 60
 
 @pytest.fixture
 def base() -> Iterator[Path]:
-    """Yield a directory with a short path. The server would skip tmp_path as too long."""
+    """Yield a directory whose path, unlike tmp_path, is short enough to hold Unix sockets."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         yield Path(folder)
 

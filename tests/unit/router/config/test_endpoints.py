@@ -1,4 +1,4 @@
-"""The availability directives: address lists, and combinations that cannot work."""
+"""Parsing and validation of `sentinel-addresses`, `primary-port` and related directives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a group member trusts the replication position that it has stored on disk."""
+"""Tests whether a restarted server in a Sentinel group trusts its stored replication position."""
 
 import asyncio
 import errno
@@ -15,7 +15,10 @@ STORED = Position(7, 100, 100, "old")
 
 
 async def opened(directory, group="main", sentinels="a:1 b:1"):
-    """Return the Tracker of a member that has loaded a snapshot at position STORED."""
+    """Return an opened `Tracker`, which stores a server's replication position in `directory`.
+
+    The fake server belongs to `group`, and has loaded a snapshot taken at the position `STORED`.
+    """
     config = {"sentinel-group": group, "sentinel-addresses": sentinels, "dir": str(directory)}
     config |= {"appenddirname": "aof", "appendfilename": "a.aof"}
     replication = SimpleNamespace(damaged="", loaded_at=STORED)

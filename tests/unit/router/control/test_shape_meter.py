@@ -1,4 +1,4 @@
-"""How the `shards auto` meter classifies sampled requests."""
+"""How `shards auto` uses sampled requests to estimate the cost of running more shards."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The shared configuration of a Sentinel group, tested with in-memory members."""
+"""The settings, users and scripts that the servers of a Sentinel group keep in sync.
+
+The servers are simulated in memory.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How group members exchange the shared configuration, over a fake network."""
+"""Tests how the servers of a Sentinel group share their configuration, over a fake network."""
 
 from __future__ import annotations
 

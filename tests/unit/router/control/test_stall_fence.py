@@ -1,4 +1,4 @@
-"""When a primary pauses its writes for fear of a failover, and when it resumes them."""
+"""Tests when a primary pauses writes because a failover may be under way, and when it resumes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The worker's slow path for cross-shard commands, including shard crashes."""
+"""Cross-shard commands that a worker runs in Python (its slow path), even if a shard crashes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class PlayedHost(Host):
         return self.played[shard].runs()
 
     def answer(self, shard: int, data: bytes) -> bytes:
-        """Reply with `data` to the only run sent to `shard`, and return the raw request."""
+        """Reply with `data` to the one request pending at `shard`, and return its raw commands."""
         (run,) = self.runs(shard)
         self.played[shard].answer(reply_to(run, data))
         self.tick()
@@ -97,7 +97,10 @@ def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHos
 
 
 def test_nothing_behind_a_lost_write_is_executed(host: PlayedHost) -> None:
-    """Regression: the pipeline continued before the client was disconnected."""
+    """A shard crash loses a write, so the client is disconnected.
+
+    Regression: the commands pipelined after that write still ran before the disconnect.
+    """
     client = client_of(host, ["RENAME", host.key(1), host.key(0)], ["SET", host.key(2), "v"])
     hop(host, 0, CLOCK, b":0\r\n")
     hop(host, 1, CLOCK, b"$6\r\nparcel\r\n")
@@ -224,7 +227,7 @@ def test_keys_that_are_only_read_are_shared_and_told_of_their_use(host: PlayedHo
 
 
 def short_keys(host: PlayedHost, count: int) -> list[bytes]:
-    """Return `count` keys of shard 0 that are shorter than their RESP framing."""
+    """Return `count` two-byte keys of shard 0. In RESP, they are mostly framing overhead."""
     keys = (i.to_bytes(2) for i in itertools.count())
     return list(
         itertools.islice((key for key in keys if host.shard_client.shard_of(key) == 0), count)
@@ -312,7 +315,10 @@ def test_a_client_gets_no_reply_when_the_deciding_shard_dies(host: PlayedHost) -
 
 
 def test_a_command_that_asks_for_more_keys_is_run_again(host: PlayedHost) -> None:
-    """Regression: each extra key was fetched by its own command, with all shards locked."""
+    """SORT BY discovers keys on another shard, and is rerun once they have been fetched.
+
+    Regression: each such key was fetched by its own command, with all shards locked.
+    """
     source, wanted = host.key(0), host.key(1)
     client = client_of(host, ["SORT", source, "BY", "w_*"])
     hop(host, 0, CLOCK, b":1\r\n")
@@ -376,7 +382,7 @@ def test_who_leaves_while_it_begins_to_track_is_no_tracker(host: PlayedHost) -> 
 
 
 def is_changed(host: PlayedHost, client: Client) -> bool:
-    """Run an EXEC for which the shards report no changed keys, and return whether it aborts."""
+    """Return whether an EXEC aborts even though no shard reports a change to a watched key."""
     client.session.push(encode("MULTI") + encode("CLIENT", "INFO") + encode("EXEC"))
     for _ in range(3):
         host.tick()
@@ -420,7 +426,10 @@ def test_a_watched_key_that_has_moved_is_not_watched_by_the_next_watch(host: Pla
 
 
 def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedHost) -> None:
-    """Such a shard logs nothing after a worker crash, so recovery must not wait for its record."""
+    """If the worker crashes, such a shard writes nothing to its AOF for the transaction.
+
+    Recovery must therefore not expect an AOF record from it.
+    """
     client = client_of(host)
     watch(host, client, 1)
     commands = ["MULTI"], ["CLIENT", "NO-EVICT", "OFF"], ["SET", host.key(0), "v"], ["EXEC"]
@@ -435,7 +444,10 @@ def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedH
 
 
 def test_an_exec_publishes_under_its_own_locks_while_a_slot_migrates(host: PlayedHost) -> None:
-    """On another shard, PUBLISH could deadlock with a FLUSHDB that waits for the EXEC's locks."""
+    """A PUBLISH inside EXEC runs on a shard that the EXEC has already locked.
+
+    On any other shard, it could deadlock with a FLUSHDB that is waiting for the EXEC's locks.
+    """
     host.dispatcher.open_slots = {0: 1}
     client_of(host, ["MULTI"], ["SET", host.key(2), "v"], ["PUBLISH", "x", "y"], ["EXEC"])
     hop(host, 2, CLOCK)

@@ -160,7 +160,10 @@ def test_a_pause_holds_writes_in_their_place(rig: Rig) -> None:
 
 
 def test_who_leaves_during_a_pause_has_written_nothing(rig: Rig) -> None:
-    """Regression: with a Python driver, as used for TLS, the write ran after the pause."""
+    """A write held by CLIENT PAUSE is dropped if its client disconnects.
+
+    Regression: it ran after the pause if the connection's I/O was done in Python, as for TLS.
+    """
     client = rig.client()
     rig.dispatcher.set_pause(True, False)
     rig.send(client, ["INCR", rig.key(0)])
@@ -444,7 +447,10 @@ def test_who_has_said_auth_once_may_be_slow_again_after_reset(rig: Rig) -> None:
 
 
 def test_a_read_of_many_large_replies_ends_at_the_hard_limit(rig: Rig) -> None:
-    """COMMAND has a short request and a long reply, and needs no shard."""
+    """The output buffer's hard limit closes a client midway through one read's worth of requests.
+
+    The test sends COMMAND, because its request is short, its reply is long, and it needs no shard.
+    """
     rig.dispatcher.set_output_limits([(1_000_000, 0, 0)] * 3)
     client = Lazy(rig, 1)
     before = rig.dispatcher.counts.commands

@@ -1,4 +1,7 @@
-"""Balancers of several workers on one listener, in a seeded order and with a fake clock."""
+"""How workers that share a listening socket balance new connections among themselves.
+
+The workers run in a seeded random order, with a fake clock.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +119,7 @@ def test_a_silent_worker_delays_connections_only_once(server: Server) -> None:
 
 
 def test_the_first_worker_to_start_leaves_the_others_their_share(server: Server) -> None:
-    """After an upgrade, all clients wait in the listen queue."""
+    """All clients are already in the listen queue when the workers start, as after an upgrade."""
     server.board.expect(WORKERS)
     server.connect(40)
     for index in range(WORKERS):
@@ -127,7 +130,7 @@ def test_the_first_worker_to_start_leaves_the_others_their_share(server: Server)
 
 
 def churn(server: Server) -> None:
-    """Waves of short-lived connections."""
+    """Open and close 20 waves of 12 connections, and check that all of them are accepted."""
     for _ in range(20):
         server.connect(12)
         server.run(rounds=3)

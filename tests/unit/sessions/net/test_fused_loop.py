@@ -1,4 +1,4 @@
-"""The reactor and uvloop share one thread, and neither delays the other."""
+"""The native epoll loop (the reactor) and uvloop share a thread, and neither delays the other."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ class World:
         self.done = self.loop.create_future()
 
     def on_event(self, callback, events: int = select.EPOLLIN | select.EPOLLET) -> None:
-        """Signal an eventfd that `callback` watches. If level-triggered, it fires forever."""
+        """Register `callback` for an eventfd, and signal that eventfd once.
+
+        Nothing reads the eventfd, so without EPOLLET in `events` the callback runs again and again.
+        """
         self.reactor.watch(self.event, events, callback)
         os.eventfd_write(self.event, 1)
 

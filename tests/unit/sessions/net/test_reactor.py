@@ -197,7 +197,10 @@ def test_clients_may_be_closed_whose_events_are_under_way(rig: Rig, tmp_path: Pa
 def test_a_half_closed_client_that_is_held_back_is_not_forgotten(
     rig: Rig, connection: socket.socket
 ) -> None:
-    """Regression: it was closed once its admitted commands were answered, with input still left."""
+    """A client shuts down its sending side while backpressure delays its last command.
+
+    Regression: the worker closed the connection without running that command.
+    """
     connection.sendall(encode("SET", rig.key(0), "v"))
     for other in [rig.client() for _ in range(70)]:
         for _ in range(17):
@@ -297,7 +300,10 @@ def test_many_subscribers_are_written_to_in_turns(rig: Rig) -> None:
 
 
 class Audience:
-    """Five subscribers whose messages are batched. Two are written to per loop iteration."""
+    """Five subscribers whose messages are batched.
+
+    The worker writes to at most two of them per event loop iteration.
+    """
 
     def __init__(self, rig: Rig) -> None:
         self.rig = rig
@@ -362,7 +368,10 @@ def test_messages_for_many_are_gathered_while_they_are_written_to(heard: Audienc
 
 
 def test_ticks_for_other_reasons_ask_for_no_further_turns(heard: Audience) -> None:
-    """Otherwise each tick would schedule another callback, and they would starve the timers."""
+    """While pub/sub messages wait to be written, only one follow-up callback is scheduled.
+
+    If every iteration of the reactor scheduled another, the callbacks would starve the timers.
+    """
     heard.hear(b"a")
     for _ in range(2):
         heard.rig.reactor.tick()

@@ -50,7 +50,10 @@ def commands(script):
 
 @pytest.mark.parametrize("seed", range(scaled(4, 300)))
 def test_every_mark_restores_its_history_through_failovers_kills_and_retention(tmp_path, seed):
-    """Run two backup followers. The dataset is the stream, so a snapshot is a prefix of it."""
+    """Two processes archive the same replication stream, and each recorded time must restore.
+
+    The dataset is modelled as the stream's bytes so far, so a snapshot is a prefix of the stream.
+    """
     rng, store = random.Random(seed), DirectoryStore(tmp_path)
     replid, history, truth, followers = A, b"", {}, {}
     for now in range(1000, 61_000, 1000):

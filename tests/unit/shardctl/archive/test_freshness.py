@@ -1,4 +1,8 @@
-"""When the backup follower trusts a server's offset, and how long a restore waits for it."""
+"""Tests how a continuous backup and a restore judge whether their information is current.
+
+The backup must not trust the replication offset of a stalled server. A restore must not mistake a
+slow listing of the backup's files for a backup process that has stopped.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Compaction, the index, retention and the audit, under a simulated clock."""
+"""Maintenance of a continuous backup: compaction, indexing, retention and integrity checks.
+
+The clock is simulated.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,11 @@ HELLO = encode([b"PUBLISH", b"__sentinel__:hello", b"10.0.0.1,26379,abc,0,main,1
 
 
 class Server(Recorder):
-    """A fake server being archived. Its dataset is the stream, so a snapshot is a prefix of it."""
+    """A fake server under continuous backup.
+
+    Its dataset is just the concatenation of its writes, so a snapshot is a prefix of its
+    replication stream.
+    """
 
     def __init__(self, store, scratch, replid=A, second=START, data=b"", retention=100):
         super().__init__(store, scratch, Mark(second * 1000, replid, len(data)), retention)
@@ -300,7 +307,10 @@ def test_compaction_goes_around_a_corrupt_segment(store, tmp_path):
 
 @pytest.mark.parametrize("seed", range(scaled(6, 200)))
 def test_two_followers_compact_at_once_and_crash_at_any_request(store, tmp_path, monkeypatch, seed):
-    """Before any request of one follower, the other may compact, and a reader may restore."""
+    """Two backup processes (followers) compact the same object store.
+
+    Any request to the store may fail, or be preceded by the other's compaction or by a restore.
+    """
     rng = random.Random(seed)
     monkeypatch.setattr(compaction, "in_parallel", map)
     monkeypatch.setattr(compaction, "PACK_BYTES_MAX", rng.choice([200, 5000]))

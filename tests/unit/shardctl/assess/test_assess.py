@@ -20,10 +20,10 @@ QUEUE = ["EVALSHA abc 1 q:id secret", "lua INCR q:id", "lua HSET q:job:@ data se
 
 
 def capture(commands, rounds=600, clients=50, gap=20e-6):
-    """Return MONITOR output that repeats `commands` `rounds` times, `gap` seconds apart.
+    """Return MONITOR output that repeats `commands` `rounds` times, with lines `gap` seconds apart.
 
-    "@" stands for the repetition number. A command may start with "lua" to come from a script, or
-    with a name and ">" to come from another client.
+    The rounds rotate among `clients` clients, and "@" stands for the round's number. A command that
+    starts with "lua" comes from a script, and one that starts with "name>" from the client "name".
     """
     lines = []
     for number in range(rounds):

@@ -1,4 +1,4 @@
-"""The note of `shardctl doctor` about cross-shard work."""
+"""Tests how `shardctl doctor` reports the share of commands that use several shards."""
 
 from shardctl.diagnosis.cross_shard import CrossShard
 

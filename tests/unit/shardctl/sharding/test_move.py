@@ -1,4 +1,4 @@
-"""Watching slot moves."""
+"""Tests how shardctl follows the progress of a slot migration."""
 
 from types import SimpleNamespace
 

@@ -60,7 +60,7 @@ def test_an_export_ends_when_the_save_has_failed(tmp_path: Path, answer: str, sa
 
 
 def test_a_snapshot_that_is_older_than_the_log_is_not_exported(tmp_path: Path) -> None:
-    """Regression: it was exported without a warning, and the newest data was missing."""
+    """Regression: export used the stale snapshot without a warning, and missed the newest data."""
     log = tmp_path / "appendonlydir"
     log.mkdir()
     (log / "appendonly.aof.manifest").write_text("file appendonly.aof.1.incr.aof seq 1 type i\n")

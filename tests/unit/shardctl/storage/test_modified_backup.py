@@ -1,4 +1,4 @@
-"""Restoring a backup that a scratch server has written to."""
+"""Restoring a backup whose files have changed since it was taken, as when a server ran on them."""
 
 from __future__ import annotations
 

@@ -44,7 +44,10 @@ def contents(directory: Path) -> dict[str, bytes]:
 
 
 def start(directory: Path, *, appendonly: bool, shards: int = 2) -> AofLocation:
-    """Do what the router does before it forks the shards."""
+    """Find the AOF and validate the data files, as the router does at startup.
+
+    Return the AOF's location. No shard is started.
+    """
     config = Config()
     config.values.update(dir=str(directory), appendonly=appendonly, shards=shards)
     place = AofLocation(config)

@@ -1,4 +1,4 @@
-"""Every command has exactly one handler, which takes calls of any size."""
+"""Every command has exactly one handler, which also copes with many args or a large count."""
 
 from __future__ import annotations
 

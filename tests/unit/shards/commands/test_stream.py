@@ -205,7 +205,11 @@ UNNAMED_CHANGE = (b"", 1)  # counted, but without a keyspace event
 
 class Recorder(Handlers):
     def told(self, command: str) -> list[tuple[Any, ...]]:
-        """Run `command`. Return its rewritten AOF commands, then its (event, count) pairs."""
+        """Run `command`, and return its side effects as one list.
+
+        First come the commands that were logged instead of it, if it was rewritten for the AOF.
+        Then comes a (keyspace event, increase of the dirty count) pair for each event.
+        """
         args = command.encode().split()
         self.run(*args)
         rewritten = [tuple(logged) for logged in self.propagated if logged != args]
@@ -267,7 +271,10 @@ def test_deliveries_are_logged_as_claims() -> None:
 def test_a_read_of_a_history_is_a_change_before_74(
     shard: Shard, monkeypatch: pytest.MonkeyPatch, has_74: bool, read: int
 ) -> None:
-    """In Redis 7.2, such a read counts even if nothing is pending. A new consumer always counts."""
+    """In Redis 7.2, XREADGROUP with ID 0 raises the dirty count, even if nothing is pending.
+
+    `read` is that increase per stream. Creating a consumer counts as a change in both versions.
+    """
     monkeypatch.setattr("protocol.version.REPORTED.has_74", has_74)
 
     def changes(words: str) -> int:

@@ -134,7 +134,10 @@ def test_a_skip_list_may_stand_where_its_listpack_stood(call: Call) -> None:
 
 
 class Recorder:
-    """Collects the commands that are logged in place of a call."""
+    """Runs commands, and collects in `logged` those that are rewritten for the AOF.
+
+    `logged` has the rewritten form. Commands that are logged unchanged are left out.
+    """
 
     def __init__(self) -> None:
         self.shard = Handlers()

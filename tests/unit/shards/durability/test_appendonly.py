@@ -101,7 +101,10 @@ def logged(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Logged]:
 def test_who_waits_for_a_sync_is_answered_when_that_is_not_promised_any_more(
     logged: Logged,
 ) -> None:
-    """Regression: no fsync followed the one in flight, so the worker's clients waited forever."""
+    """A write that waits for an fsync is answered if `appendfsync always` is switched off.
+
+    Regression: it waited forever for the next fsync, which never started.
+    """
     log = logged.log.log
     log.annotate(b"#")
     log.flush()
@@ -186,7 +189,10 @@ def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) ->
 
 
 def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logged) -> None:
-    """Clients are paused while the AOF switches files, but expiring keys can still add records."""
+    """A record that is still unwritten when the AOF switches files gets its SELECT again.
+
+    Such records exist although clients are paused for the switch, because keys can still expire.
+    """
     logged.fill_disk()
     logged.answered("SET", "a", 1, database=3)
     after = logged.begin_anew()
@@ -194,7 +200,7 @@ def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logge
 
 
 def test_a_log_that_is_off_begins_no_file(logged: Logged) -> None:
-    """Regression: an aborted rewrite left an incr file behind, and the next one switched to it."""
+    """Regression: with the AOF off, a rewrite switched to an aborted rewrite's incr file."""
     logged.do(logged.log.rewrite.prepare(log=True, root=logged.log.files.root))
     logged.set("appendonly", False)
     logged.do(logged.log.rewrite.prepare(log=False, root=logged.log.files.root))
@@ -341,7 +347,11 @@ def test_a_shard_that_cannot_load_its_log_again_ends(
 
 @pytest.mark.parametrize("is_installed", [True, False])
 def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) -> None:
-    """`CONFIG SET appendonly no` makes the router install the manifests of a first rewrite."""
+    """A shard can finish its first AOF rewrite if the router has already installed the manifest.
+
+    The router does that on `CONFIG SET appendonly no`. If the new manifest was deleted instead, the
+    shard must raise an error.
+    """
     logged.begin_anew()
     logged.log.rewrite.begin_base().write_bytes(b"base")
     logged.do(logged.log.rewrite.finish_base())
@@ -359,7 +369,7 @@ def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) 
 def test_the_fsync_lag_counts_from_the_start_of_the_last_sync(
     logged: Logged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: it counted from the fsync before, so steady writes showed a lag of 1 to 2 s."""
+    """Regression: counting from one fsync earlier showed a lag of 1 to 2 s under steady writes."""
     now = 100.0
     monkeypatch.setattr("shards.durability.aof_writer.time", SimpleNamespace(monotonic=lambda: now))
     lags = []

@@ -15,9 +15,10 @@ from shards.durability.pace import (
 
 
 def share_of_saving(rate: float, late_seconds: float = 0.0) -> float:
-    """Return the fraction of time spent saving by a shard that serves `rate` commands a second.
+    """Return the fraction of its time that a shard spends on a background save.
 
-    Each pause between steps overruns by `late_seconds`.
+    The shard serves `rate` commands a second. It saves in short steps, and each pause between them
+    lasts `late_seconds` longer than planned.
     """
     now = 100.0
     worked = 0.0

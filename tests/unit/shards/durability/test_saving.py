@@ -51,7 +51,10 @@ class Links:
 
 
 def test_a_release_is_for_the_hold_before_it() -> None:
-    """Regression: a shard that read both together handled the release first, and stayed paused."""
+    """Regression: a pause and its release, if read together, were handled in the wrong order.
+
+    The shard then stayed paused.
+    """
 
     async def scenario() -> None:
         links = Links()
@@ -83,7 +86,10 @@ def test_who_waits_for_a_hold_that_is_let_go_hears_of_it() -> None:
 
 
 def test_a_save_that_is_given_up_at_once_has_an_outcome(tmp_path: Path) -> None:
-    """Regression: it never finished, so toggling appendonly quickly blocked all later saves."""
+    """A save that is aborted right after it starts still reports a result.
+
+    Regression: such a save never finished, so toggling appendonly quickly blocked all later saves.
+    """
 
     async def scenario() -> None:
         links = Links()
@@ -101,7 +107,11 @@ def test_a_save_that_is_given_up_at_once_has_an_outcome(tmp_path: Path) -> None:
 
 
 def test_the_save_delay_covers_every_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Regression: keys in the last step, and keys that a write had saved early, had no delay."""
+    """`rdb-key-save-delay` applies once for each key in the snapshot.
+
+    Regression: it skipped the last batch of keys, and keys that were saved early because a write
+    was about to change them.
+    """
     links, sleep, delays = Links(), asyncio.sleep, []
 
     async def record(seconds: float) -> None:

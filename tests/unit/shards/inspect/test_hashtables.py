@@ -9,7 +9,10 @@ from shards.keyspace.keyspace import Keyspace
 
 
 def check(figures: Figures, members: int) -> None:
-    """Assert that the stats are consistent. No chain may reach the histogram's last bucket."""
+    """Assert that a hash table's stats agree with each other and with its `members` count.
+
+    Every chain must be short enough for the histogram of chain lengths to count it exactly.
+    """
     size, found, used, longest, lengths = figures
     assert found == members
     assert sum(lengths) == size

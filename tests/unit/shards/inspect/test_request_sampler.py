@@ -1,4 +1,8 @@
-"""The sampler sees whole requests, and its weights add up to the traffic."""
+"""Tests the sampler that records requests and their keys for `shards auto`.
+
+It records an EXEC or a script as one request. Each sample has a weight, the number of requests that
+it stands for, and the weights must add up to the real traffic.
+"""
 
 import pytest
 
@@ -20,7 +24,11 @@ class Sampled(Shard):
         self.runner.sample_requests(self.sampler)
 
     def sample(self, *runs):
-        """Execute `runs` and return the samples. An extra GET completes the last request."""
+        """Execute `runs`, and return a tuple for each request that was sampled.
+
+        It holds (command names, is an EXEC, command count, weight, keys). An extra GET is sent
+        last, because a request's sample is complete only when the next one begins.
+        """
         self.send(*runs, run([["GET", "end"]]))
         self.parts()
         return [

@@ -19,7 +19,7 @@ LINE = re.compile(rb"slot_(\d+):keys=(\d+),memory=(\d+),ops_per_sec=([\d.]+)\r\n
 
 
 def slot_figures(survey: Survey) -> list[tuple[int, int, int, float]]:
-    """Return (slot, keys, bytes, operations per second) for each line of the survey."""
+    """Return (slot, keys, bytes, operations per second) for each line of INFO slotstats."""
     lines = survey.slot_lines()
     found = LINE.findall(lines)
     assert len(found) == lines.count(b"\n")
@@ -88,7 +88,7 @@ def test_rates_are_those_of_the_last_seconds(keyspace: Keyspace) -> None:
 
 
 def test_a_key_of_two_databases_is_two_keys(keyspace: Keyspace) -> None:
-    """Regression: half of the keys shared a counter with the same key in the next database."""
+    """Regression: in the hot key statistics, same-named keys in adjacent databases were merged."""
     survey = Survey(keyspace)
     expected = {(database, b"key:%d" % number) for database in range(3) for number in range(6)}
     for database, key in sorted(expected):

@@ -57,7 +57,10 @@ def test_all_keys_arrive_and_are_seen_only_then(pair: Pair) -> None:
 
 
 def test_what_has_gone_is_deleted_though_a_flushall_is_undone(pair: Pair) -> None:
-    """Regression: cleanup found the database empty, and the rollback then restored the keys."""
+    """Migrated keys are deleted from the source shard even if a FLUSHALL is rolled back meanwhile.
+
+    Regression: the deletion found the database empty, and the rollback then restored the keys.
+    """
     source = pair.source
     fill(source)
     pair.begin()
@@ -232,7 +235,7 @@ def test_a_flush_at_the_target_takes_keys_that_had_come(pair: Pair) -> None:
 
 
 def test_who_was_never_told_of_a_move_keeps_nothing(pair: Pair) -> None:
-    """This happens when the target has crashed and restarted during the migration."""
+    """A target that restarted during a migration rejects the keys that are sent to it."""
     fill(pair.source)
     pair.source.ask("slots-leave", slots=ALL, keys=0)
     assert not pair.target.ask("slots-put", **pair.source.read())
@@ -307,7 +310,10 @@ def test_few_keys_are_read_at_once_if_that_is_wanted(pair: Pair, monkeypatch) ->
 
 
 def test_what_is_too_long_for_the_passage_comes_in_parts(pair: Pair) -> None:
-    """Regression: an element of more than 64 MiB did not fit in a reply, and the source crashed."""
+    """An element that is larger than the transfer buffer is migrated in chunks.
+
+    Regression: one of over 64 MiB did not fit in the source shard's reply, and crashed that shard.
+    """
     pair.source.call("RPUSH", "list", "y" * (3 * PLACE_BYTES), "z")
     before = digest(pair.source)
     pair.begin()
@@ -365,7 +371,11 @@ def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
 
 
 def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
-    """That half is not sent to replicas, but it has a record that the target can replay."""
+    """The migrating list is popped by a cross-shard RPOPLPUSH.
+
+    Replicas get the whole command instead of the pop. The pop still has its own AOF record, which
+    the target shard can replay.
+    """
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     pair.copy()
@@ -448,7 +458,10 @@ def test_a_transaction_has_the_whole_shard_while_a_large_key_comes(pair: Pair) -
 
 
 def test_keys_come_after_a_transaction_that_has_the_whole_shard(pair: Pair) -> None:
-    """Regression: the transaction's FLUSHALL was logged after the keys, so a restart lost them."""
+    """Migrating keys are not imported while a transaction has locked the whole target shard.
+
+    Regression: its FLUSHALL was logged after the imported keys, so a restart lost them.
+    """
     executor = pair.target.shard.executor
 
     async def scenario() -> None:
@@ -653,7 +666,10 @@ def test_a_long_string_is_logged_once_where_it_comes(pair: Pair) -> None:
 
 @pytest.mark.slow
 def test_an_argument_of_a_gigabyte_is_understood(pair: Pair) -> None:
-    """The change is too large to forward after the copy, so the key must be copied again."""
+    """A 1 GB write to a key that was already copied is too large to forward to the target.
+
+    The migration must copy the key again instead.
+    """
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     pair.copy()

@@ -21,7 +21,7 @@ HERE, THERE = b"b", b"a"  # keys in the first and the second half of the slots
 
 
 class Redirections:
-    """A stand-in for sessions.cluster.cluster.Cluster."""
+    """A fake sessions.cluster.cluster.Cluster that only formats MOVED and ASK errors."""
 
     is_node = True
 
@@ -33,7 +33,10 @@ class Redirections:
 
 
 class Port:
-    """One shard of two, with one client on its port. It also acts as the dispatcher's host."""
+    """An in-process shard that owns half of the slots, with one client connected directly to it.
+
+    This object also receives the dispatcher's callbacks, in place of the shard process.
+    """
 
     databases = 1
 

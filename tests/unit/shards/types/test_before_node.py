@@ -15,7 +15,7 @@ from tests.support.shard import call_in, new_executor
 
 
 class Nodes:
-    """An effects consumer that records the nodes reported to `before_node`."""
+    """Records the calls of `before_node`, the hook that runs before a node is changed."""
 
     def __init__(self) -> None:
         self.named: list[tuple[int, int]] = []

@@ -19,7 +19,11 @@ from router.control.supervisor.child import Child, Role
 
 
 class Shard:
-    """A fake shard that reports each queue length in `progress`, and then grants the pause."""
+    """A fake shard that is slow to pause for a snapshot, because requests are still queued.
+
+    It answers each of the router's polls with the next item of `progress`, where None means no
+    answer. It pauses when the items run out.
+    """
 
     def __init__(self, progress: Iterable[int | None]) -> None:
         self.progress = iter(progress)

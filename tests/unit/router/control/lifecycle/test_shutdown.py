@@ -1,4 +1,4 @@
-"""When a server with an AOF may shut down, or hand over to an upgraded server."""
+"""Tests whether a server may shut down or upgrade when its AOF cannot be written or fsynced."""
 
 from __future__ import annotations
 
@@ -46,7 +46,10 @@ def no_replicas() -> Any:
 
 
 def can_write(rewriter: Rewriter) -> None:
-    """Simulate a successful flush, including the DELs of expired keys on a nearly full disk."""
+    """Simulate a successful AOF flush at shutdown, by doing nothing.
+
+    A flush can succeed on a nearly full disk too, where it writes only the DELs of expired keys.
+    """
 
 
 def cannot_write(rewriter: Rewriter) -> None:
@@ -54,7 +57,7 @@ def cannot_write(rewriter: Rewriter) -> None:
 
 
 def cannot_sync(rewriter: Rewriter) -> None:
-    """Simulate a failed fsync, which the shard reports before it replies."""
+    """Simulate a shard that reports a failed fsync, and then answers "settle-log" normally."""
     rewriter.fsync_failed()
 
 

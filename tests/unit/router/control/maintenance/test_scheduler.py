@@ -1,4 +1,4 @@
-"""Which maintenance operations may overlap, and that the real ones ask the scheduler."""
+"""Which maintenance operations the scheduler lets overlap. Its real callers cannot deadlock."""
 
 from __future__ import annotations
 

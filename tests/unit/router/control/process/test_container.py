@@ -1,4 +1,4 @@
-"""Detecting whether the container ends when the server does, from its process tree."""
+"""Using a container's process tree to detect whether the container exits when the server does."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ def test_locks_are_kept_until_all_have_executed_their_parts() -> None:
 
 @pytest.mark.parametrize("dies_at", [0, 1])
 def test_if_a_shard_dies_as_well_the_logs_decide(dies_at: int) -> None:
-    """No locks are released until the AOFs have decided the outcome."""
+    """A dead worker's transaction keeps its locks until the AOFs show whether it committed."""
     shards = [Shard({1: 77}), Shard({1: 0}, dies_at)]
     assert ended(*shards) is None
     assert all(message["op"] != "end-transactions" for shard in shards for message in shard.heard)

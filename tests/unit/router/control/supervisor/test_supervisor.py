@@ -1,4 +1,7 @@
-"""What startup waits for. tests/integration/test_supervisor.py uses real processes."""
+"""How the supervisor waits for shards and workers at startup, tested with fake processes.
+
+tests/integration/test_supervisor.py uses real ones.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,10 @@ class Start:
 def test_a_start_ends_with_any_shard(
     monkeypatch: pytest.MonkeyPatch, index: int, is_loaded: bool
 ) -> None:
-    """Regression: startup watched only shard 0, which waited forever for a dead shard's AOF."""
+    """Startup fails as soon as any shard dies.
+
+    Regression: only shard 0 was watched, and it waited forever for the dead shard's AOF.
+    """
 
     async def scenario() -> None:
         start = Start(monkeypatch)

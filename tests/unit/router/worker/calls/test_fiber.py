@@ -1,4 +1,7 @@
-"""A fiber's clock counts its running time, whether it was resumed with a result or an exception."""
+"""A fiber (the greenlet that runs a script) counts its running time, but not its waits.
+
+This holds whether a wait ends with a result or with an exception.
+"""
 
 import asyncio
 import contextlib

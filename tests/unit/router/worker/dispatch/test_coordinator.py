@@ -62,7 +62,10 @@ def take(rig: Rig, shard: int, flags: int) -> Run:
 
 
 def answer(rig: Rig, shard: int, flags: int, data: bytes, **more: Any) -> list[bytes]:
-    """Reply with `data` to the only run sent to `shard`, and return the run's arguments."""
+    """Reply with `data` to the one request pending at `shard`, and return its arguments.
+
+    The request must have exactly these `flags`. `more` sets other fields of the reply.
+    """
     run = take(rig, shard, flags)
     rig.shards[shard].answer(reply_to(run, data, **more))
     rig.tick()
@@ -251,7 +254,7 @@ def test_a_shard_that_is_down_refuses_the_whole_command(rig: Rig) -> None:
 
 
 def test_nobody_else_waits_for_a_shard_that_does_not_turn(rig: Rig) -> None:
-    """Commands that wait for a stuck shard fail, and release their locks on the other shards."""
+    """Commands waiting for a stuck shard fail, and release the locks they hold on other shards."""
     coordinator = rig.dispatcher.coordinator
     lock = LOCK | RUN_PREPARE
     clients = [rig.client(), rig.client()]
@@ -514,7 +517,10 @@ def test_a_shard_that_dies_before_its_large_value_has_come(rig: Rig) -> None:
 
 
 def test_a_part_of_less_than_a_mebibyte_stays_on_the_main_link(rig: Rig) -> None:
-    """Regression: such a command took the slow path, which is far slower for thousands of keys."""
+    """A command with under 1 MiB for each shard is sent without using the link for large values.
+
+    Regression: it took the worker's slow path, which is far slower for thousands of keys.
+    """
     client = rig.client()
     keys = [key for shard in (0, 1) for key in islice(rig.keys(shard), 5000)]
     rig.send(client, ["MSET", *(word for key in keys for word in (key, "value"))])
@@ -673,7 +679,7 @@ def test_a_commit_whose_answer_cannot_be_right(rig: Rig, data: bytes) -> None:
 
 
 def strangers() -> list[tuple[int, int]]:
-    """Return the (client, sequence) offsets by which a shard's reply is made wrong."""
+    """Return pairs to add to a reply's client ID and sequence number, so no request matches it."""
     return [(0, 1), (0, 2), (0, 4), (1, 0), (1000, 0)]
 
 

@@ -331,7 +331,10 @@ def test_a_message_comes_after_what_its_shard_has_answered(rig: Rig) -> None:
 
 
 def test_a_message_comes_after_what_several_shards_have_answered(rig: Rig) -> None:
-    """Regression: an invalidation overtook such a reply, so a client cached a stale value."""
+    """A pushed message does not overtake an earlier reply that is merged from several shards.
+
+    Regression: an invalidation overtook such a reply, so a client cached a stale value.
+    """
     client = subscriber(rig)
     rig.dispatcher.coordinator.orders_all = True
     slow, fast = ["MGET", rig.key(0), rig.key(2)], ["MGET", rig.key(0), rig.key(1)]
@@ -531,7 +534,10 @@ def test_a_death_disconnects_who_waits_for_a_large_reply_of_that_shard_only(rig:
 
 
 def test_a_death_leaves_no_large_reply_behind_other_replies(rig: Rig) -> None:
-    """Regression: a large reply that was still queued behind another was freed and then sent."""
+    """A shard dies before it sends the body of a large reply that is queued behind another.
+
+    Regression: the worker freed the large reply, and later sent it to the client anyway.
+    """
     client = half_answered(rig, 0, behind=1)
     rig.dispatcher.shard_down(0)
     assert client.closed
@@ -560,9 +566,10 @@ def test_bulk_numbers_begin_anew_with_an_incarnation(rig: Rig) -> None:
 
 
 def give_back(rig: Rig, client: Client, *commands: Sequence[bytes | str | int]) -> Part:
-    """Send a GET to shard 0 and then `commands`, and have shard 1 hand its command back.
+    """Send a GET and then `commands`, one of which shard 1 returns to the worker unexecuted.
 
-    Return shard 0's reply to the GET, for the caller to deliver.
+    The GET goes to shard 0. Return that shard's reply without delivering it, so that the caller
+    can.
     """
     rig.send(client, ["GET", rig.key(0)], *commands)
     (read,), (run,) = rig.shards[0].runs(), rig.shards[1].runs()
@@ -623,9 +630,10 @@ def test_the_reply_of_a_command_that_came_back_is_still_not_wanted(rig: Rig) -> 
 
 
 def test_a_large_script_is_forgotten_once_it_has_run(rig: Rig) -> None:
-    """The worker keeps a script in case the shard hands it back.
+    """The worker frees a script call's args as soon as the shard has answered it.
 
-    Regression: it was kept until the client's next script.
+    It keeps them until then, in case the script needs other shards and must be rerun. Regression:
+    they were kept until the client's next script.
     """
     client = rig.client()
     tracemalloc.start()
@@ -660,9 +668,10 @@ def test_a_very_large_command_holds_back_its_own_client_only(rig: Rig) -> None:
 
 
 def test_a_very_large_reply_is_reported_for_what_it_counts(rig: Rig) -> None:
-    """The worker must acknowledge the same capped size that the shard has counted.
+    """A very large reply counts as only 2 MiB when the worker tells the shard what it has read.
 
-    Acknowledging more would also cancel out other unread replies.
+    The shard applies the same cap when it counts unread reply bytes. If the worker reported more,
+    the shard would take other replies as read too.
     """
     client = rig.client()
     rig.send(client, ["GET", rig.key(0)])

@@ -25,7 +25,10 @@ def mask(*keys: bytes) -> bytes:
 
 
 def names(rig: Rig) -> list[bytes]:
-    """Return the name of the first command of each run that the shards have received."""
+    """Return the first command name of each run that the shards have received.
+
+    A run is one client's consecutive commands for one shard.
+    """
     return [run.raw.split(b"\r\n")[2] for shard in rig.shards for run in shard.runs()]
 
 

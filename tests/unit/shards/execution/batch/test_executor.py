@@ -82,7 +82,7 @@ def test_a_command_sees_what_those_before_it_in_its_window_have_done() -> None:
 
 
 def test_swapped_databases_hold_for_the_rest_of_the_window() -> None:
-    """Regression: a window of prefetched commands looked up its databases before SWAPDB ran."""
+    """Regression: commands prefetched together with a SWAPDB still used the unswapped databases."""
     shard = Shard()
     shard.call("SET", "k", "zero")
     shard.call("SET", "k", "one", database=1)
@@ -526,7 +526,10 @@ def test_a_large_collection_that_does_not_arrive_whole_leaves_nothing_behind() -
     ("kind", "words"), [("SADD", 1), ("HSET", 2), ("RPUSH", 1), ("ZADD", 2), ("XADD", 2)]
 )
 def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: int) -> None:
-    """Other readers only hide an expired key that is locked, so the test removes it."""
+    """A key that is deleted while it is being copied to another shard still arrives complete.
+
+    Expiry does not delete a locked key, it only hides it. So the test deletes the key directly.
+    """
     source, target = Shard(), Shard()
     members: list[list[bytes | str | int]] = [[f"{n}"] * words for n in range(10**4, 10**5, 4)]
     if kind == "XADD":
@@ -614,7 +617,10 @@ def test_a_run_with_much_to_answer_is_answered_bit_by_bit() -> None:
 
 
 def test_replies_on_the_bulk_link_are_announced_soon() -> None:
-    """The worker cannot charge a bulk reply to a client's output buffer until it is announced."""
+    """A large reply goes over a separate bulk link, and is announced on the main link.
+
+    Until it is announced, the worker cannot count it toward the client's output buffer limit.
+    """
     shard = Shard()
     shard.executor.answers.inline_bytes_max = INLINE_BYTES
     shard.executor.answers.unread_bytes_max = 1 << 40
@@ -837,7 +843,7 @@ def test_what_is_only_read_stays_while_clients_are_paused() -> None:
 
 
 def atomic(commands: list[list[bytes | str | int]], **more: int) -> Run:
-    """Return a run that executes `commands` as one EXEC."""
+    """Return a request (Run) that makes a shard execute `commands` as one EXEC."""
     return replace(run(commands, **more), flags=RUN_ATOMIC)
 
 

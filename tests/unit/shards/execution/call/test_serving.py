@@ -36,7 +36,10 @@ def answers(shard: Shard, worker: int = 0) -> list[tuple[int, bytes]]:
 
 
 def push(shard: Shard, *words: object, worker: int = 0) -> None:
-    """Send a push as client 9. On the same worker, its reply precedes those of woken clients."""
+    """Send the push command `words` as client 9, through `worker`.
+
+    The push's reply comes before the replies to the clients that it wakes on the same worker.
+    """
     shard.send(run([list(words)], client=9), worker=worker)  # type: ignore[arg-type]
 
 

@@ -78,7 +78,10 @@ def test_logs_are_found_from_every_directory_in_which_the_server_may_start(
 
 
 def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list[Path]) -> None:
-    """Regression: an unrelated server started in that directory used the first server's AOFs."""
+    """A server changes `dir` from A to B and back. B must not keep pointing to its AOFs.
+
+    Regression: an unrelated server that was started in B used those AOFs.
+    """
     a, b, _ = directories
     place, values = started_in(a)
     change_dir(place, values, b)

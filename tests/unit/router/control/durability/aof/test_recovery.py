@@ -18,7 +18,11 @@ def number(transaction: int, participants: int) -> int:
 
 
 class Debts:
-    """A fake InDoubtResolver. `owed` has each shard's pending outcomes; `over` awaits `settled`."""
+    """A fake InDoubtResolver, which tracks the unresolved transactions of dead processes.
+
+    `owed` maps a shard to the transaction outcomes that it has yet to apply. `over` blocks until
+    the `settled` event is set.
+    """
 
     def __init__(self) -> None:
         self.owed: dict[int, Owed] = {}

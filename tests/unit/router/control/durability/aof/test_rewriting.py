@@ -299,7 +299,10 @@ def loads_log(directory: Path) -> bool:
 def test_a_log_without_a_base_yet_leaves_what_is_youngest(
     tmp_path: Path, saved: int | None, is_log: bool
 ) -> None:
-    """Regression: without a snapshot, the server started empty and deleted the old AOF."""
+    """If the first AOF rewrite never finished, startup loads the newer of the old AOF and the RDB.
+
+    Regression: with no RDB file, the server started empty and deleted the old AOF.
+    """
     log, manifest = tmp_path / "appendonlydir", Manifest("appendonly.aof")
     log.mkdir()
     increment = log / manifest.add_increment().name
@@ -315,7 +318,11 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
 
 
 def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Path) -> None:
-    """Regression: a stale first-rewrite marker took effect again when the shard count changed."""
+    """The marker file for an unfinished first rewrite is removed once the AOF exists.
+
+    Regression: it was left behind. When a change of the shard count moved the AOF, the marker made
+    the AOF look unfinished again.
+    """
     manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
     manifest.parent.mkdir()
     log_layout.mark_first_rewrite(tmp_path, [manifest])

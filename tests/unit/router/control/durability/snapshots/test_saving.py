@@ -245,7 +245,7 @@ class Moving:
         self.saver._scheduler.end(Operation.REWRITE)
 
     async def move(self, batches: int) -> int:
-        """Migrate `batches` batches, and return how many saves or rewrites have started."""
+        """Migrate `batches` batches of slots. Return the total of saves and rewrites begun."""
         for _ in range(batches):
             async with self.saver._scheduler.run(Operation.MOVE_SLOTS):
                 await asyncio.sleep(0)

@@ -62,7 +62,10 @@ def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
 
 
 def test_a_shard_that_is_dead_when_it_joins_is_started(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its exit triggered no restart, because the shard had not joined yet."""
+    """A new shard that died before joining the server is restarted when it joins.
+
+    The supervisor did not restart it at the time, because it restarts only shards that have joined.
+    """
 
     async def scenario() -> None:
         supervisor = Supervisor(Mock(shards=2, workers=1, slots=[], nodes=[]))

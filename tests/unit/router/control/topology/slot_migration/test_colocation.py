@@ -1,4 +1,4 @@
-"""When the slots of keys that scripts use together are moved to one shard."""
+"""The policy for moving slots to one shard when scripts use their keys together."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Copying a slot whose keys are locked every time the router polls."""
+"""How long a slot migration keeps retrying to copy a key that is always locked."""
 
 import asyncio
 from types import SimpleNamespace
