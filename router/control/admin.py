@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar, Unpack
+from typing import Any, Final, TypeVar
 
 from actors.ipc.messages import Caller, RunAdmin
 from protocol import commands
@@ -19,7 +19,7 @@ from protocol.reply import Reply
 from protocol.words import bytes_of
 from router.common.log import logger
 from router.config import Config, SetError, is_sensitive
-from router.control.components import Components
+from router.control.components import Components, inject
 from router.control.lifecycle.upgrade_new import UpgradeError
 from router.control.sentinels.elections import Refused
 from router.control.supervisor.fanout import begin_waits
@@ -50,11 +50,8 @@ class Call:
         return self.caller.get("node")
 
 
-class Handler(Protocol):
-    """A command handler, which declares only the parameters that it uses (components.py)."""
-
-    def __call__(self, *, call: Call, **components: Unpack[Components]) -> Awaitable[None]: ...
-
+Handler = Callable[..., Awaitable[None]]
+"""A command handler. Its parameters are `call` and the components that it uses (components.py)."""
 
 H = TypeVar("H", bound=Handler)
 
@@ -69,8 +66,8 @@ class Admin:
 
     def __init__(self, components: Components) -> None:
         self._components = components
-        self.config, self.table = components["config"], components["table"]
-        self.acl, self.stats = components["acl"], components["stats"]
+        self.config, self.table = components.config, components.table
+        self.acl, self.stats = components.acl, components.stats
 
     async def dispatch(self, message: RunAdmin) -> dict[str, bytes]:
         """Run an ADMIN command forwarded by a worker, and return a message with its reply."""
@@ -99,7 +96,7 @@ class Admin:
         waits = begin_waits()
         begun = time.perf_counter_ns()
         try:
-            await command.handler(call=Call(caller, args, reply), **self._components)
+            await inject(command.handler, self._components, call=Call(caller, args, reply))
         except CommandError as error:
             self._error(reply, error.message)
         except (Refused, SetError) as error:

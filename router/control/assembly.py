@@ -32,7 +32,7 @@ from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.busy_scripts import raise_if_busy
 from router.control.clients.monitor_stream import MonitorFeed
 from router.control.clients.refusals import Refusals
-from router.control.components import Components
+from router.control.components import Components, inject
 from router.control.configurator import Configurator
 from router.control.data_directory import follow_rename
 from router.control.durability.aof.audit import AofAudit
@@ -48,7 +48,6 @@ from router.control.lifecycle.restarting import Restarts
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrade_new import Predecessor
 from router.control.lifecycle.upgrade_old import Upgrade
-from router.control.lifecycle.workers import Workers
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.process.dashboard import Dashboard
 from router.control.process.supervision import Supervision
@@ -64,6 +63,7 @@ from router.control.replication.stepping_aside import step_aside
 from router.control.replication.sync_target import SyncTarget
 from router.control.replication.unloadable import set_aside_unloadable
 from router.control.requests import Requests
+from router.control.sentinels.elections import Elections
 from router.control.sentinels.guarantee import fields_without_group
 from router.control.sentinels.member import Member
 from router.control.settings import RouterSettings
@@ -111,7 +111,7 @@ class Startup:
 
 
 @dataclass(eq=False, repr=False)
-class Assembly:
+class Assembly(Components):
     config: Config
     program: Program
     acl: Acl
@@ -119,6 +119,7 @@ class Assembly:
     renames: object  # from rename-command
     sharing: Sharing | None  # with sentinel-group
     member: Member | None = None  # likewise
+    elections: Elections | None = None  # likewise
     gate: PortGate | None = None  # with primary-port as well
     bus: Bus | None = None  # with cluster-member server
     node_data: NodeData | None = None  # likewise
@@ -134,6 +135,7 @@ class Assembly:
     def _build_processes(self) -> None:
         config, program, startup = self.config, self.program, self.startup
         shards, workers = config["shards"], config["io-workers"]
+        self.table, self.supervised_by = program.table, startup.supervision.mode
         plan = Plan(
             directory=startup.directory,
             page=SharedPage(workers, shards),
@@ -151,7 +153,7 @@ class Assembly:
             configuration=self._boot_settings,
             on_request=self._answer,
             before_send=self._publish,
-            locate_files=self._locate_files,
+            locate_files=partial(follow_rename, self),
             on_doubt=self._recover_together,
             on_ready=self._process_ready,
             on_exit=self._process_exited,
@@ -163,10 +165,10 @@ class Assembly:
         plan.aof_board.set_slot_map(map_checksum(startup.slots))
         plan.aof_board.may_roll_back = startup.predecessor.lives
         supervisor = self.supervisor = Supervisor(plan)
-        self.scheduler = Scheduler()
+        self.scheduler, self.fanout = Scheduler(), Fanout(supervisor)
         self.core = config, supervisor, self.scheduler  # what every maintenance operation needs
         self.refusals, self.feed = Refusals(supervisor), MonitorFeed(supervisor)
-        self.stats = ServerStats(config, program.table, Fanout(supervisor))
+        self.stats = ServerStats(config, program.table, self.fanout)
         self.dashboard = Dashboard(config)
         self.dashboard.open()
         self.settings = RouterSettings(config, supervisor, self.dashboard)
@@ -197,12 +199,12 @@ class Assembly:
         self.resync = SyncTarget(
             *core, saver, rewriter, refusals, losses.data_lost, losses.data_replaced
         )
-        moves = self.moves = SlotMover(*core, place)
+        moves = self.moves = SlotMover(*core, place, self._owners_changed)
+        self.migrations = Migrations(moves)
         members, keep_stats = self.startup.members, self.stats.keep_stats_of
         self.resizer = Resizer(*core, saver, rewriter, recovery, moves, members, keep_stats)
         self.open_slots = OpenSlots(supervisor, moves)
         self.claims = SlotAssignment(supervisor, self.open_slots)
-        moves.ownership.on_owners = self.claims.owners_changed
 
     def _build_group(self) -> None:
         """Build the components for membership in a cluster or a sentinel group, if any."""
@@ -222,6 +224,7 @@ class Assembly:
         self.member = Member(
             config, replication, self.rewriter, supervisor, set_port, self._publish, denial
         )
+        self.elections = self.member.elections
 
     def _build_lifecycle(self) -> None:
         config, startup, replication = self.config, self.startup, self.replication
@@ -255,36 +258,9 @@ class Assembly:
         """Build the components that change the configuration, shard count and key groups."""
         core, moves, resizer = self.core, self.moves, self.resizer
         self.regrouping = Regrouping(*core, self.startup.place, self.shutdown.begun)
-        data, roles = (self.saver, self.rewriter), (self.replication, self.resync)
-        obstacles = Obstacles(
-            *core,
-            *data,
-            self.refusals,
-            moves,
-            resizer,
-            self.shutdown,
-            *roles,
-            self.failover,
-            self.regrouping,
-        )
-        self.reshaper = Reshaper(*core, moves, resizer, self.startup.mode, obstacles)
+        self.reshaper = Reshaper(*core, moves, resizer, self.startup.mode, inject(Obstacles, self))
         self.users = UserChanges(self.supervisor, self.sharing)
-        self.configurator = Configurator(
-            *core,
-            self.stats.fanout,
-            self.settings,
-            self.stats,
-            self.acl,
-            self.users,
-            self.endpoint,
-            Workers(self.supervisor),
-            *data,
-            moves,
-            resizer,
-            self.reshaper,
-            *roles,
-            self.bus,
-        )
+        self.configurator = inject(Configurator, self)
         if self.sharing is not None and self.member is not None:
             configure = partial(self.configurator.change, keeps_users=True)
             self.sharing.attach(
@@ -304,39 +280,6 @@ class Assembly:
 
     def _build_requests(self) -> None:
         """Build the components that answer requests from the child processes."""
-        parts = self._parts = Components(
-            config=self.config,
-            table=self.program.table,
-            supervisor=self.supervisor,
-            scheduler=self.scheduler,
-            fanout=self.stats.fanout,
-            stats=self.stats,
-            configurator=self.configurator,
-            acl=self.acl,
-            users=self.users,
-            pause=self.pause,
-            feed=self.feed,
-            saver=self.saver,
-            rewriter=self.rewriter,
-            moves=self.moves,
-            migrations=Migrations(self.moves),
-            open_slots=self.open_slots,
-            claims=self.claims,
-            resizer=self.resizer,
-            reshaper=self.reshaper,
-            regrouping=self.regrouping,
-            shutdown=self.shutdown,
-            restarts=self.restarts,
-            upgrade=self.upgrade,
-            replication=self.replication,
-            losses=self.losses,
-            resync=self.resync,
-            failover=self.failover,
-            elections=self.member.elections if self.member else None,
-            sharing=self.sharing,
-            bus=self.bus,
-            supervised_by=self.startup.supervision.mode,
-        )
         blocks = AdminBlocks(
             self.supervisor,
             self.pause,
@@ -344,9 +287,9 @@ class Assembly:
             partial(raise_if_busy, self.supervisor.plan.page),
             partial(self.scheduler.in_use, Resource.CONFIG),
         )
-        others = self.recovery, self.refusals, Colocator(self.config, self.moves), self.node_data
-        requests = Requests(Admin(parts), parts, *others, blocks)
-        self._publisher = Publisher(parts, self.program, requests.answer)
+        colocator = Colocator(self.config, self.moves)
+        requests = Requests(Admin(self), self, self.recovery, colocator, self.node_data, blocks)
+        self._publisher = Publisher(self, self.program, requests.answer)
 
     # Events
 
@@ -384,8 +327,8 @@ class Assembly:
     def _publish(self) -> None:
         self._publisher.refresh()
 
-    def _locate_files(self) -> None:
-        follow_rename(self._parts)
+    async def _owners_changed(self) -> None:
+        await self.claims.owners_changed()
 
     def _recover_together(self) -> None:
         self.recovery.begin_anew()

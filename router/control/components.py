@@ -1,14 +1,17 @@
 """Lists the parts of the control process that admin commands and INFO sections can use.
 
-A command handler or INFO section function has one parameter for each component that it uses, named
-as here, and ignores the rest with `**_`. mypy checks the names and types against `Components`:
+A command handler or INFO section function has one parameter for each component that it uses, with
+the name and type given here, which a unit test checks. `inject` passes the components:
 
-    async def last_save(call: Call, saver: Saver, **_: object) -> None: ...
+    async def last_save(call: Call, saver: Saver) -> None: ...
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypedDict
+import inspect
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING, TypeVar
 
 if TYPE_CHECKING:
     from protocol.commands import CommandTable
@@ -17,10 +20,12 @@ if TYPE_CHECKING:
     from router.control.bus.bus import Bus
     from router.control.clients.client_pause import ClientPause
     from router.control.clients.monitor_stream import MonitorFeed
+    from router.control.clients.refusals import Refusals
     from router.control.configurator import Configurator
     from router.control.durability.aof.rewriting import Rewriter
     from router.control.durability.snapshots.saving import Saver
     from router.control.group.sharing import Sharing
+    from router.control.lifecycle.endpoint import Endpoint
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.shutdown import Shutdown
     from router.control.lifecycle.upgrade_old import Upgrade
@@ -30,6 +35,7 @@ if TYPE_CHECKING:
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import SyncTarget
     from router.control.sentinels.elections import Elections
+    from router.control.settings import RouterSettings
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
@@ -43,8 +49,14 @@ if TYPE_CHECKING:
     from router.control.user_changes import UserChanges
 
 
-class Components(TypedDict):
+T = TypeVar("T")
+
+
+class Components:
     config: Config
+    settings: RouterSettings
+    endpoint: Endpoint
+    refusals: Refusals
     table: CommandTable
     supervisor: Supervisor
     scheduler: Scheduler
@@ -75,3 +87,17 @@ class Components(TypedDict):
     sharing: Sharing | None  # likewise
     bus: Bus | None  # with cluster-member server
     supervised_by: str  # "no", or the init system that answered at startup
+
+
+def inject(function: Callable[..., T], components: object, **given: object) -> T:
+    """Call `function`, taking each argument by name from `given`, or else from `components`.
+
+    A parameter named `components` gets all of them.
+    """
+    given["components"], names = components, _parameters(function)
+    return function(*(given[x] if x in given else getattr(components, x) for x in names))
+
+
+@cache
+def _parameters(function: Callable[..., object]) -> tuple[str, ...]:
+    return tuple(inspect.signature(function).parameters)

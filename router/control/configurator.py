@@ -23,7 +23,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
 from router.control.lifecycle.endpoint import Endpoint
-from router.control.lifecycle.workers import Workers
+from router.control.lifecycle.workers import check_worker_count, resize_workers
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.replication.role import Replication
 from router.control.replication.sync_target import SyncTarget
@@ -55,7 +55,6 @@ class Configurator:
     acl: Acl
     users: UserChanges
     endpoint: Endpoint
-    workers: Workers
     saver: Saver
     rewriter: Rewriter
     moves: SlotMover
@@ -162,7 +161,7 @@ class Configurator:
         # `appendonly` decides which files a restarting shard loads.
         is_loading |= Operation.RELOAD_SHARD in self.scheduler.running
         changes = self.config.prepare(pairs, local, is_loading)
-        self.workers.check(changes, in_exec, auto=self.reshaper.active)
+        check_worker_count(self.supervisor, changes, in_exec, auto=self.reshaper.active)
         self.resizer.check(changes, in_exec)
         if self.bus is not None:
             self.bus.check(changes)
@@ -223,7 +222,7 @@ class Configurator:
         if moves_files:
             await DATA_DISK.drain()
         if "io-workers" in changes:
-            await self.workers.resize(changes["io-workers"])
+            await resize_workers(self.supervisor, changes["io-workers"])
             follow_process_count(self.config, self.supervisor)
         if changes.get("shards", shards) != shards:
             await self._resize_shards(changes["shards"])

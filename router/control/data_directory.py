@@ -20,7 +20,7 @@ def follow_rename(parts: Components) -> None:
 
     This normally takes one system call, which does not touch the disk.
     """
-    config, supervisor = parts["config"], parts["supervisor"]
+    config, supervisor = parts.config, parts.supervisor
     try:
         directory = os.getcwd()
     except OSError:  # it was deleted; saves report that, until it is created again
@@ -32,7 +32,7 @@ def follow_rename(parts: Components) -> None:
     config.values["dir"] = directory
     if config.file:
         config.file = str(rename(Path(config.file)))
-    for owner in (parts["saver"].files, parts["rewriter"], parts["replication"].damage):
+    for owner in (parts.saver.files, parts.rewriter, parts.replication.damage):
         owner.follow_rename(rename)
     for index, path in supervisor.plan.snapshots.items():
         supervisor.plan.snapshots[index] = str(rename(Path(path)))

@@ -33,7 +33,7 @@ class Publisher:
         self._answer = answer
         self._sections = None if program.info_sections is None else program.info_sections(parts)
         self._parts = parts
-        self._board = parts["supervisor"].plan.status_board
+        self._board = parts.supervisor.plan.status_board
         self._values: dict[str, Any] = {}
         self._role: object = None
         self._state: object = None
@@ -66,12 +66,12 @@ class Publisher:
     def refresh(self) -> None:
         """Publish any state that has changed. O(directives + shards) if none has."""
         parts = self._parts
-        config = parts["config"]
+        config = parts.config
         if config.values != self._values:
             self._values = config.snapshot()
             self._board.config.publish({name: config.show(name) for name in self._values})
             self.invalidate()
-        described = parts["replication"].describe(parts["failover"].state)
+        described = parts.replication.describe(parts.failover.state)
         if (role := (described[:-1], described.status.snapshot())) != self._role:
             self._role = role
             self._board.role.publish(described.encode())
@@ -87,14 +87,14 @@ class Publisher:
     def _info_state(self) -> object:
         """Return the INFO state, other than stats, that can change without an admin command."""
         parts = self._parts
-        saver, rewriter = parts["saver"], parts["rewriter"]
-        resync, bus = parts["resync"], parts["bus"]
+        saver, rewriter = parts.saver, parts.rewriter
+        resync, bus = parts.resync, parts.bus
         return (
             (saver.in_background, saver.started, saver.last_save, saver.failed, saver.saves),
             (rewriter.is_on, rewriter.in_background, rewriter.scheduled, rewriter.started),
             (rewriter.failed, rewriter.rewrites, rewriter.place.unloaded),
-            (resync.is_active, parts["replication"].damaged, parts["shutdown"].continuity.deadline),
+            (resync.is_active, parts.replication.damaged, parts.shutdown.continuity.deadline),
             bus is not None and bus.is_up,
-            parts["reshaper"].phase,
-            [(shard.epoch, shard.state) for shard in parts["supervisor"].joined_shards],
+            parts.reshaper.phase,
+            [(shard.epoch, shard.state) for shard in parts.supervisor.joined_shards],
         )

@@ -11,7 +11,7 @@ from router.control.admin import Admin
 from router.control.bus.node_data import NodeData
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.redirections import find_client
-from router.control.clients.refusals import Refusals, aof_write_error
+from router.control.clients.refusals import aof_write_error
 from router.control.components import Components
 from router.control.durability.aof.recovery import Recovery
 from router.control.lifecycle.libraries import libraries_beside
@@ -27,7 +27,6 @@ class Requests:
     admin: Admin
     parts: Components
     recovery: Recovery
-    refusals: Refusals
     uniting: Colocator
     node_data: NodeData | None
     blocks: AdminBlocks
@@ -35,7 +34,7 @@ class Requests:
     def answer(self, child: Child, message: ToRouter) -> Any:
         """Return the reply, or an awaitable of it. Raises ValueError for an unknown operation."""
         parts = self.parts
-        supervisor, saver, rewriter = parts["supervisor"], parts["saver"], parts["rewriter"]
+        supervisor, saver, rewriter = parts.supervisor, parts.saver, parts.rewriter
         match message["op"]:
             case "admin":
                 message["caller"]["process"] = child
@@ -45,30 +44,30 @@ class Requests:
             case "end-admin-block":
                 self.blocks.end(child)
             case "resync":
-                return supervisor.to_its_end(parts["resync"].answer(child, message))
-            case "admit-primary" if parts["elections"] is not None:
+                return supervisor.to_its_end(parts.resync.answer(child, message))
+            case "admit-primary" if parts.elections is not None:
                 return self._admit(message)
             case "replication-report":
-                parts["replication"].replicator.receive(message["status"])
+                parts.replication.replicator.receive(message["status"])
             case "locate-replicator":
-                return parts["replication"].replicator.locate(waits_path)
+                return parts.replication.replicator.locate(waits_path)
             case "move-keys":
-                return supervisor.to_its_end(parts["open_slots"].move_keys(message))
+                return supervisor.to_its_end(parts.open_slots.move_keys(message))
             case "others-keys":
-                return parts["open_slots"].others_keys(child.index, message)
+                return parts.open_slots.others_keys(child.index, message)
             case "find-client":
                 return find_client(supervisor, message["id"])
             case "feed-due":
-                parts["feed"].due.set()
+                parts.feed.due.set()
             case "cluster-relay" if self.node_data is not None:
                 self.node_data.relay(message["messages"])
             case "cluster-notices":
-                if parts["bus"] is not None:
-                    parts["bus"].follow(message["notices"])
+                if parts.bus is not None:
+                    parts.bus.follow(message["notices"])
             case "slot-samples":
                 self.uniting.note(message["samples"])
             case "idle-indexes":
-                if not self.refusals.state["writes"]:
+                if not parts.refusals.state["writes"]:
                     workers = [one for one in supervisor.workers if one.ready and not one.is_stuck]
                     supervisor.notify(workers[:1], {"op": "idle-indexes"})
             case "libraries":
@@ -76,7 +75,7 @@ class Requests:
             case "recover" | "recovered" | "together":
                 return self.recovery.answer(child, message)
             case "stream-switch" | "stream-snapshot":
-                source = SyncSource(parts["config"], supervisor, parts["scheduler"], saver, child)
+                source = SyncSource(parts.config, supervisor, parts.scheduler, saver, child)
                 return source.answer(message)
             case "flushed":
                 saver.flushed(child, message["changes"])
@@ -86,15 +85,15 @@ class Requests:
                 rewriter.fsync_failed()
             case "log-problem":
                 error = aof_write_error(message["error"])
-                return self.refusals.refuse_writes(f"aof {child.index}", error)
+                return parts.refusals.refuse_writes(f"aof {child.index}", error)
             case operation:
                 raise ValueError(f"unknown request {operation!r} from {child.name}")
         return None
 
     async def _admit(self, request: AdmitPrimary) -> str:
         parts = self.parts
-        assert parts["elections"] is not None
-        if parts["sharing"] is not None and "resync" not in request:
+        assert parts.elections is not None
+        if parts.sharing is not None and "resync" not in request:
             host, port = request["primary"]
-            await parts["sharing"].meet_primary((host, port))
-        return await parts["elections"].admit(request)
+            await parts.sharing.meet_primary((host, port))
+        return await parts.elections.admit(request)

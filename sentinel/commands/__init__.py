@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from protocol.commands import Command, CommandTable, F, Place
 from router.control.admin import Call
+from router.control.components import inject
 from router.table import full_table
 from sentinel.commands import actions, configuration, queries, server
 from sentinel.commands.info import info
@@ -25,8 +26,8 @@ def _adapted(command: Command) -> Callable[..., Any] | None:
     """
     if (handler := command.handler) is None or command.place is not Place.ADMIN:
         return handler
-    return lambda service, caller, args, reply: handler(
-        call=Call(caller, args, reply), **service.components
+    return lambda service, caller, args, reply: inject(
+        handler, service.components, call=Call(caller, args, reply)
     )
 
 

@@ -8,6 +8,7 @@ import inspect
 import itertools
 import os
 import time
+from types import SimpleNamespace
 from typing import Any, Final
 
 from actors.ipc.messages import ChangeUsers, Clients
@@ -54,11 +55,11 @@ class Service(Barriers):
         self.acl, self.table = system.acl, system.acl.table
         self.run_id = os.urandom(20).hex()
         self.started = time.time()
-        self.components = {
+        self.components = SimpleNamespace(
             **{"config": self.config, "table": self.table, "acl": self.acl, "pause": ClientPause()},
             **dict.fromkeys(("fanout", "users", "stats"), self),
             **dict.fromkeys(("supervisor", "replication", "sharing")),
-        }
+        )
         self.stopping = False
         self._admitted = 0
         self._native = NativeTable(self.table)

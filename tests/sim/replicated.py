@@ -33,7 +33,7 @@ from router.control import admin
 from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals
-from router.control.components import Components
+from router.control.components import inject
 from router.control.replication.continuity import Continuity
 from router.control.replication.data_loss import DataLoss
 from router.control.replication.failover import Failover
@@ -279,12 +279,10 @@ class Server(World):
         return await self.supervisor.ask(self.supervisor.shards, message)
 
     async def admin(self, args: list[bytes], caller: dict[str, Any]) -> bytes:
-        reply, names = Reply(2), Components.__annotations__
-        parts = {name: getattr(self, name, None) for name in names}
+        reply, handler = Reply(2), TABLE.table[args[0].decode()].handler
+        parts = SimpleNamespace(**{"saver": None, "rewriter": None, **vars(self)})
         try:
-            await TABLE.table[args[0].decode()].handler(
-                call=admin.Call(caller, args, reply), **parts
-            )
+            await inject(handler, parts, call=admin.Call(caller, args, reply))
         except CommandError as error:
             return b"-%b\r\n" % error.message
         return reply.take()

@@ -93,25 +93,25 @@ HELP = (
 
 
 @admin_command("ACL|HELP", arity=2, flags=F.LOADING | F.STALE)
-async def acl_help(call: Call, **_: object) -> None:
+async def acl_help(call: Call) -> None:
     """List the subcommands. O(1)"""
     help_reply(call.reply, b"ACL", HELP)
 
 
 @admin_command("ACL|LIST", arity=2, flags=ADMIN)
-async def acl_list(call: Call, acl: Acl, **_: object) -> None:
+async def acl_list(call: Call, acl: Acl) -> None:
     """List all users in the format of an ACL file."""
     call.reply.bulks(acl.lines())
 
 
 @admin_command("ACL|USERS", arity=2, flags=ADMIN)
-async def acl_users(call: Call, acl: Acl, **_: object) -> None:
+async def acl_users(call: Call, acl: Acl) -> None:
     """Show the names of all users."""
     call.reply.bulks([user.name for user in acl.sorted()])
 
 
 @admin_command("ACL|GETUSER", arity=3, flags=ADMIN)
-async def acl_getuser(call: Call, acl: Acl, **_: object) -> None:
+async def acl_getuser(call: Call, acl: Acl) -> None:
     """Return a user's flags, password hashes and selectors."""
     user = acl.users.get(call.args[2])
     if user is None:
@@ -144,7 +144,7 @@ def _describe(reply: Reply, selector: Selector) -> None:
 
 
 @admin_command("ACL|SETUSER", arity=-3, flags=ADMIN, **ALL_NODES)
-async def acl_setuser(call: Call, acl: Acl, users: UserChanges, **_: object) -> None:
+async def acl_setuser(call: Call, acl: Acl, users: UserChanges) -> None:
     """Create or modify a user. The reply is sent once all processes have applied the change."""
     if has_spaces(call.args[2]):
         raise CommandError(BAD_NAME)
@@ -161,7 +161,7 @@ async def acl_setuser(call: Call, acl: Acl, users: UserChanges, **_: object) -> 
 
 
 @admin_command("ACL|DELUSER", arity=-3, flags=ADMIN, **ALL_NODES)
-async def acl_deluser(call: Call, acl: Acl, users: UserChanges, **_: object) -> None:
+async def acl_deluser(call: Call, acl: Acl, users: UserChanges) -> None:
     """Delete users, and disconnect their clients."""
     if DEFAULT_USER in call.args[2:]:
         raise CommandError(KEEPS_DEFAULT)
@@ -174,7 +174,7 @@ async def acl_deluser(call: Call, acl: Acl, users: UserChanges, **_: object) -> 
 
 @admin_command("ACL|LOAD", arity=2, flags=ADMIN)
 async def acl_load(
-    call: Call, config: Config, acl: Acl, users: UserChanges, sharing: Sharing | None, **_: object
+    call: Call, config: Config, acl: Acl, users: UserChanges, sharing: Sharing | None
 ) -> None:
     """Reload the ACL file atomically: any error leaves the users unchanged.
 
@@ -198,7 +198,7 @@ async def acl_load(
 
 
 @admin_command("ACL|SAVE", arity=2, flags=ADMIN, **ALL_NODES)
-async def acl_save(call: Call, config: Config, acl: Acl, users: UserChanges, **_: object) -> None:
+async def acl_save(call: Call, config: Config, acl: Acl, users: UserChanges) -> None:
     """Write all users into the ACL file."""
     if not config["aclfile"]:
         raise CommandError(NO_FILE)
@@ -212,7 +212,7 @@ async def acl_save(call: Call, config: Config, acl: Acl, users: UserChanges, **_
 
 
 @admin_command("ACL|CAT", arity=-2, flags=ALWAYS)
-async def acl_cat(call: Call, acl: Acl, **_: object) -> None:
+async def acl_cat(call: Call, acl: Acl) -> None:
     """Show the categories of commands, or the commands of one."""
     categories = acl.catalog.categories
     if len(call.args) == 2:
@@ -227,7 +227,7 @@ async def acl_cat(call: Call, acl: Acl, **_: object) -> None:
 
 
 @admin_command("ACL|GENPASS", arity=-2, flags=ALWAYS)
-async def acl_genpass(call: Call, **_: object) -> None:
+async def acl_genpass(call: Call) -> None:
     """Generate a random password, in hexadecimal."""
     if len(call.args) > 3:
         raise bad_subcommand(call.args)
@@ -258,13 +258,7 @@ async def _describe_clients(fanout: Fanout, log: AclLog) -> None:
 
 @admin_command("ACL|LOG", arity=-2, flags=ADMIN)
 async def acl_log(
-    call: Call,
-    config: Config,
-    supervisor: Supervisor,
-    fanout: Fanout,
-    stats: ServerStats,
-    acl: Acl,
-    **_: object,
+    call: Call, config: Config, supervisor: Supervisor, fanout: Fanout, stats: ServerStats, acl: Acl
 ) -> None:
     """List recent ACL denials, newest first, or reset the log."""
     if len(call.args) > 3:
@@ -310,9 +304,7 @@ def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
 
 
 @admin_command("ACL|DRYRUN", arity=-4, flags=ADMIN)
-async def acl_dryrun(
-    call: Call, config: Config, table: CommandTable, acl: Acl, **_: object
-) -> None:
+async def acl_dryrun(call: Call, config: Config, table: CommandTable, acl: Acl) -> None:
     """Tell whether a user may run a command, without running it."""
     user = acl.users.get(call.args[2])
     if user is None:

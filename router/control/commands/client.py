@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Container
+from typing import Any, Final
 
 from actors.ipc.messages import Caller
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, bad_subcommand
 from protocol.words import text_of
+from router.acl.users import Acl
 from router.control.admin import Call, admin_command
 from router.control.clients.busy_scripts import raise_if_busy
+from router.control.clients.client_pause import ClientPause
+from router.control.replication.role import Replication
+from router.control.stats.server_stats import ServerStats
+from router.control.supervisor.fanout import Fanout
+from router.control.supervisor.supervisor import Supervisor
 from shards.arguments.options import int64
 from shards.arguments.timeouts import duration_ms
-
-if TYPE_CHECKING:
-    from collections.abc import Container
-
-    from router.acl.users import Acl
-    from router.control.clients.client_pause import ClientPause
-    from router.control.replication.role import Replication
-    from router.control.stats.server_stats import ServerStats
-    from router.control.supervisor.fanout import Fanout
-    from router.control.supervisor.supervisor import Supervisor
 
 KINDS: Final = {
     b"normal": "normal",
@@ -47,9 +44,7 @@ CONNECTION: dict[str, Any] = {
 
 
 @admin_command("CLIENT|LIST", arity=-2, tips=("nondeterministic_output",), **CONNECTION)
-async def client_list(
-    call: Call, fanout: Fanout, replication: Replication | None, **_: object
-) -> None:
+async def client_list(call: Call, fanout: Fanout, replication: Replication | None) -> None:
     """Describe all connections, or only those of one type or with the given IDs."""
     kind: str | None = None
     ids: list[int] | None = None
@@ -72,7 +67,7 @@ async def client_list(
 
 
 @admin_command("CLIENT|KILL", arity=-3, **CONNECTION)
-async def client_kill(call: Call, fanout: Fanout, acl: Acl, **_: object) -> None:
+async def client_kill(call: Call, fanout: Fanout, acl: Acl) -> None:
     """Close the connections that match all filters. The old form takes only an address.
 
     If the caller is among them, it still gets the reply.
@@ -130,12 +125,7 @@ def _filters(words: list[bytes], users: Container[bytes]) -> dict[str, Any]:
 
 @admin_command("CLIENT|PAUSE", arity=-3, **CONNECTION)
 async def client_pause(
-    call: Call,
-    supervisor: Supervisor,
-    fanout: Fanout,
-    stats: ServerStats,
-    pause: ClientPause,
-    **_: object,
+    call: Call, supervisor: Supervisor, fanout: Fanout, stats: ServerStats, pause: ClientPause
 ) -> None:
     """Pause all commands, or only writes, for some time.
 
@@ -157,7 +147,7 @@ async def client_pause(
 
 
 @admin_command("CLIENT|UNPAUSE", arity=2, **CONNECTION)
-async def client_unpause(call: Call, fanout: Fanout, pause: ClientPause, **_: object) -> None:
+async def client_unpause(call: Call, fanout: Fanout, pause: ClientPause) -> None:
     """End the pause, and run the postponed commands."""
     pause.end()
     await _apply_pause(fanout, pause, call.caller)
@@ -165,7 +155,7 @@ async def client_unpause(call: Call, fanout: Fanout, pause: ClientPause, **_: ob
 
 
 @admin_command("CLIENT|UNBLOCK", arity=-3, **CONNECTION)
-async def client_unblock(call: Call, fanout: Fanout, **_: object) -> None:
+async def client_unblock(call: Call, fanout: Fanout) -> None:
     """Unblock a client in a blocking command, as if it had timed out or with an error."""
     if len(call.args) > 4:
         raise bad_subcommand(call.args)

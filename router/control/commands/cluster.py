@@ -62,7 +62,7 @@ def node_to_change(config: Config, caller: Caller) -> int:
 
 @admin_command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)
 @admin_command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
-async def addslots(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
+async def addslots(call: Call, config: Config, claims: SlotAssignment) -> None:
     """Assign slots to this node. O(their keys)"""
     node = node_to_change(config, call.caller)
     slots = claims.require(node, _slots_in(call.args), dropped=True)
@@ -73,7 +73,7 @@ async def addslots(call: Call, config: Config, claims: SlotAssignment, **_: obje
 
 @admin_command("CLUSTER|DELSLOTS", arity=-3, **CHANGES)
 @admin_command("CLUSTER|DELSLOTSRANGE", arity=-4, **CHANGES)
-async def delslots(call: Call, config: Config, claims: SlotAssignment, **_: object) -> None:
+async def delslots(call: Call, config: Config, claims: SlotAssignment) -> None:
     """Unassign slots, as seen by this node. O(slots)"""
     node = node_to_change(config, call.caller)
     await claims.drop(node, claims.require(node, _slots_in(call.args), dropped=False))
@@ -88,12 +88,7 @@ async def delslots(call: Call, config: Config, claims: SlotAssignment, **_: obje
     tips=("nondeterministic_output",),
 )
 async def slot_stats(
-    call: Call,
-    config: Config,
-    moves: SlotMover,
-    claims: SlotAssignment,
-    bus: Bus | None,
-    **_: object,
+    call: Call, config: Config, moves: SlotMover, claims: SlotAssignment, bus: Bus | None
 ) -> None:
     """Return the key counts of this node's slots, or of all slots on the main port. O(slots)
 
@@ -153,12 +148,7 @@ def _slots_in(args: list[bytes]) -> Iterable[tuple[int, int]]:
 
 @admin_command("CLUSTER|FLUSHSLOTS", arity=2, **CHANGES)
 async def flushslots(
-    call: Call,
-    config: Config,
-    supervisor: Supervisor,
-    moves: SlotMover,
-    claims: SlotAssignment,
-    **_: object,
+    call: Call, config: Config, supervisor: Supervisor, moves: SlotMover, claims: SlotAssignment
 ) -> None:
     """Unassign all of this node's slots. The node must have no keys. O(slots)"""
     node = node_to_change(config, call.caller)
@@ -172,7 +162,7 @@ async def flushslots(
 
 
 @admin_command("CLUSTER|BUMPEPOCH", arity=2, tips=("nondeterministic_output",), **CHANGES)
-async def bumpepoch(call: Call, config: Config, supervisor: Supervisor, **_: object) -> None:
+async def bumpepoch(call: Call, config: Config, supervisor: Supervisor) -> None:
     """Return this node's epoch unchanged, since the router decides slot ownership. O(1)"""
     node = node_of(config, call.caller)
     call.reply.status(b"STILL %d" % supervisor.plan.nodes[node][2])
@@ -185,7 +175,6 @@ async def setslot(
     supervisor: Supervisor,
     open_slots: OpenSlots,
     claims: SlotAssignment,
-    **_: object,
 ) -> None:
     """Mark a slot as migrating, importing or stable, or set its owner. O(processes)"""
     myself = node_of(config, call.caller)

@@ -39,13 +39,13 @@ HELP = (
 
 
 @admin_command("CONFIG|GET", arity=-3, flags=ADMIN)
-async def config_get(call: Call, config: Config, **_: object) -> None:
+async def config_get(call: Call, config: Config) -> None:
     """Return the current values of the directives that match the patterns."""
     write_value(call.reply, config.matching(call.args[2:]))
 
 
 @admin_command("CONFIG|SET", arity=-4, flags=ADMIN, **ALL_NODES)
-async def config_set(call: Call, configurator: Configurator, **_: object) -> None:
+async def config_set(call: Call, configurator: Configurator) -> None:
     """Change directives at run time. Either all changes apply, or none do."""
     if len(call.args) % 2:
         raise CommandError(SYNTAX)
@@ -62,7 +62,6 @@ async def config_resetstat(
     reshaper: Reshaper,
     replication: Replication,
     bus: Bus | None,
-    **_: object,
 ) -> None:
     """Reset the statistics of all processes."""
     stats.reset()
@@ -76,14 +75,14 @@ async def config_resetstat(
 
 
 @admin_command("CONFIG|REWRITE", arity=2, flags=ADMIN, **ALL_NODES)
-async def config_rewrite(call: Call, configurator: Configurator, **_: object) -> None:
+async def config_rewrite(call: Call, configurator: Configurator) -> None:
     """Write the current values to the configuration file."""
     await configurator.rewrite_file()
     call.reply.ok()
 
 
 @admin_command("CONFIG|HELP", arity=2, flags=F.LOADING | F.STALE)
-async def config_help(call: Call, **_: object) -> None:
+async def config_help(call: Call) -> None:
     """List the subcommands of CONFIG."""
     help_reply(call.reply, b"CONFIG", HELP)
 

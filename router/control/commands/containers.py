@@ -10,6 +10,6 @@ from router.control.admin import Call, admin_command
 @admin_command("MODULE", arity=-2)
 @admin_command("SHARDIS", arity=-2)
 @admin_command("SLOWLOG", arity=-2)
-async def container(call: Call, **_: object) -> None:
+async def container(call: Call) -> None:
     """Declare the containers. The dispatcher runs their subcommands."""
     raise unknown_subcommand(call.args)

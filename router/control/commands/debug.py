@@ -85,7 +85,6 @@ async def debug(
     shutdown: Shutdown,
     replication: Replication,
     bus: Bus | None,
-    **_: object,
 ) -> None:
     """Run a server-wide DEBUG subcommand. The worker has already checked its arity."""
     subcommand = word(call.args[1])

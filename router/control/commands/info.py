@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Unpack
+from typing import Final
 
 from protocol.commands import F, Request, Response
 from router.common.info import chosen_sections
@@ -26,12 +26,12 @@ KEY_NAMES_BY: Final = (b"SCAN", b"0")
     tips=("nondeterministic_output",),
     acl=("dangerous",),
 )
-async def info(call: Call, **parts: Unpack[Components]) -> None:
+async def info(call: Call, components: Components) -> None:
     """Return statistics about the server and its processes."""
-    chosen, acl = chosen_sections(call.args[1:]), parts["acl"]
+    chosen, acl = chosen_sections(call.args[1:]), components.acl
     # In EXEC or a script, the user may be unknown.
     if chosen & NAMES_KEYS and (call.in_exec or not acl.permits(call.caller["user"], KEY_NAMES_BY)):
         chosen -= NAMES_KEYS
-    stats, replication, drain = parts["stats"], parts["replication"], not call.in_exec
+    stats, replication, drain = components.stats, components.replication, not call.in_exec
     figures = await collect(stats, replication, chosen, Freshness(), drain=drain, node=call.node)
-    call.reply.verbatim(b"\r\n".join(render_sections(figures, chosen, parts).values()), b"txt")
+    call.reply.verbatim(b"\r\n".join(render_sections(figures, chosen, components).values()), b"txt")

@@ -10,9 +10,10 @@ import json
 import os
 import shutil
 import sys
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from actors.ipc.messages import Caller
 from actors.system.disk_queue import CONFIG_DISK, DATA_DISK
@@ -23,6 +24,7 @@ from protocol.errors import SYNTAX, CommandError
 from protocol.key_groups import KeyGroups, Rule, RuleError
 from protocol.slots import active_groups
 from protocol.words import bytes_of, text_of
+from router.acl.users import Acl
 from router.config import Config, ConfigError, ValueRefused
 from router.config.key_groups import (
     DIRECTIVE,
@@ -35,15 +37,9 @@ from router.config.reader import read_text
 from router.config.rewriter import rewrite_file
 from router.control.admin import Call, admin_command
 from router.control.commands.shardis import DATA
-from router.control.topology.key_groups.regrouping import RegroupError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from router.acl.users import Acl
-    from router.control.durability.aof.rewriting import Rewriter
-    from router.control.supervisor.supervisor import Supervisor
-    from router.control.topology.key_groups.regrouping import Regrouping
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
 
 REGROUP_ARGUMENTS_MAX: Final = 4
 AOF_RESERVE_BYTES: Final = 8 << 20
@@ -52,12 +48,7 @@ AOF_RESERVE_BYTES: Final = 8 << 20
 
 @admin_command("SHARDIS|KEY-GROUPS", arity=2, flags=DATA)
 async def shardis_key_groups(
-    call: Call,
-    config: Config,
-    supervisor: Supervisor,
-    rewriter: Rewriter,
-    regrouping: Regrouping,
-    **_: object,
+    call: Call, config: Config, supervisor: Supervisor, rewriter: Rewriter, regrouping: Regrouping
 ) -> None:
     """Return the key groups in effect, those of the next start and its disk needs, as JSON."""
     used = supervisor.plan.page.total("used_memory")  # the files are rarely larger
@@ -86,7 +77,7 @@ async def shardis_key_groups(
 
 @admin_command("SHARDIS|SET-KEY-GROUPS", arity=-3, flags=DATA)
 async def shardis_set_key_groups(
-    call: Call, config: Config, acl: Acl, regrouping: Regrouping, **_: object
+    call: Call, config: Config, acl: Acl, regrouping: Regrouping
 ) -> None:
     """Store the key groups for the next start."""
     try:
@@ -104,9 +95,7 @@ async def shardis_set_key_groups(
 
 
 @admin_command("SHARDIS|REGROUP", arity=-3, flags=DATA | F.NO_MULTI)
-async def shardis_regroup(
-    call: Call, config: Config, acl: Acl, regrouping: Regrouping, **_: object
-) -> None:
+async def shardis_regroup(call: Call, config: Config, acl: Acl, regrouping: Regrouping) -> None:
     """Start adding a key group, or removing it if only its prefix is given. Needs one shard."""
     if len(call.args) > REGROUP_ARGUMENTS_MAX:
         raise CommandError(SYNTAX)

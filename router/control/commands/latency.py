@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import time
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from protocol.commands import F, Request, Response
 from protocol.errors import CommandError
 from protocol.help import help_reply
+from router.config import Config
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
 from router.control.stats.samples import Freshness
+from router.control.stats.server_stats import ServerStats
 from router.control.stats.stats import Histogram
 from sessions.stats.slowlog import SAMPLES_MAX
-
-if TYPE_CHECKING:
-    from router.config import Config
-    from router.control.stats.server_stats import ServerStats
 
 ADMIN = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
 GATHERED: dict[str, Any] = {
@@ -77,14 +75,14 @@ async def collect_events(stats: ServerStats) -> dict[str, Event]:
 
 
 @admin_command("LATENCY|LATEST", arity=2, flags=ADMIN, **GATHERED)
-async def latency_latest(call: Call, stats: ServerStats, **_: object) -> None:
+async def latency_latest(call: Call, stats: ServerStats) -> None:
     """Show the newest sample of each slow event."""
     events = await collect_events(stats)
     write_value(call.reply, [(name, *one.samples[-1], one.highest) for name, one in events.items()])
 
 
 @admin_command("LATENCY|HISTORY", arity=3, flags=ADMIN, **GATHERED)
-async def latency_history(call: Call, stats: ServerStats, **_: object) -> None:
+async def latency_history(call: Call, stats: ServerStats) -> None:
     """Show all samples of one slow event."""
     event = (await collect_events(stats)).get(call.args[2].decode("latin-1"))
     write_value(call.reply, event.samples if event else [])
@@ -93,7 +91,7 @@ async def latency_history(call: Call, stats: ServerStats, **_: object) -> None:
 @admin_command(
     "LATENCY|RESET", arity=-2, flags=ADMIN, request=Request.ALL_NODES, response=Response.AGG_SUM
 )
-async def latency_reset(call: Call, stats: ServerStats, **_: object) -> None:
+async def latency_reset(call: Call, stats: ServerStats) -> None:
     """Reset the named latency events, or all of them."""
     known = await collect_events(stats)
     named = [name.decode("latin-1") for name in call.args[2:]]
@@ -105,7 +103,7 @@ async def latency_reset(call: Call, stats: ServerStats, **_: object) -> None:
 
 
 @admin_command("LATENCY|GRAPH", arity=3, flags=ADMIN, **GATHERED)
-async def latency_graph(call: Call, stats: ServerStats, **_: object) -> None:
+async def latency_graph(call: Call, stats: ServerStats) -> None:
     """Draw the samples of one slow event."""
     name = call.args[2].decode("latin-1")
     event = (await collect_events(stats)).get(name)
@@ -164,7 +162,7 @@ ADVICE = {
 
 
 @admin_command("LATENCY|DOCTOR", arity=2, flags=ADMIN, **GATHERED)
-async def latency_doctor(call: Call, config: Config, stats: ServerStats, **_: object) -> None:
+async def latency_doctor(call: Call, config: Config, stats: ServerStats) -> None:
     """Return a readable latency report, with advice."""
     events = await collect_events(stats)
     if not config["latency-monitor-threshold"]:
@@ -189,7 +187,7 @@ async def latency_doctor(call: Call, config: Config, stats: ServerStats, **_: ob
 
 
 @admin_command("LATENCY|HISTOGRAM", arity=-2, flags=ADMIN, **GATHERED)
-async def latency_histogram(call: Call, stats: ServerStats, **_: object) -> None:
+async def latency_histogram(call: Call, stats: ServerStats) -> None:
     """Return the cumulative latency histograms of commands."""
     histograms = await stats.command_histograms(Freshness())
     chosen: dict[str, Histogram] = {}
@@ -229,6 +227,6 @@ def cumulative(histogram: Histogram) -> list[tuple[int, int]]:
 
 
 @admin_command("LATENCY|HELP", arity=2, flags=F.LOADING | F.STALE)
-async def latency_help(call: Call, **_: object) -> None:
+async def latency_help(call: Call) -> None:
     """Describe the subcommands of LATENCY."""
     help_reply(call.reply, b"LATENCY", HELP)

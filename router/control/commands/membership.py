@@ -30,7 +30,7 @@ NEEDS_BUS = (
 @admin_command("CLUSTER|RESET", arity=-2, flags=F.ADMIN | F.STALE | F.NOSCRIPT)
 @admin_command("CLUSTER|SAVECONFIG", arity=2, **CHANGES)
 @admin_command("CLUSTER|SET-CONFIG-EPOCH", arity=3, **CHANGES)
-async def ask_bus(call: Call, config: Config, bus: Bus | None, **_: object) -> None:
+async def ask_bus(call: Call, config: Config, bus: Bus | None) -> None:
     """Run a subcommand in the cluster bus. O(nodes)"""
     if not config["cluster-enabled"]:
         raise CommandError(CLUSTER_DISABLED)

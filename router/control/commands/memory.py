@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any
 
 from actors.system.process_stats import own_process_stats
 from protocol.commands import Request, Response
 from protocol.version import REPORTED
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
-from router.control.components import Components
+from router.control.components import Components, inject
 from router.control.stats.stats import Database, merged_databases, total
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ FIELDS_74 = (
 
 
 async def memory_fields(
-    config: Config, stats: ServerStats, replication: Replication, bus: Bus | None, **_: object
+    config: Config, stats: ServerStats, replication: Replication, bus: Bus | None
 ) -> tuple[dict[str, int | float], dict[int, Database]]:
     """Return the fields of MEMORY STATS in Redis's order, and the per-database statistics.
 
@@ -97,9 +97,9 @@ async def memory_fields(
 
 
 @admin_command("MEMORY|STATS", arity=2, **GATHERED)
-async def memory_stats(call: Call, **parts: Unpack[Components]) -> None:
+async def memory_stats(call: Call, components: Components) -> None:
     """Show what memory is used for."""
-    fields, databases = await memory_fields(**parts)
+    fields, databases = await inject(memory_fields, components)
     shown: dict[str, object] = {}
     for name, value in fields.items():
         shown[name] = value
@@ -113,9 +113,9 @@ async def memory_stats(call: Call, **parts: Unpack[Components]) -> None:
 
 
 @admin_command("MEMORY|DOCTOR", arity=2, **GATHERED)
-async def memory_doctor(call: Call, **parts: Unpack[Components]) -> None:
+async def memory_doctor(call: Call, components: Components) -> None:
     """Return a readable report on memory problems."""
-    fields = (await memory_fields(**parts))[0]
+    fields, _ = await inject(memory_fields, components)
     findings: list[str] = []
     if fields["total.allocated"] < SMALL_BYTES:
         findings.append("The dataset is too small to analyze.")
@@ -136,14 +136,14 @@ async def memory_doctor(call: Call, **parts: Unpack[Components]) -> None:
 
 
 @admin_command("MEMORY|PURGE", arity=2, request=Request.ALL_SHARDS, response=Response.ALL_SUCCEEDED)
-async def memory_purge(call: Call, fanout: Fanout, **_: object) -> None:
+async def memory_purge(call: Call, fanout: Fanout) -> None:
     """Give free memory back to the system."""
     await fanout.ask_shards({"op": "purge"})
     call.reply.ok()
 
 
 @admin_command("MEMORY|MALLOC-STATS", arity=2, **GATHERED)
-async def memory_malloc_stats(call: Call, fanout: Fanout, **_: object) -> None:
+async def memory_malloc_stats(call: Call, fanout: Fanout) -> None:
     """Return the allocator statistics of each shard."""
     answers = await fanout.ask_shards({"op": "malloc"})
     lines = [

@@ -139,7 +139,6 @@ async def migrateslots(
     open_slots: OpenSlots,
     claims: SlotAssignment,
     bus: Bus | None,
-    **_: object,
 ) -> None:
     """Begin to move slots to other nodes. O(slots)"""
     nodes = nodes_of(config, supervisor, bus, call.caller)
@@ -154,12 +153,7 @@ async def migrateslots(
 
 @admin_command("CLUSTER|GETSLOTMIGRATIONS", arity=2, **CHANGES)
 async def getslotmigrations(
-    call: Call,
-    config: Config,
-    supervisor: Supervisor,
-    migrations: Migrations,
-    bus: Bus | None,
-    **_: object,
+    call: Call, config: Config, supervisor: Supervisor, migrations: Migrations, bus: Bus | None
 ) -> None:
     """List the current and recent MIGRATESLOTS migrations. O(moves)"""
     nodes = nodes_of(config, supervisor, bus, call.caller)
@@ -192,12 +186,7 @@ def write_migration(reply: Reply, migration: Migration, operation: bytes) -> Non
 
 @admin_command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **CHANGES)
 async def cancelslotmigrations(
-    call: Call,
-    config: Config,
-    supervisor: Supervisor,
-    migrations: Migrations,
-    bus: Bus | None,
-    **_: object,
+    call: Call, config: Config, supervisor: Supervisor, migrations: Migrations, bus: Bus | None
 ) -> None:
     """Cancel this node's outgoing MIGRATESLOTS migrations. O(moves)"""
     ids = ids_of(supervisor)

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from protocol.commands import F
 from protocol.errors import CommandError
 from protocol.help import help_reply
 from protocol.modules import write_modules
+from router.config import Config
 from router.control.admin import Call, admin_command
-
-if TYPE_CHECKING:
-    from router.config import Config
 
 LOADING = F.NO_ASYNC_LOADING | F.ADMIN | F.NOSCRIPT | F.PROTECTED
 NOT_ALLOWED = (
@@ -34,7 +30,7 @@ HELP = (
 
 
 @admin_command("MODULE|HELP", arity=2, flags=F.LOADING | F.STALE)
-async def module_help(call: Call, **_: object) -> None:
+async def module_help(call: Call) -> None:
     """List the subcommands. O(1)"""
     help_reply(call.reply, b"MODULE", HELP)
 
@@ -42,20 +38,20 @@ async def module_help(call: Call, **_: object) -> None:
 @admin_command(
     "MODULE|LIST", arity=2, flags=F.ADMIN | F.NOSCRIPT, tips=("nondeterministic_output_order",)
 )
-async def module_list(call: Call, **_: object) -> None:
+async def module_list(call: Call) -> None:
     """List the built-in modules. O(1)"""
     write_modules(call.reply)
 
 
 @admin_command("MODULE|LOAD", arity=-3, flags=LOADING)
 @admin_command("MODULE|LOADEX", arity=-3, flags=LOADING)
-async def module_load(config: Config, **_: object) -> None:
+async def module_load(config: Config) -> None:
     """Refuse to load a module. O(1)"""
     refuse(config, NOT_LOADED)
 
 
 @admin_command("MODULE|UNLOAD", arity=3, flags=LOADING)
-async def module_unload(config: Config, **_: object) -> None:
+async def module_unload(config: Config) -> None:
     """Refuse to unload a module. O(1)"""
     refuse(config, NOT_UNLOADED)
 

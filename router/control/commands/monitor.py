@@ -15,7 +15,7 @@ INSIDE_EXEC = b"ERR MONITOR isn't allowed for DENY BLOCKING client"
 
 
 @admin_command("MONITOR", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE)
-async def monitor(call: Call, feed: MonitorFeed, **_: object) -> None:
+async def monitor(call: Call, feed: MonitorFeed) -> None:
     """Stream all clients' commands to this connection, until it sends RESET or closes."""
     if not call.caller.get("monitors"):
         raise CommandError(INSIDE_EXEC)

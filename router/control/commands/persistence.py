@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from router.control.admin import Call, admin_command
+from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
+from router.control.durability.snapshots.saving import Saver
 from router.control.maintenance.scheduler import Resource, Scheduler
-
-if TYPE_CHECKING:
-    from router.control.durability.aof.rewriting import Rewriter
-    from router.control.durability.snapshots.saving import Saver
 
 IN_PROGRESS = b"ERR Background save already in progress"
 ANOTHER_ACTIVE = (
@@ -33,7 +29,7 @@ def _not_saved(error: SaveError) -> CommandError:
 
 
 @admin_command("SAVE", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING | F.NO_MULTI)
-async def save(call: Call, saver: Saver, **_: object) -> None:
+async def save(call: Call, saver: Saver) -> None:
     """Save a snapshot, and reply when it is on disk. O(N) for N keys.
 
     Other clients are served meanwhile, and their changes are not in the snapshot.
@@ -51,7 +47,7 @@ async def save(call: Call, saver: Saver, **_: object) -> None:
 
 @admin_command("BGSAVE", arity=-1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING)
 async def save_in_background(
-    call: Call, scheduler: Scheduler, saver: Saver, rewriter: Rewriter, **_: object
+    call: Call, scheduler: Scheduler, saver: Saver, rewriter: Rewriter
 ) -> None:
     """Start saving a snapshot in the background. O(1)
 
@@ -85,7 +81,7 @@ async def save_in_background(
 
 
 @admin_command("BGREWRITEAOF", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING)
-async def rewrite(call: Call, scheduler: Scheduler, rewriter: Rewriter, **_: object) -> None:
+async def rewrite(call: Call, scheduler: Scheduler, rewriter: Rewriter) -> None:
     """Start an AOF rewrite in the background. O(1)
 
     Inside EXEC or during another save, the rewrite is scheduled instead.
@@ -115,6 +111,6 @@ async def rewrite(call: Call, scheduler: Scheduler, rewriter: Rewriter, **_: obj
     acl=("admin", "dangerous"),
     tips=("nondeterministic_output",),
 )
-async def last_save(call: Call, saver: Saver, **_: object) -> None:
+async def last_save(call: Call, saver: Saver) -> None:
     """Return the Unix time of the last save, or of the server's start. O(1)"""
     call.reply.integer(int(saver.last_save))

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import Caller
@@ -19,21 +19,17 @@ from protocol.words import text_of
 from replication.primary.request import sync_path
 from replication.report import role_reply
 from router.common.log import logger
+from router.config import Config
 from router.control.admin import Call, admin_command
-from router.control.replication.failover import replicas_at
-from router.control.replication.role import DAMAGED, Address
+from router.control.durability.aof.rewriting import Rewriter
+from router.control.durability.snapshots.saving import Saver
+from router.control.replication.failover import Failover, replicas_at
+from router.control.replication.role import DAMAGED, Address, Replication
+from router.control.sentinels.elections import Elections
+from router.control.supervisor.supervisor import Supervisor
 from sessions.commands.replication import NOT_A_FLAG
 from shards.arguments.options import int64
 from shards.arguments.timeouts import duration_ms
-
-if TYPE_CHECKING:
-    from router.config import Config
-    from router.control.durability.aof.rewriting import Rewriter
-    from router.control.durability.snapshots.saving import Saver
-    from router.control.replication.failover import Failover
-    from router.control.replication.role import Replication
-    from router.control.sentinels.elections import Elections
-    from router.control.supervisor.supervisor import Supervisor
 
 WAITS: dict[str, Any] = {
     "group": "generic",
@@ -72,7 +68,6 @@ async def replicaof(
     replication: Replication,
     failover: Failover,
     elections: Elections | None,
-    **_: object,
 ) -> None:
     """Replicate another server, or with NO ONE become a primary.
 
@@ -138,7 +133,7 @@ def _who(caller: Caller) -> str:
 
 
 @admin_command("SYNC", arity=1, flags=SYNC_FLAGS)
-async def sync(call: Call, replication: Replication, failover: Failover, **_: object) -> None:
+async def sync(call: Call, replication: Replication, failover: Failover) -> None:
     """Send a snapshot, then all writes.
 
     The reply tells the client's worker where to relay the connection (replication/primary/relay).
@@ -167,7 +162,6 @@ async def psync(
     replication: Replication,
     failover: Failover,
     elections: Elections | None,
-    **_: object,
 ) -> None:
     """Send all writes from an offset on, after a snapshot if the backlog does not reach it."""
     if parse_int64(call.args[2]) is None:
@@ -199,7 +193,6 @@ async def failover(
     replication: Replication,
     failover: Failover,
     elections: Elections | None,
-    **_: object,
 ) -> None:
     """Start swapping roles with a replica, or abort that.
 
@@ -270,14 +263,14 @@ def _failover_options(words: list[bytes]) -> tuple[Address | None, int, bool]:
 @admin_command(
     "ROLE", arity=1, flags=F.NOSCRIPT | F.LOADING | F.STALE | F.FAST, acl=("admin", "dangerous")
 )
-async def role(call: Call, replication: Replication, failover: Failover, **_: object) -> None:
+async def role(call: Call, replication: Replication, failover: Failover) -> None:
     """Show the role and offset, with the replicas or the state of the link. O(replicas)"""
     status = await replication.status(drain=not call.in_exec)
     call.reply.raw(role_reply(replication.describe(failover.state), status))
 
 
 @admin_command("LOLWUT", arity=-1, flags=F.READONLY | F.FAST)
-async def lolwut(call: Call, **_: object) -> None:
+async def lolwut(call: Call) -> None:
     """Return the version, without the art of Redis 5 and 6. O(1)"""
     if len(call.args) > 2 and call.args[1].lower() == b"version":
         int64(call.args[2])
@@ -285,7 +278,7 @@ async def lolwut(call: Call, **_: object) -> None:
 
 
 @admin_command("WAIT", arity=3, **WAITS)
-async def wait(call: Call, replication: Replication, **_: object) -> None:
+async def wait(call: Call, replication: Replication) -> None:
     """Wait until enough replicas have acknowledged this client's writes. O(replicas)
 
     This returns the current count. The client's process does the waiting (sessions/host/acks).
@@ -306,7 +299,6 @@ async def waitaof(
     saver: Saver,
     rewriter: Rewriter,
     replication: Replication,
-    **_: object,
 ) -> None:
     """Wait until this client's writes are fsynced to the AOF, here and on replicas. O(shards)
 

@@ -7,7 +7,7 @@ and polls that memory for a kill request.
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.page import ROOM_FOR_WORKERS
 from protocol.commands import F, Request, Response
@@ -15,10 +15,8 @@ from protocol.errors import BUSY, CommandError
 from router.control.admin import Call, admin_command
 from router.control.clients.busy_scripts import FUNCTION, HAS_WRITTEN, SCRIPT, running
 from router.control.commands.replies import write_value
-
-if TYPE_CHECKING:
-    from router.control.stats.server_stats import ServerStats
-    from router.control.supervisor.supervisor import Supervisor
+from router.control.stats.server_stats import ServerStats
+from router.control.supervisor.supervisor import Supervisor
 
 KILL: dict[str, Any] = {
     "group": "scripting",
@@ -38,14 +36,14 @@ UNKILLABLE = (
 
 
 @admin_command("SCRIPT|KILL", **KILL)
-async def script_kill(call: Call, supervisor: Supervisor, **_: object) -> None:
+async def script_kill(call: Call, supervisor: Supervisor) -> None:
     """Kill the busy scripts that have not written anything. O(processes)"""
     kill_scripts(supervisor, SCRIPT)
     call.reply.ok()
 
 
 @admin_command("FUNCTION|KILL", **KILL)
-async def function_kill(call: Call, supervisor: Supervisor, **_: object) -> None:
+async def function_kill(call: Call, supervisor: Supervisor) -> None:
     """Kill the busy functions that have not written anything. O(processes)"""
     kill_scripts(supervisor, FUNCTION)
     call.reply.ok()
@@ -61,9 +59,7 @@ async def function_kill(call: Call, supervisor: Supervisor, **_: object) -> None
     tips=("nondeterministic_output",),
     acl=("SCRIPTING",),
 )
-async def function_stats(
-    call: Call, supervisor: Supervisor, stats: ServerStats, **_: object
-) -> None:
+async def function_stats(call: Call, supervisor: Supervisor, stats: ServerStats) -> None:
     """Return the busy function, if any, and the library and function counts. O(libraries)"""
     libraries, functions = await count_functions(supervisor, stats)
     busy = running(supervisor.plan.page)

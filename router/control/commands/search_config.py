@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @admin_command("FT.CONFIG", arity=-3, flags=ADMIN)
-async def ft_config(call: Call, config: Config, configurator: Configurator, **_: object) -> None:
+async def ft_config(call: Call, config: Config, configurator: Configurator) -> None:
     """Read or change a search option."""
     action, option = call.args[1].upper(), text_of(call.args[2]).upper()
     if action not in (b"GET", b"HELP", b"SET"):

@@ -86,7 +86,7 @@ HELP: Final = (
 
 
 @admin_command("SHARDIS|MOVE", arity=-4, flags=DATA)
-async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper, **_: object) -> None:
+async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper) -> None:
     """Start moving slots (such as 0-5460,7000) to a shard, and return the move ID."""
     try:
         slots, pace = parse_slots(call.args[3]), parse_pace(call.args[4:])
@@ -98,38 +98,38 @@ async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper, **_: ob
 
 
 @admin_command("SHARDIS|MOVES", arity=2, flags=DATA)
-async def shardis_moves(call: Call, moves: SlotMover, **_: object) -> None:
+async def shardis_moves(call: Call, moves: SlotMover) -> None:
     """Return the pending and recent slot moves as JSON."""
     _reply_json(call.reply, [job.figures() for job in moves.jobs])
 
 
 @admin_command("SHARDIS|CANCEL-MOVE", arity=3, flags=DATA)
-async def shardis_cancel_move(call: Call, moves: SlotMover, **_: object) -> None:
+async def shardis_cancel_move(call: Call, moves: SlotMover) -> None:
     """Cancel a move. Slots that have already moved stay on their new shard."""
     call.reply.integer(moves.cancel(_integer(call.args[2])))
 
 
 @admin_command("SHARDIS|SLOT-KEYS", arity=2, flags=DATA)
-async def shardis_slot_keys(call: Call, moves: SlotMover, **_: object) -> None:
+async def shardis_slot_keys(call: Call, moves: SlotMover) -> None:
     """Return the key count of every slot as JSON."""
     _reply_json(call.reply, await moves.keys())
 
 
 @admin_command("SHARDIS|SHARDS", arity=2, flags=DATA)
-async def shardis_shards(call: Call, resizer: Resizer, reshaper: Reshaper, **_: object) -> None:
+async def shardis_shards(call: Call, resizer: Resizer, reshaper: Reshaper) -> None:
     """Return the shard count and the progress of a resize as JSON."""
     _reply_json(call.reply, {**resizer.figures(), "shape": reshaper.figures()})
 
 
 @admin_command("SHARDIS|REMOVE-SHARD", arity=3, flags=DATA)
-async def shardis_remove_shard(call: Call, configurator: Configurator, **_: object) -> None:
+async def shardis_remove_shard(call: Call, configurator: Configurator) -> None:
     """Start removing a shard. Its slots move to the other shards."""
     await configurator.remove_shard(_integer(call.args[2]), call.in_exec)
     call.reply.ok()
 
 
 @admin_command("SHARDIS|BACKUP", arity=2, flags=DATA)
-async def shardis_backup(call: Call, rewriter: Rewriter, **_: object) -> None:
+async def shardis_backup(call: Call, rewriter: Rewriter) -> None:
     """Create a consistent copy of the AOF files, and return its directory."""
     if call.in_exec and not rewriter.is_whole.is_set():  # no rewrite can start in EXEC
         raise CommandError(b"ERR Backup failed: the AOF is waiting for a rewrite")
@@ -141,7 +141,7 @@ async def shardis_backup(call: Call, rewriter: Rewriter, **_: object) -> None:
 
 @admin_command("SHARDIS|RESTART", arity=-4, flags=LIFECYCLE)
 async def shardis_restart(
-    call: Call, config: Config, supervisor: Supervisor, restarts: Restarts, **_: object
+    call: Call, config: Config, supervisor: Supervisor, restarts: Restarts
 ) -> None:
     """Restart processes (such as 'worker 0') one at a time, and return the restart ID."""
     _require_own_port(config, call.caller)
@@ -154,13 +154,13 @@ async def shardis_restart(
 
 
 @admin_command("SHARDIS|RESTARTS", arity=2, flags=LIFECYCLE)
-async def shardis_restarts(call: Call, restarts: Restarts, **_: object) -> None:
+async def shardis_restarts(call: Call, restarts: Restarts) -> None:
     """Return the pending and recent restarts as JSON."""
     _reply_json(call.reply, [job.figures() for job in restarts.jobs])
 
 
 @admin_command("SHARDIS|UPGRADE", arity=3, flags=LIFECYCLE)
-async def shardis_upgrade(call: Call, config: Config, upgrade: Upgrade, **_: object) -> None:
+async def shardis_upgrade(call: Call, config: Config, upgrade: Upgrade) -> None:
     """Start replacing the running server with the installed version."""
     _require_own_port(config, call.caller)
     upgrade.begin(_seconds(call.args[2]))
@@ -168,7 +168,7 @@ async def shardis_upgrade(call: Call, config: Config, upgrade: Upgrade, **_: obj
 
 
 @admin_command("SHARDIS|UPGRADE-STATUS", arity=2, flags=LIFECYCLE)
-async def shardis_upgrade_status(call: Call, upgrade: Upgrade, **_: object) -> None:
+async def shardis_upgrade_status(call: Call, upgrade: Upgrade) -> None:
     """Return the state of the current or last upgrade as JSON."""
     _reply_json(call.reply, upgrade.figures())
 
@@ -181,7 +181,6 @@ async def shardis_accept_loss(
     replication: Replication,
     losses: DataLoss,
     elections: Elections | None,
-    **_: object,
 ) -> None:
     """Let a damaged server serve its remaining data. Its replicas lose the same keys."""
     has_unloadable = rewriter.respawns.abandon(supervisor.shards)
@@ -196,9 +195,7 @@ async def shardis_accept_loss(
 
 
 @admin_command("SHARDIS|ELECT", arity=-3, flags=LIFECYCLE)
-async def shardis_elect(
-    call: Call, config: Config, elections: Elections | None, **_: object
-) -> None:
+async def shardis_elect(call: Call, config: Config, elections: Elections | None) -> None:
     """Take part in a sentinel's election, with min-sync-replicas."""
     _require_own_port(config, call.caller)
     if elections is None:
@@ -218,7 +215,7 @@ async def shardis_elect(
 
 
 @admin_command("SHARDIS|FORGET-REPLICAS", arity=2, flags=LIFECYCLE)
-async def shardis_forget_replicas(call: Call, replication: Replication, **_: object) -> None:
+async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
     """Stop protecting replicas that are not connected: none will come back."""
     await replication.forget_replicas()
     await DATA_DISK.drain()  # a restart must not find the marker
@@ -232,7 +229,6 @@ async def shardis_migrate_from(
     replication: Replication,
     failover: Failover,
     elections: Elections | None,
-    **_: object,
 ) -> None:
     """Like REPLICAOF, but keep the link out of the config file."""
     only_checks = [word.upper() for word in call.args[2:]] == [b"CHECK"]
@@ -253,7 +249,7 @@ async def shardis_migrate_from(
 
 
 @admin_command("SHARDIS|HELP", arity=2, flags=F.LOADING | F.STALE)
-async def shardis_help(call: Call, **_: object) -> None:
+async def shardis_help(call: Call) -> None:
     """List the subcommands of SHARDIS."""
     help_reply(call.reply, b"SHARDIS", HELP)
 

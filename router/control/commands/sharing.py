@@ -34,9 +34,7 @@ NO_SHARD: Final = b"TRYAGAIN No shard is available"
 
 
 @admin_command("SHARDIS|SHARE", arity=4, flags=FLAGS)
-async def shardis_share(
-    call: Call, config: Config, acl: Acl, sharing: Sharing | None, **_: object
-) -> None:
+async def shardis_share(call: Call, config: Config, acl: Acl, sharing: Sharing | None) -> None:
     """Exchange ACL users, settings and scripts with another member of the group."""
     if sharing is None or text_of(call.args[2]) != config["sentinel-group"]:
         raise CommandError(b"ERR This server is not in that group")
@@ -52,9 +50,7 @@ def _may_run(config: Config, acl: Acl, caller: Caller, args: tuple[bytes, ...]) 
     return not is_renamed(config, name) and acl.permits(caller["user"], args)
 
 
-async def script_load(
-    call: Call, supervisor: Supervisor, sharing: Sharing | None, **_: object
-) -> None:
+async def script_load(call: Call, supervisor: Supervisor, sharing: Sharing | None) -> None:
     """Compile and cache a script on all members, and return its SHA1. O(its length)"""
     assert sharing is not None
     request: LoadScripts = {"op": "load-scripts", "flush": False, "texts": [call.args[2]]}
@@ -70,7 +66,7 @@ async def script_load(
     call.reply.bulk(digest)
 
 
-async def script_flush(call: Call, sharing: Sharing | None, **_: object) -> None:
+async def script_flush(call: Call, sharing: Sharing | None) -> None:
     """Empty the script cache on all members. O(scripts)"""
     assert sharing is not None
     if len(call.args) > 3 or (

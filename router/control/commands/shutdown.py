@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from router.control.admin import Call, admin_command
-from router.control.lifecycle.shutdown import ShutdownRefused
-
-if TYPE_CHECKING:
-    from router.control.lifecycle.shutdown import Shutdown
+from router.control.lifecycle.shutdown import Shutdown, ShutdownRefused
 
 NOT_IN_PROGRESS = b"ERR No shutdown in progress."
 TOO_LATE = b"ERR The shutdown can no longer be aborted."
@@ -24,7 +20,7 @@ WORDS = {b"SAVE", b"NOSAVE", b"NOW", b"FORCE", b"ABORT"}
     arity=-1,
     flags=F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY,
 )
-async def shutdown(call: Call, shutdown: Shutdown, **_: object) -> None:
+async def shutdown(call: Call, shutdown: Shutdown) -> None:
     """Stop the server, saving first if so configured.
 
     A successful shutdown has no reply: the connection closes, and later commands in it do not run.

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from protocol.commands import F, Request, Response
 from protocol.errors import CommandError, wrong_count
 from protocol.help import help_reply
+from router.config import Config
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
+from router.control.stats.server_stats import ServerStats
 from sessions.stats.slowlog import Entry
 from shards.arguments.options import int64
-
-if TYPE_CHECKING:
-    from router.config import Config
-    from router.control.stats.server_stats import ServerStats
 
 ADMIN = F.ADMIN | F.LOADING | F.STALE
 COUNT_DEFAULT = 10
@@ -54,7 +50,7 @@ async def collect_entries(config: Config, stats: ServerStats) -> list[Entry]:
     request=Request.ALL_NODES,
     tips=("request_policy:all_nodes", "nondeterministic_output"),
 )
-async def slowlog_get(call: Call, config: Config, stats: ServerStats, **_: object) -> None:
+async def slowlog_get(call: Call, config: Config, stats: ServerStats) -> None:
     """Show the newest slow commands."""
     if len(call.args) > 3:
         raise wrong_count(b"slowlog|get")
@@ -75,7 +71,7 @@ async def slowlog_get(call: Call, config: Config, stats: ServerStats, **_: objec
     response=Response.AGG_SUM,
     tips=("request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"),
 )
-async def slowlog_len(call: Call, config: Config, stats: ServerStats, **_: object) -> None:
+async def slowlog_len(call: Call, config: Config, stats: ServerStats) -> None:
     """Return the number of entries in the slow log."""
     call.reply.integer(len(await collect_entries(config, stats)))
 
@@ -87,7 +83,7 @@ async def slowlog_len(call: Call, config: Config, stats: ServerStats, **_: objec
     request=Request.ALL_NODES,
     response=Response.ALL_SUCCEEDED,
 )
-async def slowlog_reset(call: Call, stats: ServerStats, **_: object) -> None:
+async def slowlog_reset(call: Call, stats: ServerStats) -> None:
     """Clear the slow log."""
     stats.monitor.entries.clear()
     await stats.fanout.broadcast({"op": "slowlog-reset"})
@@ -95,6 +91,6 @@ async def slowlog_reset(call: Call, stats: ServerStats, **_: object) -> None:
 
 
 @admin_command("SLOWLOG|HELP", arity=2, flags=F.LOADING | F.STALE)
-async def slowlog_help(call: Call, **_: object) -> None:
+async def slowlog_help(call: Call) -> None:
     """Describe the subcommands of SLOWLOG."""
     help_reply(call.reply, b"SLOWLOG", HELP)

@@ -6,7 +6,7 @@ commands cover only that shard's keys.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from actors.ipc.messages import Caller
 from protocol.commands import F
@@ -14,10 +14,8 @@ from protocol.errors import SYNTAX, CommandError
 from protocol.numbers import parse_int64
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
-
-if TYPE_CHECKING:
-    from router.control.stats.stats import SurveyFigures
-    from router.control.supervisor.fanout import Fanout
+from router.control.stats.stats import SurveyFigures
+from router.control.supervisor.fanout import Fanout
 
 COUNT: Final = 10
 COUNT_MAX: Final = 20
@@ -57,7 +55,7 @@ async def surveys(fanout: Fanout, caller: Caller) -> dict[int, SurveyFigures]:
 
 
 @admin_command("OBJECT|HOTKEYS", arity=-2, **ABOUT_KEYS)
-async def hotkeys(call: Call, fanout: Fanout, **_: object) -> None:
+async def hotkeys(call: Call, fanout: Fanout) -> None:
     """Show the keys with the most operations: [COUNT n]. O(shards)"""
     count = count_of(options(call.args, b"COUNT"))
     known = await surveys(fanout, call.caller)
@@ -73,7 +71,7 @@ async def hotkeys(call: Call, fanout: Fanout, **_: object) -> None:
 
 
 @admin_command("MEMORY|BIGKEYS", arity=-2, **ABOUT_KEYS)
-async def bigkeys(call: Call, fanout: Fanout, **_: object) -> None:
+async def bigkeys(call: Call, fanout: Fanout) -> None:
     """Show the keys that take the most memory, or have the most elements. O(shards)
 
     [BY MEMORY | LENGTH] [COUNT n]. Strings have no elements.

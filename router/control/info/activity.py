@@ -27,9 +27,7 @@ def safe(text: str) -> str:
     return text.translate(str.maketrans("#:\n\r", "____"))
 
 
-def general(
-    figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewriter, **_: object
-) -> Fields:
+def general(figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewriter) -> Fields:
     shards, rates = figures.shards, stats.rates
     if figures.node is not None:
         rates = stats.rates_of(figures.node)
@@ -125,7 +123,7 @@ def general(
     ]
 
 
-def commandstats(figures: Figures, **_: object) -> Fields:
+def commandstats(figures: Figures) -> Fields:
     return [
         (
             f"cmdstat_{safe(name)}",
@@ -137,7 +135,7 @@ def commandstats(figures: Figures, **_: object) -> Fields:
     ]
 
 
-def errorstats(figures: Figures, stats: ServerStats, **_: object) -> Fields:
+def errorstats(figures: Figures, stats: ServerStats) -> Fields:
     counts = merged_errors(figures.processes)
     if OVERFLOW.decode() in counts:
         counts = {"ERRORSTATS_DISABLED": 1}
@@ -148,7 +146,7 @@ def errorstats(figures: Figures, stats: ServerStats, **_: object) -> Fields:
     return [(f"errorstat_{safe(code)}", f"count={count}") for code, count in counts.items()]
 
 
-def latencystats(figures: Figures, config: Config, **_: object) -> Fields:
+def latencystats(figures: Figures, config: Config) -> Fields:
     words = str(config["latency-tracking-info-percentiles"]).split()
     percents = [float(word) for word in words]
     return [
@@ -162,7 +160,7 @@ def latencystats(figures: Figures, config: Config, **_: object) -> Fields:
     ]
 
 
-def shardlatency(figures: Figures, **_: object) -> Fields:
+def shardlatency(figures: Figures) -> Fields:
     """Return each shard's latency histogram: call counts by upper bound in microseconds."""
     return [
         (
@@ -173,7 +171,7 @@ def shardlatency(figures: Figures, **_: object) -> Fields:
     ]
 
 
-def commandlatency(figures: Figures, table: CommandTable, **_: object) -> Fields:
+def commandlatency(figures: Figures, table: CommandTable) -> Fields:
     """Return the latency histogram of each data command, to two significant digits."""
     wait = max(filter(None, figures.queue_waits), default=0.0)
     fields: Fields = [("queue_wait_usec", round(wait * 1e6))]
@@ -187,7 +185,7 @@ def commandlatency(figures: Figures, table: CommandTable, **_: object) -> Fields
     return fields
 
 
-def batching(figures: Figures, **_: object) -> Fields:
+def batching(figures: Figures) -> Fields:
     return [
         ("cross_shard_commands", total(figures.workers, "cross_shard")),
         ("dependent_requests", total(figures.workers, "dependent")),
@@ -199,7 +197,7 @@ def batching(figures: Figures, **_: object) -> Fields:
     ]
 
 
-def debug(figures: Figures, stats: ServerStats, **_: object) -> Fields:
+def debug(figures: Figures, stats: ServerStats) -> Fields:
     """INFO debug: event loop statistics for the server's developers."""
     # The router runs its commands one by one.
     own = int(figures.node is None and bool(stats.commands))

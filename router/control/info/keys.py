@@ -21,7 +21,7 @@ TOP_KEYS_MAX: Final = 20
 CROSS_SAMPLES_MAX: Final = 256
 
 
-def keyspace(figures: Figures, **_: object) -> Fields:
+def keyspace(figures: Figures) -> Fields:
     return [
         (
             f"db{number}",
@@ -33,14 +33,14 @@ def keyspace(figures: Figures, **_: object) -> Fields:
     ]
 
 
-def slots(supervisor: Supervisor, **_: object) -> Fields:
+def slots(supervisor: Supervisor) -> Fields:
     """Which shard owns which slots, one field for each range."""
     return [
         (f"slots_{first}-{last}", f"shard={shard}") for first, last, shard in supervisor.plan.slots
     ]
 
 
-def slotstats(figures: Figures, moves: SlotMover, **_: object) -> str:
+def slotstats(figures: Figures, moves: SlotMover) -> str:
     """Return the size and traffic of each active slot, as reported by its current owner."""
     owners = moves.owners
     return "".join(
@@ -59,7 +59,7 @@ def owned_slot_lines(text: bytes, shard: int, owners: Sequence[int]) -> bytes:
     return b"".join(compress(text.splitlines(keepends=True), owned))
 
 
-def topkeys(figures: Figures, **_: object) -> Fields:
+def topkeys(figures: Figures) -> Fields:
     """Return the largest and the busiest keys, ranked. The key is last in each line."""
     surveys = [(shard, one) for shard, one in enumerate(figures.surveys, figures.node or 0) if one]
     largest = sorted(
@@ -89,7 +89,7 @@ def topkeys(figures: Figures, **_: object) -> Fields:
     ]
 
 
-def crosskeys(figures: Figures, **_: object) -> Fields:
+def crosskeys(figures: Figures) -> Fields:
     counts: Counter[bytes] = Counter()
     prefixes: Counter[tuple[bytes, int]] = Counter()
     samples: list[tuple[int, list[bytes]]] = []

@@ -29,9 +29,7 @@ def human(size: int) -> str:
     raise AssertionError("unreachable")
 
 
-def memory(
-    figures: Figures, config: Config, stats: ServerStats, bus: Bus | None, **_: object
-) -> Fields:
+def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None) -> Fields:
     used = total(figures.shards, "used_memory")
     shard_resident = stats.resident.total(figures.shards)
     resident = stats.resident.total([*figures.workers, *figures.replicator]) + shard_resident

@@ -15,12 +15,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 def persistence(
-    figures: Figures,
-    supervisor: Supervisor,
-    saver: Saver,
-    rewriter: Rewriter,
-    resync: SyncTarget,
-    **_: object,
+    figures: Figures, supervisor: Supervisor, saver: Saver, rewriter: Rewriter, resync: SyncTarget
 ) -> Fields:
     shards = supervisor.joined_shards
     unloaded = rewriter.place.unloaded

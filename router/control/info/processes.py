@@ -16,7 +16,7 @@ from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.supervisor import Supervisor
 
 
-def cpu(figures: Figures, stats: ServerStats, **_: object) -> Fields:
+def cpu(figures: Figures, stats: ServerStats) -> Fields:
     own = resource.getrusage(resource.RUSAGE_SELF)
     processes = [
         answer for answer in (*figures.workers, *figures.replicator, *figures.shards) if answer
@@ -46,9 +46,7 @@ def cpu_seconds(figure: dict[str, Any]) -> str:
     return f"{figure.get('cpu_user', 0.0) + figure.get('cpu_system', 0.0):.6f}"
 
 
-def shards(
-    figures: Figures, config: Config, supervisor: Supervisor, reshaper: Reshaper, **_: object
-) -> Fields:
+def shards(figures: Figures, config: Config, supervisor: Supervisor, reshaper: Reshaper) -> Fields:
     owned: dict[int, int] = {}
     for first, last, shard in supervisor.plan.slots:
         owned[shard] = owned.get(shard, 0) + last - first + 1
@@ -98,7 +96,7 @@ def queued_bytes(workers: list[Any], shard: int) -> int:
     )
 
 
-def workers(figures: Figures, supervisor: Supervisor, **_: object) -> Fields:
+def workers(figures: Figures, supervisor: Supervisor) -> Fields:
     children = supervisor.workers if figures.node is None else []
     found = list(zip(children, figures.workers, strict=False))
     fields: Fields = [("workers", len(found) if figures.node is None else len(supervisor.workers))]
@@ -135,7 +133,7 @@ def workers(figures: Figures, supervisor: Supervisor, **_: object) -> Fields:
     return fields
 
 
-def router(stats: ServerStats, **_: object) -> Fields:
+def router(stats: ServerStats) -> Fields:
     own = resource.getrusage(resource.RUSAGE_SELF)
     figure = {"cpu_user": own.ru_utime, "cpu_system": own.ru_stime}
     commands = sum(calls for calls, *_ in stats.commands.values())

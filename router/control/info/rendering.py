@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Final, Protocol, Unpack
+from collections.abc import Callable
+from typing import Final
 
 from actors.ipc.messages import SectionsRequest
 from router.common.info import WORKER_COUNTERS, Fields, Sections, section_text
-from router.control.components import Components
+from router.control.components import Components, inject
 from router.control.info import activity, keys, memory, persistence, processes, search, server
 from router.control.info.figures import Figures, collect
 from router.control.stats.samples import Freshness
@@ -18,11 +19,8 @@ from router.control.supervisor.child import Child
 RENDERINGS_MAX: Final = 64
 
 
-class Section(Protocol):
-    """Returns a section's fields, or preformatted lines if it has very many."""
-
-    def __call__(self, *, figures: Figures, **components: Unpack[Components]) -> Fields | str: ...
-
+Section = Callable[..., Fields | str]
+"""Returns a section's fields, or preformatted lines if it has very many."""
 
 SECTIONS: Final[dict[str, Section]] = {
     "server": server.server,
@@ -56,7 +54,7 @@ SECTIONS: Final[dict[str, Section]] = {
 def render_sections(figures: Figures, chosen: set[str], components: Components) -> dict[str, bytes]:
     """Return the text of each chosen section, in the order of the reply."""
     return {
-        name: section_text(name, section(figures=figures, **components))
+        name: section_text(name, inject(section, components, figures=figures))
         for name, section in SECTIONS.items()
         if name in chosen
     }
@@ -88,7 +86,7 @@ class InfoSections:
         return await asyncio.shield(rendering)
 
     async def _render(self, chosen: set[str], needed: Freshness) -> Sections:
-        stats, replication = self._components["stats"], self._components["replication"]
+        stats, replication = self._components.stats, self._components.replication
         figures = await collect(stats, replication, chosen, needed, drain=False)
         return Sections(
             texts=render_sections(figures, chosen, self._components),

@@ -17,7 +17,7 @@ def indexed_share(shards: Iterable[ShardStats | None]) -> float | None:
     return sum(shares) / len(shares) if shares else None
 
 
-def search(figures: Figures, **_: object) -> Fields:
+def search(figures: Figures) -> Fields:
     """Return the INFO search fields. Names are percent-encoded, as they may contain separators."""
     parts = defaultdict(list)
     skipped: dict[bytes, bytes] = {}

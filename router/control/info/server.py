@@ -49,7 +49,6 @@ def server(
     shutdown: Shutdown,
     replication: Replication,
     supervised_by: str,
-    **_: object,
 ) -> Fields:
     now = time.time()
     offset = None if figures.node is None else supervisor.plan.nodes[figures.node][3]
@@ -108,12 +107,7 @@ def shutdown_progress(deadline: float | None) -> Fields:
 
 
 def clients(
-    figures: Figures,
-    config: Config,
-    supervisor: Supervisor,
-    shutdown: Shutdown,
-    bus: Bus | None,
-    **_: object,
+    figures: Figures, config: Config, supervisor: Supervisor, shutdown: Shutdown, bus: Bus | None
 ) -> Fields:
     connected = total(figures.clients, "connections")
     if figures.node is None:  # as in Redis, the primary counts and replicas do not
@@ -162,17 +156,13 @@ def held_replies(figures: Figures, supervisor: Supervisor) -> Fields:
 
 
 def replication_state(
-    figures: Figures,
-    supervisor: Supervisor,
-    replication: Replication,
-    failover: Failover,
-    **_: object,
+    figures: Figures, supervisor: Supervisor, replication: Replication, failover: Failover
 ) -> Fields:
     state = replication.describe(failover.state)
     return replication_fields(state, figures.replication, supervisor.plan.health)
 
 
-def cluster(config: Config, bus: Bus | None, **_: object) -> Fields:
+def cluster(config: Config, bus: Bus | None) -> Fields:
     if bus is not None:
         return [
             ("cluster_enabled", 1),
@@ -184,6 +174,6 @@ def cluster(config: Config, bus: Bus | None, **_: object) -> Fields:
     return [("cluster_enabled", int(config["cluster-enabled"]))]
 
 
-def modules(**_: object) -> Fields:
+def modules() -> Fields:
     rest = "api=1,filters=0,usedby=[],using=[],options=[]"
     return [("module", f"name={one.name},ver={one.version},{rest}") for one in MODULES]

@@ -21,45 +21,41 @@ LEAVE_SECONDS_MAX: Final = 60.0
 """A worker that is being removed disconnects its remaining clients after this long."""
 
 
-class Workers:
-    """Changes the number of workers."""
+def check_worker_count(
+    supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool
+) -> None:
+    """Validate a change of io-workers. Raises SetError.
 
-    def __init__(self, supervisor: Supervisor) -> None:
-        self._supervisor = supervisor
+    0 means this machine's default. Inside an EXEC, the change would wait for the EXEC itself.
+    """
+    if "io-workers" not in changes:
+        return
+    changes["io-workers"] = changes["io-workers"] or default_workers(auto=auto)
+    if in_exec and changes["io-workers"] != len(supervisor.workers):
+        raise set_failed("io-workers", "can't be changed inside a transaction")
 
-    def check(self, changes: dict[str, Any], in_exec: bool, *, auto: bool = False) -> None:
-        """Validate a change of io-workers. Raises SetError.
 
-        0 means this machine's default. Inside an EXEC, the change would wait for the EXEC itself.
-        """
-        if "io-workers" not in changes:
-            return
-        changes["io-workers"] = changes["io-workers"] or default_workers(auto=auto)
-        if in_exec and changes["io-workers"] != len(self._supervisor.workers):
-            raise set_failed("io-workers", "can't be changed inside a transaction")
+async def resize_workers(supervisor: Supervisor, count: int) -> None:
+    """Add or remove workers until `count` of them accept clients."""
+    for worker in supervisor.workers[:count]:
+        if worker.leaving:
+            await supervisor.keep(worker)
+    while len(supervisor.workers) < count:
+        await _add_worker(supervisor)
+    for worker in reversed(supervisor.workers[count:]):
+        if not worker.leaving:
+            logger.info("Draining %s; it exits when its last client disconnects", worker.name)
+            await supervisor.dismiss(worker, LEAVE_SECONDS_MAX)
 
-    async def resize(self, count: int) -> None:
-        """Add or remove workers until `count` of them accept clients."""
-        supervisor = self._supervisor
-        for worker in supervisor.workers[:count]:
-            if worker.leaving:
-                await supervisor.keep(worker)
-        while len(supervisor.workers) < count:
-            await self._add()
-        for worker in reversed(supervisor.workers[count:]):
-            if not worker.leaving:
-                logger.info("Draining %s; it exits when its last client disconnects", worker.name)
-                await supervisor.dismiss(worker, LEAVE_SECONDS_MAX)
 
-    async def _add(self) -> None:
-        supervisor = self._supervisor
-        present = list(supervisor.workers)
-        worker = supervisor.announce_worker()
-        await supervisor.all_informed()
-        await supervisor.ask(present, {"op": "settle"})
-        try:
-            await supervisor.begin(worker)
-        except StartError as error:  # the supervisor keeps retrying
-            logger.error("%s", error)
-        else:
-            logger.info("Started %s (pid %d)", worker.name, worker.pid)
+async def _add_worker(supervisor: Supervisor) -> None:
+    present = list(supervisor.workers)
+    worker = supervisor.announce_worker()
+    await supervisor.all_informed()
+    await supervisor.ask(present, {"op": "settle"})
+    try:
+        await supervisor.begin(worker)
+    except StartError as error:  # the supervisor keeps retrying
+        logger.error("%s", error)
+    else:
+        logger.info("Started %s (pid %d)", worker.name, worker.pid)

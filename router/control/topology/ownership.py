@@ -46,10 +46,10 @@ class Ownership:
     _scheduler: Scheduler
     _place: AofLocation
     _holds: SlotPauses
+    _on_owners: Step | None  # called after each change
 
     def __post_init__(self) -> None:
         self.is_open: Callable[[int], bool] = lambda slot: False  # set by OpenSlots
-        self.on_owners: Callable[[], Awaitable[None]] | None = None  # called after each change
         self.map_is_kept = False
 
     @property
@@ -151,8 +151,8 @@ class Ownership:
         await change.commit()
         self._supervisor.broadcast_topology()
         await asyncio.sleep(0)  # it is sent at the end of this loop iteration
-        if self.on_owners is not None:
-            await self.on_owners()
+        if self._on_owners is not None:
+            await self._on_owners()
 
     async def _change(self, attempt: Callable[[], Awaitable[None]]) -> None:
         """Run `attempt` with exclusive use of the slot map, retrying it on temporary failures.

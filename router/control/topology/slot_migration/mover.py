@@ -41,7 +41,7 @@ from router.control.durability.aof.location import AofLocation
 from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.ownership import Ownership
+from router.control.topology.ownership import Ownership, Step
 from router.control.topology.retry import (
     RETRY_SECONDS,
     RETRY_SECONDS_MAX,
@@ -83,7 +83,12 @@ class SlotMover:
     """Queues the server's slot moves, and runs them one batch at a time."""
 
     def __init__(
-        self, config: Config, supervisor: Supervisor, scheduler: Scheduler, place: AofLocation
+        self,
+        config: Config,
+        supervisor: Supervisor,
+        scheduler: Scheduler,
+        place: AofLocation,
+        on_owners: Step | None = None,
     ) -> None:
         self._config = config
         self._supervisor = supervisor
@@ -92,7 +97,7 @@ class SlotMover:
         self._task: asyncio.Task[None] | None = None
         self.jobs: list[Job] = []  # in the order of their ids
         self.holds = SlotPauses(supervisor)
-        self.ownership = Ownership(config, supervisor, scheduler, place, self.holds)
+        self.ownership = Ownership(config, supervisor, scheduler, place, self.holds, on_owners)
         self._copier = Copier(self.holds)
         self._cutover = Cutover(
             config, supervisor, scheduler, self.holds, self._copier, self.ownership
