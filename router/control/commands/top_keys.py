@@ -14,7 +14,7 @@ from protocol.errors import SYNTAX, CommandError
 from protocol.numbers import parse_int64
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
-from router.control.stats.stats import SurveyFigures
+from router.control.stats.stats import SurveyFigures, ranked
 from router.control.supervisor.fanout import Fanout
 
 COUNT: Final = 10
@@ -59,13 +59,10 @@ async def hotkeys(call: Call, fanout: Fanout) -> None:
     """Show the keys with the most operations: [COUNT n]. O(shards)"""
     count = count_of(options(call.args, b"COUNT"))
     known = await surveys(fanout, call.caller)
-    found = sorted(
-        ((*entry, shard) for shard, one in known.items() for entry in one["busiest"]), reverse=True
-    )
     seconds = int(min((one["seconds"] for one in known.values()), default=0))
     keys = [
         {"key": key, "db": database, "shard": shard, "ops.per-sec": round(rate, 1)}
-        for rate, database, key, shard in found[:count]
+        for rate, database, key, shard in ranked(known.items(), "busiest")[:count]
     ]
     write_value(call.reply, {"sampled.seconds": seconds, "keys": keys})
 
@@ -81,14 +78,10 @@ async def bigkeys(call: Call, fanout: Fanout) -> None:
     if by not in MEASURES:
         raise CommandError(SYNTAX)
     known = await surveys(fanout, call.caller)
-    entries = [
-        (*entry, shard)
-        for shard, one in known.items()
-        for entry in one[MEASURES[by]]  # type: ignore[literal-required]
-    ]
+    entries = ranked(known.items(), MEASURES[by])
     checked = float(min((one["looked_at"] for one in known.values()), default=0))
     keys = []
-    for first, second, kind, database, key, shard in sorted(entries, reverse=True)[:count]:
+    for first, second, kind, database, key, shard in entries[:count]:
         size, length = (first, second) if by == b"MEMORY" else (second, first)
         place = {"key": key, "db": database, "shard": shard}
         keys.append({**place, "type": kind, "bytes": size, "length": length})

@@ -28,9 +28,10 @@ def safe(text: str) -> str:
 
 
 def general(figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewriter) -> Fields:
-    shards, rates = figures.shards, stats.rates
-    if figures.node is not None:
-        rates = stats.rates_of(figures.node)
+    shards, clients = figures.shards, figures.clients
+    rates = stats.rates if figures.node is None else stats.rates_of(figures.node)
+    cycle_us = round(rates["cycle_us"] / rates["cycles"]) if rates["cycles"] else 0
+    above_limit_now_ms = total(shards, "above_limit_now_ms")
     tracking = [shard["tracking"] for shard in shards if shard and "tracking" in shard]
     own = own_denied = 0
     if figures.node is None:
@@ -43,18 +44,18 @@ def general(figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewrit
     syncs, sync_rates = figures.replication.stats, stats.replication_rates
     command_us = sum(us for _, us, *_ in merged_commands(figures.processes).values())
     return [
-        ("total_connections_received", total(figures.clients, "total_connections")),
-        ("total_commands_processed", total([*figures.clients, *shards], "processed") + own),
+        ("total_connections_received", total(clients, "total_connections")),
+        ("total_commands_processed", total([*clients, *shards], "processed") + own),
         ("instantaneous_ops_per_sec", round(rates["commands"])),
-        ("total_net_input_bytes", total(figures.clients, "input_bytes") + syncs.input_bytes),
-        ("total_net_output_bytes", total(figures.clients, "output_bytes") + syncs.direct_bytes),
+        ("total_net_input_bytes", total(clients, "input_bytes") + syncs.input_bytes),
+        ("total_net_output_bytes", total(clients, "output_bytes") + syncs.direct_bytes),
         ("total_net_repl_input_bytes", syncs.input_bytes),
         ("total_net_repl_output_bytes", syncs.output_bytes),
         ("instantaneous_input_kbps", f"{rates['input_bytes'] / 1024:.2f}"),
         ("instantaneous_output_kbps", f"{rates['output_bytes'] / 1024:.2f}"),
         ("instantaneous_input_repl_kbps", f"{sync_rates['input_bytes'] / 1024:.2f}"),
         ("instantaneous_output_repl_kbps", f"{sync_rates['output_bytes'] / 1024:.2f}"),
-        ("rejected_connections", total(figures.clients, "rejected_connections")),
+        ("rejected_connections", total(clients, "rejected_connections")),
         ("sync_full", syncs.full),
         ("sync_partial_ok", syncs.partial_ok),
         ("sync_partial_err", syncs.partial_err),
@@ -64,20 +65,15 @@ def general(figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewrit
         ("expired_time_cap_reached_count", total(shards, "expired_time_cap_reached")),
         ("expire_cycle_cpu_milliseconds", total(shards, "expire_cycle_us") // 1000),
         ("evicted_keys", total(shards, "evicted")),
-        ("evicted_clients", total(figures.clients, "evicted_clients")),
+        ("evicted_clients", total(clients, "evicted_clients")),
         ("evicted_scripts", total(shards, "evicted_scripts")),
-        *(
-            (
-                f"client_{kind}_buffer_limit_disconnections",
-                total(figures.clients, f"{kind}_limit_disconnections"),
-            )
-            for kind in ("query", "output")
-        ),
+        ("client_query_buffer_limit_disconnections", total(clients, "query_limit_disconnections")),
         (
-            "total_eviction_exceeded_time",
-            total(shards, "above_limit_ms") + total(shards, "above_limit_now_ms"),
+            "client_output_buffer_limit_disconnections",
+            total(clients, "output_limit_disconnections"),
         ),
-        ("current_eviction_exceeded_time", total(shards, "above_limit_now_ms")),
+        ("total_eviction_exceeded_time", total(shards, "above_limit_ms") + above_limit_now_ms),
+        ("current_eviction_exceeded_time", above_limit_now_ms),
         ("keyspace_hits", total([*figures.workers, *shards], "hits")),
         ("keyspace_misses", total(shards, "misses")),
         ("pubsub_channels", subscriptions[0]),
@@ -86,7 +82,7 @@ def general(figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewrit
         ("latest_fork_usec", 0),
         # We don't fork, so count the forks that redis-server would have made.
         ("total_forks", saver.saves + rewriter.rewrites),
-        ("migrate_cached_sockets", total(figures.clients, "migrate_sockets")),
+        ("migrate_cached_sockets", total(clients, "migrate_sockets")),
         ("slave_expires_tracked_keys", total(figures.shards, "local_expires")),
         ("active_defrag_hits", 0),
         ("active_defrag_misses", 0),
@@ -100,26 +96,23 @@ def general(figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewrit
         ("unexpected_error_replies", figures.replication.link.error_replies),
         ("total_error_replies", sum(merged_errors(figures.processes).values())),
         ("dump_payload_sanitizations", 0),
-        ("total_reads_processed", total(figures.clients, "reads")),
-        ("total_writes_processed", total(figures.clients, "writes")),
+        ("total_reads_processed", total(clients, "reads")),
+        ("total_writes_processed", total(clients, "writes")),
         ("io_threaded_reads_processed", 0),
         ("io_threaded_writes_processed", 0),
         ("reply_buffer_shrinks", 0),  # our buffers have no fixed part to resize
         ("reply_buffer_expands", 0),
-        ("acl_access_denied_auth", total(figures.clients, "denied_auth")),
-        ("acl_access_denied_cmd", total(figures.clients, "denied_command") + own_denied),
-        ("acl_access_denied_key", total(figures.clients, "denied_key")),
-        ("acl_access_denied_channel", total(figures.clients, "denied_channel")),
-        ("acl_access_denied_tls_cert", total(figures.clients, "denied_tls_cert")),
+        ("acl_access_denied_auth", total(clients, "denied_auth")),
+        ("acl_access_denied_cmd", total(clients, "denied_command") + own_denied),
+        ("acl_access_denied_key", total(clients, "denied_key")),
+        ("acl_access_denied_channel", total(clients, "denied_channel")),
+        ("acl_access_denied_tls_cert", total(clients, "denied_tls_cert")),
         # The event loops that serve clients: those of workers and of shards with a port.
-        ("eventloop_cycles", total(figures.clients, "cycles")),
-        ("eventloop_duration_sum", total(figures.clients, "cycle_us")),
+        ("eventloop_cycles", total(clients, "cycles")),
+        ("eventloop_duration_sum", total(clients, "cycle_us")),
         ("eventloop_duration_cmd_sum", command_us),
         ("instantaneous_eventloop_cycles_per_sec", round(rates["cycles"])),
-        (
-            "instantaneous_eventloop_duration_usec",
-            round(rates["cycle_us"] / rates["cycles"]) if rates["cycles"] else 0,
-        ),
+        ("instantaneous_eventloop_duration_usec", cycle_us),
     ]
 
 
@@ -149,26 +142,20 @@ def errorstats(figures: Figures, stats: ServerStats) -> Fields:
 def latencystats(figures: Figures, config: Config) -> Fields:
     words = str(config["latency-tracking-info-percentiles"]).split()
     percents = [float(word) for word in words]
-    return [
-        (
-            f"latency_percentiles_usec_{safe(name)}",
-            ",".join(
-                f"p{percent:g}={percentile(histogram, percent) / 1000:.3f}" for percent in percents
-            ),
-        )
-        for name, histogram in figures.histograms.items()
-    ]
+    fields: Fields = []
+    for name, histogram in figures.histograms.items():
+        text = ",".join(f"p{at:g}={percentile(histogram, at) / 1000:.3f}" for at in percents)
+        fields.append((f"latency_percentiles_usec_{safe(name)}", text))
+    return fields
 
 
 def shardlatency(figures: Figures) -> Fields:
     """Return each shard's latency histogram: call counts by upper bound in microseconds."""
-    return [
-        (
-            f"shard{number}_latency_usec",
-            ",".join(f"{highest / 1000:g}={calls}" for highest, calls in times or ()),
-        )
-        for number, times in enumerate(figures.times, figures.node or 0)
-    ]
+    fields: Fields = []
+    for number, times in enumerate(figures.times, figures.node or 0):
+        text = ",".join(f"{highest / 1000:g}={calls}" for highest, calls in times or ())
+        fields.append((f"shard{number}_latency_usec", text))
+    return fields
 
 
 def commandlatency(figures: Figures, table: CommandTable) -> Fields:

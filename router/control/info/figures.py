@@ -93,11 +93,10 @@ async def collect(
         else nothing(),
         stats.replicator_stats(needed),
     )
-    histograms = dict(by_command)
     figures = Figures(
-        stats, workers, shards, histograms, node, times, surveys, status, replicator, worker_answers
+        stats, workers, shards, dict(by_command), node, times, surveys, status, replicator
     )
-    figures.queue_waits = waits
+    figures.worker_answers, figures.queue_waits = worker_answers, waits
     return figures
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import compress
 from typing import Final
 from urllib.parse import quote_from_bytes
@@ -12,7 +12,7 @@ from urllib.parse import quote_from_bytes
 from protocol.version import REPORTED
 from router.common.info import Fields
 from router.control.info.figures import Figures
-from router.control.stats.stats import merged_databases
+from router.control.stats.stats import merged_databases, ranked
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.slot_migration.mover import SlotMover
 
@@ -61,32 +61,21 @@ def owned_slot_lines(text: bytes, shard: int, owners: Sequence[int]) -> bytes:
 
 def topkeys(figures: Figures) -> Fields:
     """Return the largest and the busiest keys, ranked. The key is last in each line."""
-    surveys = [(shard, one) for shard, one in enumerate(figures.surveys, figures.node or 0) if one]
-    largest = sorted(
-        ((*entry, shard) for shard, survey in surveys for entry in survey["largest"]), reverse=True
+    surveys = list(enumerate(figures.surveys, figures.node or 0))
+    largest = (
+        f"memory={size},length={length},type={kind.decode()},db={db},shard={shard}"
+        f",key={escaped(key)}"
+        for size, length, kind, db, key, shard in ranked(surveys, "largest")[:TOP_KEYS_MAX]
     )
-    busiest = sorted(
-        ((*entry, shard) for shard, survey in surveys for entry in survey["busiest"]), reverse=True
+    busiest = (
+        f"ops_per_sec={rate:.1f},db={db},shard={shard},key={escaped(key)}"
+        for rate, db, key, shard in ranked(surveys, "busiest")[:TOP_KEYS_MAX]
     )
-    return [
-        *(
-            (
-                f"largest_key{number}",
-                f"memory={size},length={length},type={kind.decode()},db={database},shard={shard}"
-                f",key={escaped(key)}",
-            )
-            for number, (size, length, kind, database, key, shard) in enumerate(
-                largest[:TOP_KEYS_MAX]
-            )
-        ),
-        *(
-            (
-                f"busiest_key{number}",
-                f"ops_per_sec={rate:.1f},db={database},shard={shard},key={escaped(key)}",
-            )
-            for number, (rate, database, key, shard) in enumerate(busiest[:TOP_KEYS_MAX])
-        ),
-    ]
+    return _numbered("largest_key", largest) + _numbered("busiest_key", busiest)
+
+
+def _numbered(name: str, values: Iterable[str]) -> Fields:
+    return [(f"{name}{number}", value) for number, value in enumerate(values)]
 
 
 def crosskeys(figures: Figures) -> Fields:
@@ -99,19 +88,16 @@ def crosskeys(figures: Figures) -> Fields:
             prefixes[prefix, colons] += requests
         samples += worker.get("cross_samples", ())
     stride = len(samples) // (CROSS_SAMPLES_MAX + 1) + 1
+    keys = (f"requests={n},key={escaped(key)}" for key, n in counts.most_common(TOP_KEYS_MAX))
+    shared = (
+        f"requests={n},colons={colons},prefix={escaped(prefix)}"
+        for (prefix, colons), n in prefixes.most_common(TOP_KEYS_MAX)
+    )
+    sampled = (f"requests={n * stride},keys={_key_list(some)}" for n, some in samples[::stride])
     return [
-        *(
-            (f"cross_key{number}", f"requests={count},key={escaped(key)}")
-            for number, (key, count) in enumerate(counts.most_common(TOP_KEYS_MAX))
-        ),
-        *(
-            (f"cross_prefix{number}", f"requests={count},colons={colons},prefix={escaped(prefix)}")
-            for number, ((prefix, colons), count) in enumerate(prefixes.most_common(TOP_KEYS_MAX))
-        ),
-        *(
-            (f"cross_sample{number}", f"requests={count * stride},keys={_key_list(keys)}")
-            for number, (count, keys) in enumerate(samples[::stride])
-        ),
+        *_numbered("cross_key", keys),
+        *_numbered("cross_prefix", shared),
+        *_numbered("cross_sample", sampled),
     ]
 
 

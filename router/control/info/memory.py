@@ -17,16 +17,19 @@ if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
 
 
+UNITS = "KMGTP"
+
+
 def human(size: int) -> str:
     """Format a size as in INFO's *_human fields."""
     if size < 1024:
         return f"{size}B"
-    value = float(size)
-    for unit in "KMGTP":
-        value /= 1024
-        if value < 1024 or unit == "P":
-            return f"{value:.2f}{unit}"
-    raise AssertionError("unreachable")
+    power = min((size.bit_length() - 1) // 10, len(UNITS))
+    return f"{size / 1024**power:.2f}{UNITS[power - 1]}"
+
+
+def sized(name: str, size: int) -> Fields:
+    return [(name, size), (f"{name}_human", human(size))]
 
 
 def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None) -> Fields:
@@ -43,32 +46,23 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         peak = stats.peak_memory = max(stats.peak_memory, used)
     backlog, of_replicas = figures.replication.buffer_bytes(config["repl-backlog-size"])
     pubsub = total(figures.shards, "channel_bytes") + total(figures.clients, "subscriber_bytes")
-    installed = memory_bytes()
-    limit = config["maxmemory"]
+    dataset = max(used - overhead, 0)
     return [
-        ("used_memory", used),
-        ("used_memory_human", human(used)),
-        ("used_memory_rss", resident),
-        ("used_memory_rss_human", human(resident)),
-        ("used_memory_peak", peak),
-        ("used_memory_peak_human", human(peak)),
+        *sized("used_memory", used),
+        *sized("used_memory_rss", resident),
+        *sized("used_memory_peak", peak),
         ("used_memory_peak_perc", f"{used * 100 / peak if peak else 0:.2f}%"),
         ("used_memory_overhead", overhead),
         ("used_memory_startup", startup),
-        ("used_memory_dataset", max(used - overhead, 0)),
-        (
-            "used_memory_dataset_perc",
-            f"{max(used - overhead, 0) * 100 / max(used - startup, 1):.2f}%",
-        ),
+        ("used_memory_dataset", dataset),
+        ("used_memory_dataset_perc", f"{dataset * 100 / max(used - startup, 1):.2f}%"),
         ("allocator_allocated", allocated),
         ("allocator_active", active),
         ("allocator_resident", active),
         ("allocator_muzzy", 0),  # a page state of jemalloc
-        ("total_system_memory", installed),
-        ("total_system_memory_human", human(installed)),
+        *sized("total_system_memory", memory_bytes()),
         *script_memory(figures),
-        ("maxmemory", limit),
-        ("maxmemory_human", human(limit)),
+        *sized("maxmemory", config["maxmemory"]),
         ("maxmemory_policy", config["maxmemory-policy"]),
         ("allocator_frag_ratio", f"{active / max(allocated, 1):.2f}"),
         ("allocator_frag_bytes", active - allocated),
@@ -112,9 +106,7 @@ def script_memory(figures: Figures) -> Fields:
         ("number_of_functions", largest(shards, "functions")),
         ("number_of_libraries", largest(shards, "libraries")),
         ("used_memory_vm_functions", function_bytes),
-        ("used_memory_vm_total", eval_bytes + function_bytes),
-        ("used_memory_vm_total_human", human(eval_bytes + function_bytes)),
+        *sized("used_memory_vm_total", eval_bytes + function_bytes),
         ("used_memory_functions", libraries),
-        ("used_memory_scripts", scripts + libraries),
-        ("used_memory_scripts_human", human(scripts + libraries)),
+        *sized("used_memory_scripts", scripts + libraries),
     ]

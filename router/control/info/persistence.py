@@ -27,7 +27,7 @@ def persistence(
     written, keys, copied, pending = (
         sum(part["saving"][at] for part in parts if part["saving"]) for at in range(4)
     )
-    now = time.monotonic()
+    changes = saver.unsaved.from_stats(figures.shards) if figures.node is None else 0
     return [
         ("loading", int(loading and not loads_async)),
         ("async_loading", int(loads_async)),
@@ -38,18 +38,12 @@ def persistence(
         ("current_fork_perc", f"{100 * written / keys if keys else 0:.2f}"),
         ("current_save_keys_processed", written),
         ("current_save_keys_total", keys),
-        (
-            "rdb_changes_since_last_save",
-            saver.unsaved.from_stats(figures.shards) if figures.node is None else 0,
-        ),
+        ("rdb_changes_since_last_save", changes),
         ("rdb_bgsave_in_progress", int(saver.in_background or figures.replication.sends_snapshot)),
         ("rdb_last_save_time", int(saver.last_save)),
         ("rdb_last_bgsave_status", "err" if saver.failed else "ok"),
         ("rdb_last_bgsave_time_sec", saver.last_seconds),
-        (
-            "rdb_current_bgsave_time_sec",
-            -1 if saver.started is None else int(now - saver.started),
-        ),
+        ("rdb_current_bgsave_time_sec", _seconds_since(saver.started)),
         ("rdb_saves", saver.saves),
         ("rdb_saved_since_start", int(saver.has_saved)),
         ("rdb_last_cow_size", saver.copied_bytes),
@@ -65,6 +59,10 @@ def persistence(
     ]
 
 
+def _seconds_since(started: float | None) -> int:
+    return -1 if started is None else int(time.monotonic() - started)
+
+
 def append_only(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
     """Return the AOF status fields, combined over all shards."""
     failed = any(log["write_error"] for log in logs)
@@ -73,10 +71,7 @@ def append_only(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
         ("aof_rewrite_in_progress", int(rewriter.in_background)),
         ("aof_rewrite_scheduled", int(rewriter.scheduled)),
         ("aof_last_rewrite_time_sec", rewriter.last_seconds),
-        (
-            "aof_current_rewrite_time_sec",
-            -1 if rewriter.started is None else int(time.monotonic() - rewriter.started),
-        ),
+        ("aof_current_rewrite_time_sec", _seconds_since(rewriter.started)),
         ("aof_last_bgrewrite_status", "err" if rewriter.failed else "ok"),
         ("aof_rewrites", rewriter.rewrites),
         ("aof_rewrites_consecutive_failures", rewriter.failures),
@@ -109,7 +104,7 @@ def loading_progress(figures: Figures, resync: SyncTarget) -> Fields:
     started = min((part["started"] for part in parts), default=time.time())
     whole = sum(part["total_bytes"] for part in parts)
     loaded = sum(part["loaded_bytes"] for part in parts)
-    elapsed = time.time() - started
+    eta = int((time.time() - started) * (whole - loaded) / loaded) if loaded and whole else 1
     indexed = indexed_share(figures.shards)
     return [
         ("loading_start_time", int(started)),
@@ -117,9 +112,6 @@ def loading_progress(figures: Figures, resync: SyncTarget) -> Fields:
         ("loading_rdb_used_mem", sum(part["used_memory"] for part in parts)),
         ("loading_loaded_bytes", loaded),
         ("loading_loaded_perc", f"{100 * loaded / whole if whole else 0:.2f}"),
-        (
-            "loading_eta_seconds",
-            int(elapsed * (whole - loaded) / loaded) if loaded and whole else 1,
-        ),
+        ("loading_eta_seconds", eta),
         *([] if indexed is None else [("loading_indexed_perc", f"{100 * indexed:.2f}")]),
     ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+from collections import Counter
 from typing import Any
 
 from actors.ipc.live_counts import ROOM_FOR_DATABASES
@@ -13,14 +14,13 @@ from router.config import Config
 from router.control.info.figures import Figures
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats
+from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
 
 def cpu(figures: Figures, stats: ServerStats) -> Fields:
     own = resource.getrusage(resource.RUSAGE_SELF)
-    processes = [
-        answer for answer in (*figures.workers, *figures.replicator, *figures.shards) if answer
-    ]
+    processes = [one for one in (*figures.workers, *figures.replicator, *figures.shards) if one]
     system = sum(answer.get("cpu_system", 0.0) for answer in processes)
     user = sum(answer.get("cpu_user", 0.0) for answer in processes)
     if figures.node is None:
@@ -47,9 +47,9 @@ def cpu_seconds(figure: dict[str, Any]) -> str:
 
 
 def shards(figures: Figures, config: Config, supervisor: Supervisor, reshaper: Reshaper) -> Fields:
-    owned: dict[int, int] = {}
+    owned: Counter[int] = Counter()
     for first, last, shard in supervisor.plan.slots:
-        owned[shard] = owned.get(shard, 0) + last - first + 1
+        owned[shard] += last - first + 1
     joined = supervisor.joined_shards
     children = joined if figures.node is None else [supervisor.shards[figures.node]]
     found = list(zip(children, figures.shards, strict=False))  # a resize may be in progress
@@ -62,24 +62,25 @@ def shards(figures: Figures, config: Config, supervisor: Supervisor, reshaper: R
         if config["databases"] <= ROOM_FOR_DATABASES:  # the answer may be older
             keys = supervisor.plan.status_board.counts.keys(child.index)
         saving = figure.get("persistence", {}).get("saving")
-        fields.append(
-            (
-                f"shard{child.index}",
-                f"state={child.state},pid={child.pid},epoch={child.epoch}"
-                f",restarts={child.restarts},slots={owned.get(child.index, 0)},keys={keys}"
-                f",used_memory={figure.get('used_memory', 0)},rss={figure.get('rss', 0)}"
-                f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}"
-                f",hits={figure.get('hits', 0)},misses={figure.get('misses', 0)}"
-                f",expired={figure.get('expired', 0)},evicted={figure.get('evicted', 0)}"
-                f",connections={figure.get('clients', {}).get('connections', 0)}"
-                f",blocked={figure.get('blocked_clients', 0)}"
-                f",queued_bytes={queued_bytes(figures.workers, child.index)}"
-                f",unsynced_ms={figure.get('log', {}).get('unsynced_ms', 0)}"
-                f",saved_perc={100 * saving[0] / max(saving[1], 1) if saving else 100:.2f}"
-                f",spin={figure.get('spin_us', 0) / 1e6:.6f}",
-            )
+        line = (
+            f"{_state(child)},slots={owned[child.index]},keys={keys}"
+            f",used_memory={figure.get('used_memory', 0)},rss={figure.get('rss', 0)}"
+            f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}"
+            f",hits={figure.get('hits', 0)},misses={figure.get('misses', 0)}"
+            f",expired={figure.get('expired', 0)},evicted={figure.get('evicted', 0)}"
+            f",connections={figure.get('clients', {}).get('connections', 0)}"
+            f",blocked={figure.get('blocked_clients', 0)}"
+            f",queued_bytes={queued_bytes(figures.workers, child.index)}"
+            f",unsynced_ms={figure.get('log', {}).get('unsynced_ms', 0)}"
+            f",saved_perc={100 * saving[0] / max(saving[1], 1) if saving else 100:.2f}"
+            f",spin={figure.get('spin_us', 0) / 1e6:.6f}"
         )
+        fields.append((f"shard{child.index}", line))
     return fields
+
+
+def _state(child: Child) -> str:
+    return f"state={child.state},pid={child.pid},epoch={child.epoch},restarts={child.restarts}"
 
 
 def _as_one_value(text: str) -> str:
@@ -102,45 +103,33 @@ def workers(figures: Figures, supervisor: Supervisor) -> Fields:
     fields: Fields = [("workers", len(found) if figures.node is None else len(supervisor.workers))]
     for child, answer in found:
         figure = answer or {}
-        fields.append(
-            (
-                f"worker{child.index}",
-                f"state={child.state},pid={child.pid},epoch={child.epoch}"
-                f",restarts={child.restarts},connections={figure.get('connections', 0)}"
-                f",tls_connections={figure.get('connections_by_kind', {}).get('tls', 0)}"
-                f",unix_connections={figure.get('connections_by_kind', {}).get('unix', 0)}"
-                f",failed_handshakes={figure.get('failed_handshakes', 0)}"
-                f",rss={figure.get('rss', 0)},input_bytes={figure.get('input_bytes', 0)}"
-                f",output_bytes={figure.get('output_bytes', 0)}"
-                f",messages={sum(link['messages'] for link in figure.get('links', ()))}"
-                f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}"
-                f",spin={figure.get('spin_us', 0) / 1e6:.6f}",
-            )
+        line = (
+            f"{_state(child)},connections={figure.get('connections', 0)}"
+            f",tls_connections={figure.get('connections_by_kind', {}).get('tls', 0)}"
+            f",unix_connections={figure.get('connections_by_kind', {}).get('unix', 0)}"
+            f",failed_handshakes={figure.get('failed_handshakes', 0)}"
+            f",rss={figure.get('rss', 0)},input_bytes={figure.get('input_bytes', 0)}"
+            f",output_bytes={figure.get('output_bytes', 0)}"
+            f",messages={sum(link['messages'] for link in figure.get('links', ()))}"
+            f",commands={figure.get('processed', 0)},cpu={cpu_seconds(figure)}"
+            f",spin={figure.get('spin_us', 0) / 1e6:.6f}"
         )
+        fields.append((f"worker{child.index}", line))
     if (replicator := supervisor.replicator) is not None and figures.node is None:
         figure = next(iter(figures.replicator), None) or {}
         link = figures.replication.link
-        fields.append(
-            (
-                "replicator",
-                f"state={replicator.state},pid={replicator.pid},epoch={replicator.epoch}"
-                f",restarts={replicator.restarts},rss={figure.get('rss', 0)}"
-                f",rounds={link.rounds},dependent_rounds={link.dependent_rounds}"
-                f",dropped_replicas={figures.replication.stats.limit_disconnections}"
-                f",cpu={cpu_seconds(figure)}",
-            )
+        line = (
+            f"{_state(replicator)},rss={figure.get('rss', 0)}"
+            f",rounds={link.rounds},dependent_rounds={link.dependent_rounds}"
+            f",dropped_replicas={figures.replication.stats.limit_disconnections}"
+            f",cpu={cpu_seconds(figure)}"
         )
+        fields.append(("replicator", line))
     return fields
 
 
 def router(stats: ServerStats) -> Fields:
     own = resource.getrusage(resource.RUSAGE_SELF)
-    figure = {"cpu_user": own.ru_utime, "cpu_system": own.ru_stime}
-    commands = sum(calls for calls, *_ in stats.commands.values())
-    return [
-        (
-            "router",
-            f"state=up,pid={os.getpid()},rss={resident_bytes(os.getpid())},commands={commands}"
-            f",cpu={cpu_seconds(figure)}",
-        )
-    ]
+    pid, commands = os.getpid(), sum(calls for calls, *_ in stats.commands.values())
+    line = f"state=up,pid={pid},rss={resident_bytes(pid)},commands={commands}"
+    return [("router", f"{line},cpu={own.ru_utime + own.ru_stime:.6f}")]

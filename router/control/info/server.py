@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 
 DAY_SECONDS: Final = 86400
+GCC_VERSION: Final = "".join(re.findall(r"GCC ([0-9.]+)", platform.python_compiler())) or "0.0.0"
 BUILD_ID: Final = hashlib.sha1(SHARDIS_VERSION.encode()).hexdigest()[:16]
 
 
@@ -55,17 +56,14 @@ def server(
     own = listeners.of_node(config.values, offset)
     system = os.uname()
     uptime = int(now - stats.started)
+    is_node = figures.node is not None or is_cluster_node(config.values)
+    pid = os.getpid() if figures.node is None else supervisor.shards[figures.node].pid
     return [
         ("redis_version", REPORTED.text),
         ("redis_git_sha1", "00000000"),
         ("redis_git_dirty", 0),
         ("redis_build_id", BUILD_ID),
-        (
-            "redis_mode",
-            "cluster"
-            if figures.node is not None or is_cluster_node(config.values)
-            else "standalone",
-        ),
+        ("redis_mode", "cluster" if is_node else "standalone"),
         ("shardis_version", SHARDIS_VERSION),
         ("shardis_health", _health(supervisor, replication)),
         ("shardis_key_groups", active_groups().encode()),
@@ -74,15 +72,9 @@ def server(
         ("monotonic_clock", "X86 TSC" if system.machine == "x86_64" else "ARM CNTVCT"),
         ("multiplexing_api", "epoll"),
         ("atomicvar_api", "c11-builtin"),
-        (
-            "gcc_version",
-            "".join(re.findall(r"GCC ([0-9.]+)", platform.python_compiler())) or "0.0.0",
-        ),
+        ("gcc_version", GCC_VERSION),
         ("python_version", ".".join(map(str, sys.version_info[:3]))),
-        (
-            "process_id",
-            os.getpid() if figures.node is None else supervisor.shards[figures.node].pid,
-        ),
+        ("process_id", pid),
         ("process_supervised", supervised_by),
         ("run_id", supervisor.plan.run_id),
         ("tcp_port", own["port"] or own["tls-port"]),
@@ -113,6 +105,8 @@ def clients(
     if figures.node is None:  # as in Redis, the primary counts and replicas do not
         status = figures.replication
         connected += (status.link.state == "connected") - len(status.replicas)
+    blocked = total([*figures.shards, *figures.workers], "blocked_clients")
+    blocked += total(figures.clients, "paused_clients") + shutdown.blocked_clients
     relays: Fields = [
         ("relayed_clients", total(figures.workers, "relayed_clients")),
         ("clients_waiting_for_primary", total(figures.workers, "waiting_clients")),
@@ -123,13 +117,7 @@ def clients(
         ("maxclients", config["maxclients"]),
         ("client_recent_max_input_buffer", largest(figures.clients, "query_buffer_bytes_max")),
         ("client_recent_max_output_buffer", largest(figures.clients, "output_buffer_bytes_max")),
-        (
-            "blocked_clients",
-            total(figures.shards, "blocked_clients")
-            + total(figures.workers, "blocked_clients")
-            + total(figures.clients, "paused_clients")
-            + shutdown.blocked_clients,
-        ),
+        ("blocked_clients", blocked),
         ("tracking_clients", total(figures.clients, "tracking_clients")),
         ("pubsub_clients", total(figures.clients, "pubsub_clients")),
         ("watching_clients", total(figures.clients, "watching_clients")),

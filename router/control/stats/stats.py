@@ -189,6 +189,12 @@ def percentile(histogram: Histogram, percent: float) -> int:
     return 0
 
 
+def ranked(surveys: Iterable[tuple[int, Any]], measure: str) -> list[tuple[Any, ...]]:
+    """Merge one list of each (shard, SurveyFigures), highest first. Entries end in their shard."""
+    entries = ((*entry, shard) for shard, one in surveys if one for entry in one[measure])
+    return sorted(entries, reverse=True)
+
+
 def total(answers: Iterable[Any], figure: str) -> int:
     """Sum one stat over processes. A process without an answer counts as 0."""
     return sum(int(answer.get(figure, 0)) for answer in answers if answer)
@@ -248,10 +254,8 @@ def merged_databases(answers: Iterable[Any]) -> dict[int, Database]:
         for number, figures in (answer or {}).get("databases", {}).items():
             keys, expiring, average_ms, *tables = figures
             added = [keys, expiring, expiring * average_ms, *tables]
-            known = sums.get(number)
-            sums[number] = (
-                [sum(pair) for pair in zip(known, added, strict=True)] if known else added
-            )
+            known = sums.get(number, [0] * len(added))
+            sums[number] = [sum(pair) for pair in zip(known, added, strict=True)]
     return {
         number: Database(keys, expiring, weighted // expiring if expiring else 0, *tables)
         for number, (keys, expiring, weighted, *tables) in sorted(sums.items())
