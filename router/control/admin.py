@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from actors.ipc.messages import Caller, RunAdmin
 from protocol import commands
 from protocol.admin_aliases import FORMER_COMMANDS, resolve_alias
-from protocol.commands import Command, CommandTable, F, Place
+from protocol.commands import Command, CommandTable, F, Place, Request, Response
 from protocol.errors import CommandError, unknown_command, unknown_subcommand, wrong_count
 from protocol.reply import Reply
 from protocol.words import bytes_of
@@ -31,6 +31,16 @@ from sessions.stats.slowlog import REDACTED
 
 NO_PERMISSION: Final = b"NOPERM User %b has no permissions to run the '%b' command"
 RENAMED: Final = b"ERR '%b' is disabled because '%b' is renamed and 'shardis' is not"
+
+# Flags and cluster policies that several commands are declared with.
+ADMIN: Final = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
+LIFECYCLE: Final = ADMIN | F.NO_MULTI | F.ALLOW_BUSY
+ALL_NODES: dict[str, Any] = {"request": Request.ALL_NODES, "response": Response.ALL_SUCCEEDED}
+GATHERED: dict[str, Any] = {
+    "request": Request.ALL_SHARDS,
+    "response": Response.SPECIAL,
+    "tips": ("nondeterministic_output",),
+}
 
 
 @dataclass(frozen=True, slots=True)

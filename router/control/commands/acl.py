@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import secrets
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from actors.system.disk_queue import CONFIG_DISK
-from protocol.commands import F, Request, Response
+from protocol.commands import F
 from protocol.errors import SHOWN_BYTES_MAX, CommandError, bad_subcommand, quoted, wrong_count
 from protocol.help import help_reply
-from protocol.table import NativeTable
 from protocol.words import bytes_of
 from router.acl.log import AclLog
 from router.acl.rules import RuleError, Selector, UnmatchedParenthesis, has_spaces
 from router.acl.users import UsersError
 from router.common.log import logger
-from router.control.admin import Call, admin_command, aliased_command
+from router.control.admin import ADMIN, ALL_NODES, Call, admin_command, aliased_command
 from router.control.commands.replies import write_value
 from sessions.acl.accounts import DEFAULT_USER
 from sessions.acl.permissions import DENIED_CHANNEL, DENIED_COMMAND, PERMITTED
@@ -34,8 +33,6 @@ if TYPE_CHECKING:
     from router.control.user_changes import UserChanges
 
 ALWAYS = F.NOSCRIPT | F.LOADING | F.STALE
-ADMIN = F.ADMIN | ALWAYS
-ALL_NODES: dict[str, Any] = {"request": Request.ALL_NODES, "response": Response.ALL_SUCCEEDED}
 BITS_DEFAULT: Final = 256
 BITS_MAX: Final = 4096
 LOG_DEFAULT: Final = 10
@@ -263,11 +260,9 @@ async def acl_log(
     """List recent ACL denials, newest first, or reset the log."""
     if len(call.args) > 3:
         raise bad_subcommand(call.args)
-    log = acl.log
-    everyone = [*supervisor.workers, *supervisor.shards]
-    length = config["acllog-max-len"]
+    log, length = acl.log, config["acllog-max-len"]
     answers = await supervisor.ask(
-        everyone,
+        [*supervisor.workers, *supervisor.shards],
         {"op": "denials"},
         patient=False,
         late=lambda _, answer: log.gather([answer], length),
@@ -310,8 +305,7 @@ async def acl_dryrun(call: Call, config: Config, table: CommandTable, acl: Acl) 
     if user is None:
         raise CommandError(NO_USER % quoted(call.args[2]))
     tried = call.args[3:]
-    native: NativeTable = acl.native_table
-    id = native.lookup(tried)
+    id = acl.native_table.lookup(tried)
     called = table.by_id[id] if id >= 0 else None
     if called is None or F.INTERNAL in called.flags:
         raise CommandError(NO_COMMAND % quoted(tried[0]))

@@ -7,11 +7,10 @@ from collections.abc import Container
 from typing import Any, Final
 
 from actors.ipc.messages import Caller
-from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError, bad_subcommand
 from protocol.words import text_of
 from router.acl.users import Acl
-from router.control.admin import Call, admin_command
+from router.control.admin import ADMIN, Call, admin_command
 from router.control.clients.busy_scripts import raise_if_busy
 from router.control.clients.client_pause import ClientPause
 from router.control.replication.role import Replication
@@ -37,10 +36,7 @@ NO_SUCH_CLIENT = b"ERR No such client"
 BAD_REASON = b"ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"
 BAD_MODE = b"ERR CLIENT PAUSE mode must be WRITE or ALL"
 
-CONNECTION: dict[str, Any] = {
-    "group": "connection",
-    "flags": F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE,
-}
+CONNECTION: dict[str, Any] = {"group": "connection", "flags": ADMIN}
 
 
 @admin_command("CLIENT|LIST", arity=-2, tips=("nondeterministic_output",), **CONNECTION)
@@ -131,13 +127,11 @@ async def client_pause(
 
     The reply is sent once no such command is running in any process.
     """
-    mode = "all"
     if len(call.args) > 4:
         raise bad_subcommand(call.args)
-    if len(call.args) == 4:
-        mode = call.args[3].lower().decode("latin-1")
-        if mode not in ("write", "all"):
-            raise CommandError(BAD_MODE)
+    mode = call.args[3].lower().decode("latin-1") if len(call.args) == 4 else "all"
+    if mode not in ("write", "all"):
+        raise CommandError(BAD_MODE)
     milliseconds = duration_ms(call.args[2], int(stats.started * 1000))
     if not call.in_exec:
         raise_if_busy(supervisor.plan.page)
@@ -159,12 +153,11 @@ async def client_unblock(call: Call, fanout: Fanout) -> None:
     """Unblock a client in a blocking command, as if it had timed out or with an error."""
     if len(call.args) > 4:
         raise bad_subcommand(call.args)
-    if len(call.args) == 4 and call.args[3].lower() not in (b"timeout", b"error"):
+    reason = call.args[3].lower() if len(call.args) == 4 else b"timeout"
+    if reason not in (b"timeout", b"error"):
         raise CommandError(BAD_REASON)
-    number = int64(call.args[2])
-    error = len(call.args) == 4 and call.args[3].lower() == b"error"
     answers = await fanout.ask_client_holders(
-        {"op": "unblock", "id": number, "error": error}, call.node
+        {"op": "unblock", "id": int64(call.args[2]), "error": reason == b"error"}, call.node
     )
     call.reply.integer(1 if any(answers) else 0)
 

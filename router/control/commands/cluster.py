@@ -41,8 +41,7 @@ def node_of(config: Config, caller: Caller) -> int:
     """
     if not config["cluster-enabled"]:
         raise CommandError(CLUSTER_DISABLED)
-    node: int = caller.get("node", 0)
-    return node
+    return caller.get("node", 0)
 
 
 def ids_of(supervisor: Supervisor) -> list[bytes]:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from actors.ipc.messages import Caller
-from protocol.commands import F, Request, Response
+from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from protocol.help import help_reply
 from replication.status import SyncStats
-from router.control.admin import Call, admin_command
+from router.control.admin import ADMIN, ALL_NODES, Call, admin_command
 from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
 
-ADMIN = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
-ALL_NODES: dict[str, Any] = {"request": Request.ALL_NODES, "response": Response.ALL_SUCCEEDED}
 LOCAL_HOSTS = ("127.0.0.1", "[::1]", "[::ffff:127.0.0.1]")
 
 

@@ -41,21 +41,19 @@ STALLS_PRIMARY = b"ERR DEBUG %b would stall the primary of a group. Run 'shardct
 LEADING_INTEGER = re.compile(rb"\s*([+-]?[0-9]+)")
 
 
+def _atoi(text: bytes) -> int:
+    return int(found[1]) if (found := LEADING_INTEGER.match(text)) else 0
+
+
 async def reload(
     supervisor: Supervisor, scheduler: Scheduler, saver: Saver, options: set[bytes]
 ) -> None:
     """DEBUG RELOAD: save the dataset, flush it, and load it from disk."""
     if not options <= {b"MERGE", b"NOFLUSH", b"NOSAVE"}:
         raise CommandError(RELOAD_OPTIONS)
+    save, flush, merge = b"NOSAVE" not in options, b"NOFLUSH" not in options, b"MERGE" in options
     try:
-        await reloading.reload(
-            saver,
-            supervisor,
-            scheduler,
-            save=b"NOSAVE" not in options,
-            flush=b"NOFLUSH" not in options,
-            replace=b"MERGE" in options,
-        )
+        await reloading.reload(saver, supervisor, scheduler, save=save, flush=flush, replace=merge)
     except SaveError:
         raise CommandError(NOT_RELOADED) from None
 
@@ -109,9 +107,7 @@ async def debug(
             if bus is not None:
                 bus.sleep(float(call.args[2]))
     elif subcommand == b"AOF-FLUSH-SLEEP":
-        number = LEADING_INTEGER.match(call.args[2])
-        pause_us = max(int(number[1]), 0) if number is not None else 0
-        await fanout.ask_shards({"op": "log-pause", "microseconds": pause_us})
+        await fanout.ask_shards({"op": "log-pause", "microseconds": max(_atoi(call.args[2]), 0)})
     elif subcommand in (b"CLUSTERLINK", b"DROP-CLUSTER-PACKET-FILTER"):
         if bus is None:
             raise CommandError(b"ERR DEBUG %b requires 'cluster-member server'" % subcommand)
@@ -122,17 +118,14 @@ async def debug(
         except SaveError:
             raise CommandError(NOT_RELOADED) from None
     elif subcommand == b"SET-DISABLE-DENY-SCRIPTS":
-        number = LEADING_INTEGER.match(call.args[2])
-        allowed = number is not None and int(number[1]) != 0
+        allowed = bool(_atoi(call.args[2]))
         await fanout.broadcast({"op": "config", "changes": {"disable-deny-scripts": allowed}})
     elif subcommand == b"RESHAPE":
         await reshape(reshaper, call.args[2])
     elif subcommand == b"RELOAD":
         await reload(supervisor, scheduler, saver, {word(option) for option in call.args[2:]})
     else:
-        number = LEADING_INTEGER.match(call.args[2])
-        paused = number is not None and int(number[1]) != 0
-        stats.cron_paused = paused
+        paused = stats.cron_paused = bool(_atoi(call.args[2]))
         await fanout.broadcast({"op": "pause-cron", "paused": paused})
         shutdown.pause(paused)
     call.reply.ok()

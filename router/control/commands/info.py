@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocol.commands import F, Request, Response
+from protocol.commands import F
 from router.common.info import chosen_sections
-from router.control.admin import Call, admin_command
+from router.control.admin import GATHERED, Call, admin_command
 from router.control.components import Components
 from router.control.info.figures import collect
 from router.control.info.rendering import render_sections
@@ -17,15 +17,7 @@ KEY_NAMES_BY: Final = (b"SCAN", b"0")
 """INFO shows key names only to users who may run this command."""
 
 
-@admin_command(
-    "INFO",
-    arity=-1,
-    flags=F.LOADING | F.STALE,
-    request=Request.ALL_SHARDS,
-    response=Response.SPECIAL,
-    tips=("nondeterministic_output",),
-    acl=("dangerous",),
-)
+@admin_command("INFO", arity=-1, flags=F.LOADING | F.STALE, acl=("dangerous",), **GATHERED)
 async def info(call: Call, components: Components) -> None:
     """Return statistics about the server and its processes."""
     chosen, acl = chosen_sections(call.args[1:]), components.acl

@@ -3,26 +3,20 @@
 from __future__ import annotations
 
 import time
-from math import inf
 from typing import Any
 
 from protocol.commands import F, Request, Response
 from protocol.errors import CommandError
 from protocol.help import help_reply
 from router.config import Config
-from router.control.admin import Call, admin_command
+from router.control.admin import ADMIN, GATHERED, Call, admin_command
 from router.control.commands.replies import write_value
 from router.control.stats.samples import Freshness
 from router.control.stats.server_stats import ServerStats
 from router.control.stats.stats import Histogram
 from sessions.stats.slowlog import SAMPLES_MAX
 
-ADMIN = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE
-GATHERED: dict[str, Any] = {
-    "request": Request.ALL_NODES,
-    "response": Response.SPECIAL,
-    "tips": ("nondeterministic_output",),
-}
+REPORT: dict[str, Any] = {**GATHERED, "request": Request.ALL_NODES, "flags": ADMIN}
 GRAPH_COLUMNS = 80
 GRAPH_ROWS = 4
 GRAPH_MARKS = "_o#"
@@ -74,14 +68,14 @@ async def collect_events(stats: ServerStats) -> dict[str, Event]:
     return events
 
 
-@admin_command("LATENCY|LATEST", arity=2, flags=ADMIN, **GATHERED)
+@admin_command("LATENCY|LATEST", arity=2, **REPORT)
 async def latency_latest(call: Call, stats: ServerStats) -> None:
     """Show the newest sample of each slow event."""
     events = await collect_events(stats)
     write_value(call.reply, [(name, *one.samples[-1], one.highest) for name, one in events.items()])
 
 
-@admin_command("LATENCY|HISTORY", arity=3, flags=ADMIN, **GATHERED)
+@admin_command("LATENCY|HISTORY", arity=3, **REPORT)
 async def latency_history(call: Call, stats: ServerStats) -> None:
     """Show all samples of one slow event."""
     event = (await collect_events(stats)).get(call.args[2].decode("latin-1"))
@@ -102,7 +96,7 @@ async def latency_reset(call: Call, stats: ServerStats) -> None:
     call.reply.integer(len(gone))
 
 
-@admin_command("LATENCY|GRAPH", arity=3, flags=ADMIN, **GATHERED)
+@admin_command("LATENCY|GRAPH", arity=3, **REPORT)
 async def latency_graph(call: Call, stats: ServerStats) -> None:
     """Draw the samples of one slow event."""
     name = call.args[2].decode("latin-1")
@@ -161,7 +155,7 @@ ADVICE = {
 }
 
 
-@admin_command("LATENCY|DOCTOR", arity=2, flags=ADMIN, **GATHERED)
+@admin_command("LATENCY|DOCTOR", arity=2, **REPORT)
 async def latency_doctor(call: Call, config: Config, stats: ServerStats) -> None:
     """Return a readable latency report, with advice."""
     events = await collect_events(stats)
@@ -186,7 +180,7 @@ async def latency_doctor(call: Call, config: Config, stats: ServerStats) -> None
     call.reply.verbatim(text.encode("latin-1", "replace"), b"txt")
 
 
-@admin_command("LATENCY|HISTOGRAM", arity=-2, flags=ADMIN, **GATHERED)
+@admin_command("LATENCY|HISTOGRAM", arity=-2, **REPORT)
 async def latency_histogram(call: Call, stats: ServerStats) -> None:
     """Return the cumulative latency histograms of commands."""
     histograms = await stats.command_histograms(Freshness())
@@ -216,7 +210,7 @@ def cumulative(histogram: Histogram) -> list[tuple[int, int]]:
     waiting = sorted(histogram.items(), reverse=True)
     while count < total:
         # The bucket that contains the bound ends 1/128 above it.
-        end = bound + (bound >> 7) - 1 if bound < inf else bound
+        end = bound + (bound >> 7) - 1
         before = count
         while waiting and waiting[-1][0] <= end:
             count += waiting.pop()[1]

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from actors.system.process_stats import own_process_stats
 from protocol.commands import Request, Response
 from protocol.version import REPORTED
-from router.control.admin import Call, admin_command
+from router.control.admin import GATHERED, Call, admin_command
 from router.control.commands.replies import write_value
 from router.control.components import Components, inject
 from router.control.stats.stats import Database, merged_databases, total
@@ -19,11 +19,6 @@ if TYPE_CHECKING:
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
 
-GATHERED: dict[str, Any] = {
-    "request": Request.ALL_SHARDS,
-    "response": Response.SPECIAL,
-    "tips": ("nondeterministic_output",),
-}
 SMALL_BYTES = 5 << 20
 """MEMORY DOCTOR does not analyze a server that uses less than this."""
 FIELDS_74 = (
@@ -117,22 +112,20 @@ async def memory_doctor(call: Call, components: Components) -> None:
     """Return a readable report on memory problems."""
     fields, _ = await inject(memory_fields, components)
     findings: list[str] = []
+    if fields["peak.allocated"] > fields["total.allocated"] * 1.5:
+        findings.append(
+            "Peak memory usage was much higher than it is now. MEMORY PURGE may return "
+            "unused memory to the operating system."
+        )
+    if fields["allocator-fragmentation.ratio"] > 1.4:
+        findings.append(
+            "The RSS of the shards is much larger than their data, because of fragmentation "
+            "or deleted keys. Try MEMORY PURGE."
+        )
     if fields["total.allocated"] < SMALL_BYTES:
-        findings.append("The dataset is too small to analyze.")
-    else:
-        if fields["peak.allocated"] > fields["total.allocated"] * 1.5:
-            findings.append(
-                "Peak memory usage was much higher than it is now. MEMORY PURGE may return "
-                "unused memory to the operating system."
-            )
-        if fields["allocator-fragmentation.ratio"] > 1.4:
-            findings.append(
-                "The RSS of the shards is much larger than their data, because of fragmentation "
-                "or deleted keys. Try MEMORY PURGE."
-            )
-        if not findings:
-            findings.append("No memory problems found.")
-    call.reply.verbatim("\n".join(findings).encode() + b"\n", b"txt")
+        findings = ["The dataset is too small to analyze."]
+    text = "\n".join(findings) or "No memory problems found."
+    call.reply.verbatim(text.encode() + b"\n", b"txt")
 
 
 @admin_command("MEMORY|PURGE", arity=2, request=Request.ALL_SHARDS, response=Response.ALL_SUCCEEDED)

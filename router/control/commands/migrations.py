@@ -189,9 +189,7 @@ async def cancelslotmigrations(
     call: Call, config: Config, supervisor: Supervisor, migrations: Migrations, bus: Bus | None
 ) -> None:
     """Cancel this node's outgoing MIGRATESLOTS migrations. O(moves)"""
-    ids = ids_of(supervisor)
-    if not migrations.cancel(
-        {ids[node] for node in nodes_of(config, supervisor, bus, call.caller)}
-    ):
+    nodes, ids = nodes_of(config, supervisor, bus, call.caller), ids_of(supervisor)
+    if not migrations.cancel({ids[node] for node in nodes}):
         raise CommandError(b"ERR No migrations ongoing")
     call.reply.ok()

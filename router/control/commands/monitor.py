@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocol.commands import F
 from protocol.errors import CommandError
-from router.control.admin import Call, admin_command
+from router.control.admin import ADMIN, Call, admin_command
 
 if TYPE_CHECKING:
     from router.control.clients.monitor_stream import MonitorFeed
@@ -14,7 +13,7 @@ if TYPE_CHECKING:
 INSIDE_EXEC = b"ERR MONITOR isn't allowed for DENY BLOCKING client"
 
 
-@admin_command("MONITOR", arity=1, flags=F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE)
+@admin_command("MONITOR", arity=1, flags=ADMIN)
 async def monitor(call: Call, feed: MonitorFeed) -> None:
     """Stream all clients' commands to this connection, until it sends RESET or closes."""
     if not call.caller.get("monitors"):

@@ -54,7 +54,7 @@ async def save_in_background(
     Inside EXEC or during a slot migration, the save is scheduled instead. During an AOF rewrite,
     that needs BGSAVE SCHEDULE.
     """
-    if len(call.args) > 1 and (len(call.args) > 2 or call.args[1].upper() != b"SCHEDULE"):
+    if [word.upper() for word in call.args[1:]] not in ([], [b"SCHEDULE"]):
         raise CommandError(SYNTAX)
     if saver.in_background:
         if not saver.requesters.join(call.node):
@@ -65,10 +65,9 @@ async def save_in_background(
             saver.scheduled = True
             call.reply.status(b"Background saving scheduled")
         return
-    in_exec = call.in_exec
-    if rewriter.in_background and not in_exec and len(call.args) == 1:
+    if rewriter.in_background and not call.in_exec and len(call.args) == 1:
         raise CommandError(ANOTHER_ACTIVE)
-    if scheduler.in_use(Resource.DATASET) or in_exec:
+    if scheduler.in_use(Resource.DATASET) or call.in_exec:
         saver.scheduled = True
         call.reply.status(b"Background saving scheduled")
         return

@@ -12,20 +12,18 @@ from typing import Any, Final
 from actors.ipc.page import ROOM_FOR_WORKERS
 from protocol.commands import F, Request, Response
 from protocol.errors import BUSY, CommandError
-from router.control.admin import Call, admin_command
+from router.control.admin import GATHERED, Call, admin_command
 from router.control.clients.busy_scripts import FUNCTION, HAS_WRITTEN, SCRIPT, running
 from router.control.commands.replies import write_value
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.supervisor import Supervisor
 
-KILL: dict[str, Any] = {
+WHILE_BUSY: dict[str, Any] = {
     "group": "scripting",
-    "arity": 2,
     "flags": F.NOSCRIPT | F.ALLOW_BUSY,
-    "request": Request.ALL_SHARDS,
-    "response": Response.ONE_SUCCEEDED,
     "acl": ("SCRIPTING",),
 }
+KILL: dict[str, Any] = {"request": Request.ALL_SHARDS, "response": Response.ONE_SUCCEEDED}
 ASK_SECONDS_MAX: Final = 1.0
 """The timeout for a shard's reply, in case it has just started a long script."""
 UNKILLABLE = (
@@ -35,30 +33,21 @@ UNKILLABLE = (
 )
 
 
-@admin_command("SCRIPT|KILL", **KILL)
+@admin_command("SCRIPT|KILL", arity=2, **WHILE_BUSY, **KILL)
 async def script_kill(call: Call, supervisor: Supervisor) -> None:
     """Kill the busy scripts that have not written anything. O(processes)"""
     kill_scripts(supervisor, SCRIPT)
     call.reply.ok()
 
 
-@admin_command("FUNCTION|KILL", **KILL)
+@admin_command("FUNCTION|KILL", arity=2, **WHILE_BUSY, **KILL)
 async def function_kill(call: Call, supervisor: Supervisor) -> None:
     """Kill the busy functions that have not written anything. O(processes)"""
     kill_scripts(supervisor, FUNCTION)
     call.reply.ok()
 
 
-@admin_command(
-    "FUNCTION|STATS",
-    group="scripting",
-    arity=2,
-    flags=F.NOSCRIPT | F.ALLOW_BUSY,
-    request=Request.ALL_SHARDS,
-    response=Response.SPECIAL,
-    tips=("nondeterministic_output",),
-    acl=("SCRIPTING",),
-)
+@admin_command("FUNCTION|STATS", arity=2, **WHILE_BUSY, **GATHERED)
 async def function_stats(call: Call, supervisor: Supervisor, stats: ServerStats) -> None:
     """Return the busy function, if any, and the library and function counts. O(libraries)"""
     libraries, functions = await count_functions(supervisor, stats)

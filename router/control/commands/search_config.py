@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from actors.ipc.messages import Caller
 from protocol.errors import CommandError, wrong_count
 from protocol.words import bytes_of, text_of
 from router.config.module_options import SEARCH_OPTIONS, directive_value, search_directive
-from router.control.admin import Call, admin_command
-from router.control.commands.config import ADMIN
+from router.control.admin import ADMIN, Call, admin_command
 
 if TYPE_CHECKING:
     from router.config import Config
@@ -25,7 +23,10 @@ async def ft_config(call: Call, config: Config, configurator: Configurator) -> N
     if len(call.args) != (4 if action == b"SET" else 3):
         raise wrong_count(b"ft.config")
     if action == b"SET":
-        await _set(configurator, call.caller, option, text_of(call.args[3]))
+        if (directive := search_directive(option)) is None:
+            raise CommandError(b"Invalid option")
+        value = directive_value(directive, text_of(call.args[3]))
+        await configurator.set_directives(call.caller, [(directive.encode(), bytes_of(value))])
         call.reply.ok()
         return
     names = [name for name in SEARCH_OPTIONS if option in (name, "*")]
@@ -40,11 +41,3 @@ async def ft_config(call: Call, config: Config, configurator: Configurator) -> N
             for text in ("Description", f"The directive {SEARCH_OPTIONS[name]}", "Value"):
                 call.reply.status(text.encode())
         call.reply.bulk(bytes_of(config.show(SEARCH_OPTIONS[name])))
-
-
-async def _set(configurator: Configurator, caller: Caller, option: str, value: str) -> None:
-    name = search_directive(option)
-    if name is None:
-        raise CommandError(b"Invalid option")
-    pair = name.encode(), bytes_of(directive_value(name, value))
-    await configurator.set_directives(caller, [pair])

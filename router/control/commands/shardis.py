@@ -17,8 +17,9 @@ from protocol.slots import SLOTS
 from protocol.words import bytes_of, text_of
 from router.config import ConfigError, saved_primary
 from router.config.kinds import ValueRefused
-from router.control.admin import Call, admin_command
+from router.control.admin import LIFECYCLE, Call, admin_command
 from router.control.commands.replication import ROLE_FLAGS, replicaof
+from router.control.components import Components, inject
 from router.control.durability.errors import SaveError
 from router.control.replication.data_loss import DataLoss
 
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from router.control.durability.aof.rewriting import Rewriter
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.upgrade_old import Upgrade
-    from router.control.replication.failover import Failover
     from router.control.replication.role import Replication
     from router.control.sentinels.elections import Elections
     from router.control.shape.reshaper import Reshaper
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from router.control.topology.slot_migration.mover import SlotMover
 
 DATA: Final = F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING
-LIFECYCLE: Final = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY
 EPOCH_DIGITS_MAX: Final = 18
 LEADER_BYTES_MAX: Final = 40
 
@@ -223,13 +222,7 @@ async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
 
 
 @admin_command("SHARDIS|MIGRATE-FROM", arity=-3, flags=ROLE_FLAGS | F.NO_MULTI)
-async def shardis_migrate_from(
-    call: Call,
-    config: Config,
-    replication: Replication,
-    failover: Failover,
-    elections: Elections | None,
-) -> None:
+async def shardis_migrate_from(call: Call, config: Config, components: Components) -> None:
     """Like REPLICAOF, but keep the link out of the config file."""
     only_checks = [word.upper() for word in call.args[2:]] == [b"CHECK"]
     if not only_checks and len(call.args) != 4:
@@ -237,10 +230,8 @@ async def shardis_migrate_from(
     try:
         await CONFIG_DISK.run(saved_primary.check_removable, config)
         if not only_checks:
-            await replicaof(
-                Call(call.caller, call.args[1:], Reply(2)), config, replication, failover, elections
-            )
-            config.has_temporary_link = replication.primary is not None
+            await inject(replicaof, components, call=Call(call.caller, call.args[1:], Reply(2)))
+            config.has_temporary_link = components.replication.primary is not None
             await CONFIG_DISK.run(saved_primary.remove, config)
     except (ValueRefused, ConfigError, OSError) as error:
         reason = f"ERR A restart would make this server a replica again: {error}"

@@ -10,10 +10,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import Caller, LoadScripts
-from protocol.commands import Command, CommandTable, F, Place
+from protocol.commands import Command, CommandTable, Place
 from protocol.errors import CommandError
 from protocol.words import text_of
-from router.control.admin import Call, Handler, admin_command, is_renamed
+from router.control.admin import LIFECYCLE, Call, Handler, admin_command, is_renamed
 from router.control.group.ledger import SCRIPT
 
 if TYPE_CHECKING:
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from router.control.group.sharing import Sharing
     from router.control.supervisor.supervisor import Supervisor
 
-FLAGS: Final = F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY
 IMPLIED: Final = (
     (b"ACL", b"SETUSER", b"default"),
     (b"CONFIG", b"GET", b"*"),
@@ -33,7 +32,7 @@ DENIED: Final = b"NOPERM SHARDIS SHARE needs +shardis|share, or ACL SETUSER and 
 NO_SHARD: Final = b"TRYAGAIN No shard is available"
 
 
-@admin_command("SHARDIS|SHARE", arity=4, flags=FLAGS)
+@admin_command("SHARDIS|SHARE", arity=4, flags=LIFECYCLE)
 async def shardis_share(call: Call, config: Config, acl: Acl, sharing: Sharing | None) -> None:
     """Exchange ACL users, settings and scripts with another member of the group."""
     if sharing is None or text_of(call.args[2]) != config["sentinel-group"]:
@@ -69,9 +68,7 @@ async def script_load(call: Call, supervisor: Supervisor, sharing: Sharing | Non
 async def script_flush(call: Call, sharing: Sharing | None) -> None:
     """Empty the script cache on all members. O(scripts)"""
     assert sharing is not None
-    if len(call.args) > 3 or (
-        len(call.args) == 3 and call.args[2].upper() not in (b"SYNC", b"ASYNC")
-    ):
+    if [word.upper() for word in call.args[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise CommandError(b"ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     async with sharing.change({"id": call.caller["id"]}, is_script=True):
         sharing.state.record_flush()

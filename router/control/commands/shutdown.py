@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
-from router.control.admin import Call, admin_command
+from router.control.admin import LIFECYCLE, Call, admin_command
 from router.control.lifecycle.shutdown import Shutdown, ShutdownRefused
 
 NOT_IN_PROGRESS = b"ERR No shutdown in progress."
@@ -15,11 +14,7 @@ NOT_SAVED = b"ERR Errors trying to SHUTDOWN. Check logs."
 WORDS = {b"SAVE", b"NOSAVE", b"NOW", b"FORCE", b"ABORT"}
 
 
-@admin_command(
-    "SHUTDOWN",
-    arity=-1,
-    flags=F.ADMIN | F.NOSCRIPT | F.LOADING | F.STALE | F.NO_MULTI | F.ALLOW_BUSY,
-)
+@admin_command("SHUTDOWN", arity=-1, flags=LIFECYCLE)
 async def shutdown(call: Call, shutdown: Shutdown) -> None:
     """Stop the server, saving first if so configured.
 
@@ -27,11 +22,8 @@ async def shutdown(call: Call, shutdown: Shutdown) -> None:
     NOW skips the wait for commands in flight.
     """
     words = {word.partition(b"\0")[0].upper() for word in call.args[1:]}
-    if (
-        not words <= WORDS
-        or (b"ABORT" in words and len(words) > 1)
-        or {b"SAVE", b"NOSAVE"} <= words
-    ):
+    has_conflict = (b"ABORT" in words and len(words) > 1) or {b"SAVE", b"NOSAVE"} <= words
+    if has_conflict or not words <= WORDS:
         raise CommandError(SYNTAX)
     if b"ABORT" in words:
         if not shutdown.abort():

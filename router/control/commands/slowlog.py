@@ -6,7 +6,7 @@ from protocol.commands import F, Request, Response
 from protocol.errors import CommandError, wrong_count
 from protocol.help import help_reply
 from router.config import Config
-from router.control.admin import Call, admin_command
+from router.control.admin import ALL_NODES, Call, admin_command
 from router.control.commands.replies import write_value
 from router.control.stats.server_stats import ServerStats
 from sessions.stats.slowlog import Entry
@@ -76,13 +76,7 @@ async def slowlog_len(call: Call, config: Config, stats: ServerStats) -> None:
     call.reply.integer(len(await collect_entries(config, stats)))
 
 
-@admin_command(
-    "SLOWLOG|RESET",
-    arity=2,
-    flags=ADMIN,
-    request=Request.ALL_NODES,
-    response=Response.ALL_SUCCEEDED,
-)
+@admin_command("SLOWLOG|RESET", arity=2, flags=ADMIN, **ALL_NODES)
 async def slowlog_reset(call: Call, stats: ServerStats) -> None:
     """Clear the slow log."""
     stats.monitor.entries.clear()
