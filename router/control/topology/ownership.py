@@ -68,15 +68,31 @@ class Ownership:
             await change.commit()
             self.map_is_kept = bool(self._config["appendonly"])
 
-    async def assign(
-        self, slots: list[int], shard: int, require: Callable[[], Awaitable[None]]
-    ) -> None:
+    async def assign(self, slots: list[int], shard: int, require: Step) -> None:
         """Assign these slots to a shard that already has their keys.
 
         `require` runs while the slots are paused, and raises to veto the change. This returns once
         all processes know the new owner. Raises MoveError, in which case nothing has changed.
         """
-        await self._change(partial(self._try_to_assign, slots, shard, require))
+
+        async def attempt() -> None:
+            await self.sync_logs()  # so that the fsync in the pause is short
+            change = self.change_of(slots, shard)
+            await change.prepare()
+            try:
+                await self._holds.hold(slots)
+                async with in_time(HELD_SECONDS_MAX):
+                    await require()
+                with change.proposed():
+                    await self.sync_logs()
+                    await self.apply(change)
+                await self._supervisor.informed(self._supervisor.shards)
+                await self._holds.requeue(self._supervisor.shards)
+            finally:
+                await self._holds.release()
+            await change.finish()
+
+        await self._change(attempt)
 
     async def while_paused(self, slots: list[int], action: Callable[[], Awaitable[None]]) -> None:
         """Run `action` while these slots are paused. Raises MoveError if it could not be run."""
@@ -165,25 +181,6 @@ class Ownership:
                 await attempt()
 
         await insist(attempt_alone)
-
-    async def _try_to_assign(
-        self, slots: list[int], shard: int, require: Callable[[], Awaitable[None]]
-    ) -> None:
-        await self.sync_logs()  # so that the fsync in the pause is short
-        change = self.change_of(slots, shard)
-        await change.prepare()
-        try:
-            await self._holds.hold(slots)
-            async with in_time(HELD_SECONDS_MAX):
-                await require()
-            with change.proposed():
-                await self.sync_logs()
-                await self.apply(change)
-            await self._supervisor.informed(self._supervisor.shards)
-            await self._holds.requeue(self._supervisor.shards)
-        finally:
-            await self._holds.release()
-        await change.finish()
 
     async def _try_to_resize(
         self,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
@@ -49,19 +49,23 @@ async def in_time(seconds: float) -> AsyncIterator[None]:
         raise Again("a shard is busy") from None
 
 
+def delays(attempts: int, seconds: float = RETRY_SECONDS) -> Iterator[float]:
+    """Yield the growing delay that follows each attempt."""
+    for _ in range(attempts):
+        yield seconds
+        seconds = min(seconds * 1.5, RETRY_SECONDS_MAX)
+
+
 async def insist(attempt: Callable[[], Awaitable[None]]) -> None:
     """Call `attempt`, and retry it with backoff while it raises Again or Lost.
 
     Raises MoveError after ATTEMPTS_MAX attempts.
     """
-    delay, why = RETRY_SECONDS, ""
-    for _ in range(ATTEMPTS_MAX):
+    why = ""
+    for delay in delays(ATTEMPTS_MAX):
         try:
-            await attempt()
+            return await attempt()
         except (Again, Lost) as reason:
             why = str(reason)
-        else:
-            return
         await asyncio.sleep(delay)
-        delay = min(delay * 1.5, RETRY_SECONDS_MAX)
     raise MoveError(why)

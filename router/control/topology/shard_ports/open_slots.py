@@ -123,8 +123,7 @@ class OpenSlots:
 
     def _require_still(self, slot: int) -> None:
         """Raise CommandError if the server is moving this slot, or has queued a move of it."""
-        target = self._moves.target_of(slot)
-        if target is not None:
+        if (target := self._moves.target_of(slot)) is not None:
             raise CommandError(ON_ITS_WAY % (slot, target))
 
     def _require_staying(self, shards: Iterable[Child]) -> None:

@@ -8,7 +8,8 @@ accept queue, and its successor is listening at once.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -46,22 +47,18 @@ class ShardNodes:
             return
         if not config["cluster-enabled"]:
             if config["appendonly"]:
-                _require_closed(config["cluster-config-file"])
+                with _using(config["cluster-config-file"]):
+                    require_closed(config["cluster-config-file"])
             return
         offsets = read_port_offsets(config["cluster-config-file"], config["shards"])
-        ports, bus_ports = ports_of(config.values, offsets)
+        ports = ports_of(config.values, offsets)
         for offset in offsets:
             listening = Listeners(self.inherited)
             listening.open(of_node(config.values, offset))
             self.listeners.append(listening)
         file = NodesFile(config["cluster-config-file"])
-        try:
-            identities = file.open(
-                list(zip(ports, bus_ports, strict=True)), slots, logged=bool(config["appendonly"])
-            )
-        except NodesFileError as error:
-            logger.warning("Can't use the cluster config file %s: %s", file.path, error)
-            raise ListenError("nodes") from None
+        with _using(file.path):
+            identities = file.open(ports, slots, logged=bool(config["appendonly"]))
         self.file, self.port_offsets = file, offsets
         self._name(identities)
 
@@ -78,7 +75,7 @@ class ShardNodes:
         self.listeners.append(listening)
         plan.shard_listeners[index] = listening.sockets
         try:
-            await self._keep(list(zip(*ports, strict=True)), plan)
+            await self._keep(ports, plan)
         except OSError:
             await self.remove(plan)
             raise
@@ -136,7 +133,7 @@ class ShardNodes:
         """Reopen the nodes file after an aborted upgrade. Raises NodesFileError."""
         if self.file is not None:
             ports = ports_of(config.values, self.port_offsets)
-            self.file.open(list(zip(*ports, strict=True)), slots, logged=bool(config["appendonly"]))
+            self.file.open(ports, slots, logged=bool(config["appendonly"]))
 
     def has_open_slots(self) -> bool:
         """Whether any slot is migrating between nodes key by key."""
@@ -175,16 +172,17 @@ class ShardNodes:
             self.file.close()
 
 
-def _require_closed(path: str) -> None:
+@contextlib.contextmanager
+def _using(path: object) -> Iterator[None]:
     try:
-        require_closed(path)
+        yield
     except NodesFileError as error:
         logger.warning("Can't use the cluster config file %s: %s", path, error)
         raise ListenError("nodes") from None
 
 
-def ports_of(settings: Settings, offsets: Sequence[int]) -> tuple[list[int], list[int]]:
-    """Return (client ports, cluster bus ports) for shards at these offsets from the base ports.
+def ports_of(settings: Settings, offsets: Sequence[int]) -> list[tuple[int, int]]:
+    """Return (client port, cluster bus port) for the shard at each offset from the base ports.
 
     Logs and raises ListenError if there is no base port, or a port is out of range.
     """
@@ -194,10 +192,8 @@ def ports_of(settings: Settings, offsets: Sequence[int]) -> tuple[list[int], lis
             "cluster-enabled needs a port or tls-port: the shards listen on the ports after it"
         )
         raise ListenError("tcp")
-    ports = [port + offset for offset in offsets]
     base = settings["cluster-port"] or port + BUS_PORT_DISTANCE
-    bus_ports = [base + offset for offset in offsets]
-    if max(*ports, *bus_ports, settings["tls-port"] + max(offsets)) > PORT_MAX:
+    if max(port, base, settings["tls-port"]) + max(offsets) > PORT_MAX:
         logger.warning(
             "Port out of range: %d shards need consecutive ports after port (%d), tls-port and "
             "cluster-port (default: port + %d), and none may exceed %d. Choose a lower port",
@@ -207,4 +203,4 @@ def ports_of(settings: Settings, offsets: Sequence[int]) -> tuple[list[int], lis
             PORT_MAX,
         )
         raise ListenError("tcp")
-    return ports, bus_ports
+    return [(port + offset, base + offset) for offset in offsets]

@@ -14,14 +14,7 @@ from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Change, Ownership
-from router.control.topology.retry import (
-    RETRY_SECONDS,
-    RETRY_SECONDS_MAX,
-    Again,
-    Lost,
-    MoveError,
-    ask,
-)
+from router.control.topology.retry import Again, Lost, MoveError, ask, delays
 from router.control.topology.slot_migration.copier import LOCKED_BYTES_MAX, REST_BYTES_MAX, Copier
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
@@ -97,14 +90,17 @@ class Cutover:
     ) -> None:
         processes = self._incarnations()
         began = time.monotonic()
+        is_large = left > PAUSE_BYTES_MAX and not job.is_optional
+        seal = self._seal_after_writes if is_large else self._seal
         try:
-            if left > PAUSE_BYTES_MAX and not job.is_optional:
-                await self._seal_after_writes(job, giver, taker, slots)
-                await self._commit(change, processes, logged=logged)
-            else:
-                with self._holds.budgeted(job.budget):
-                    await self._seal(job, giver, taker, slots)
-                    await self._commit(change, processes, logged=logged)
+            with self._holds.budgeted(None if is_large else job.budget):
+                await seal(job, giver, taker, slots)
+                with change.proposed():
+                    if logged:
+                        await self._ownership.sync_logs()
+                    if processes != self._incarnations():
+                        raise Again("a worker or shard exited")
+                    await self._ownership.apply(change)
         except BaseException:
             await self._unseal(giver, taker)  # before commands resume
             raise
@@ -116,14 +112,6 @@ class Cutover:
             await self._holds.release()
             job.pauses.append(time.monotonic() - began)
         await self._supervisor.informed((giver, taker))
-
-    async def _commit(self, change: Change, processes: object, *, logged: bool) -> None:
-        with change.proposed():
-            if logged:
-                await self._ownership.sync_logs()
-            if processes != self._incarnations():
-                raise Again("a worker or shard exited")
-            await self._ownership.apply(change)
 
     def _incarnations(self) -> list[tuple[int, bool]]:
         everyone = [*self._supervisor.coordinators, *self._supervisor.shards]
@@ -144,20 +132,16 @@ class Cutover:
         """
         held: set[int] = set()
         deadline = time.monotonic() + WRITES_HELD_SECONDS_MAX
-        delay = RETRY_SECONDS
-        for seals_left in reversed(range(SEALS_MAX)):
+        for attempt, delay in enumerate(delays(SEALS_MAX), 1):
             await self._copy_held(job, giver, taker, held, deadline)
             try:
-                await self._seal(job, giver, taker, slots)
+                return await self._seal(job, giver, taker, slots)
             except Again:
-                if not seals_left:
+                if attempt == SEALS_MAX:
                     raise
-            else:
-                return
             await self._unseal(giver, taker)
             await self._holds.hold_writes(held)
             await asyncio.sleep(delay)
-            delay = min(delay * 1.5, RETRY_SECONDS_MAX)
 
     async def _unseal(self, giver: Child, taker: Child) -> None:
         for shard in (giver, taker):

@@ -42,15 +42,7 @@ from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Ownership, Step
-from router.control.topology.retry import (
-    RETRY_SECONDS,
-    RETRY_SECONDS_MAX,
-    Again,
-    Lost,
-    MoveError,
-    ask,
-    insist,
-)
+from router.control.topology.retry import Again, Lost, MoveError, ask, delays, insist
 from router.control.topology.slot_migration.copier import Copier
 from router.control.topology.slot_migration.cutover import Cutover
 from router.control.topology.slot_migration.move_job import Job
@@ -145,14 +137,8 @@ class SlotMover:
         owners = self.owners
         wanted = [slot for slot in wanted if owners[slot] != target]
         self._count += 1
-        job = Job(
-            self._count,
-            wanted,
-            target,
-            len(wanted),
-            bytes_per_second=bytes_per_second,
-            keys_at_once=keys_at_once,
-        )
+        job = Job(self._count, wanted, target, len(wanted))
+        job.bytes_per_second, job.keys_at_once = bytes_per_second, keys_at_once
         ended = [job for job in self.jobs if job.has_ended.is_set()]
         for old in ended[: max(len(self.jobs) + 1 - JOBS_KEPT, 0)]:
             self.jobs.remove(old)
@@ -343,8 +329,8 @@ class SlotMover:
                 raise MoveError(f"{taker.name} already has keys in these slots")
             await ask(giver, {"op": "slots-leave", "slots": slots, "keys": job.keys_at_once})
             left = await self._copier.copy(job, giver, taker, COPY_SECONDS_MAX)
-            delay = OPTIONAL_RETRY_SECONDS if job.is_optional else RETRY_SECONDS
-            for _ in range(OPTIONAL_FLIPS_MAX if job.is_optional else FLIPS_MAX):
+            optional = delays(OPTIONAL_FLIPS_MAX, OPTIONAL_RETRY_SECONDS)
+            for delay in optional if job.is_optional else delays(FLIPS_MAX):
                 if job.state != "moving":
                     break
                 if epochs != (giver.epoch, taker.epoch):
@@ -358,7 +344,6 @@ class SlotMover:
                     return
                 left = await self._copier.copy(job, giver, taker, delay)
                 await asyncio.sleep(delay)
-                delay = min(delay * 1.5, RETRY_SECONDS_MAX)
             else:
                 raise Again(why)
         except BaseException:

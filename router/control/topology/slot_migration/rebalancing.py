@@ -130,13 +130,9 @@ class Rebalancing:
         found = 0
         if self._hysteresis.judge(now, skew, threshold, self._config["auto-rebalance-delay"]):
             found = await self._move_some(owners, loads, len(shares))
-        text = ""
-        if found and not self._moved:
-            text = "Rebalancing started: the most loaded shard is %.0f%% over its share of %s"
-        elif self._moved and not found:
-            text = "Rebalancing finished: the most loaded shard is %.0f%% over its share of %s"
-        if text:
-            logger.info(text, skew * 100, measure)
+        if bool(found) != bool(self._moved):
+            text = "Rebalancing %s: the most loaded shard is %.0f%% over its share of %s"
+            logger.info(text, "started" if found else "finished", skew * 100, measure)
         self._moved = found
         if not found and self._hysteresis.is_active:  # no move would help
             self._hysteresis.forget()
