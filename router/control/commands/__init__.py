@@ -2,7 +2,7 @@
 
 from types import ModuleType
 
-from router.control.commands import (
+from router.control.commands import (  # noqa: F401
     acl,
     client,
     cluster,
@@ -28,28 +28,4 @@ from router.control.commands import (
     top_keys,
 )
 
-MODULES: tuple[ModuleType, ...] = (
-    acl,
-    client,
-    cluster,
-    config,
-    containers,
-    debug,
-    info,
-    key_groups,
-    latency,
-    search_config,
-    membership,
-    memory,
-    migrations,
-    module,
-    monitor,
-    persistence,
-    replication,
-    scripting,
-    shardis,
-    sharing,
-    shutdown,
-    slowlog,
-    top_keys,
-)
+MODULES = tuple(value for value in globals().values() if isinstance(value, ModuleType))
