@@ -62,15 +62,8 @@ def show_logo(config: Config, handler: log.LineHandler) -> None:
     if not (config["always-show-logo"] or watched):
         logger.info("Running mode=%s, port=%d.", mode, port)
     elif logger.isEnabledFor(logging.INFO):
-        handler.write(
-            LOGO.format(
-                version=SHARDIS_VERSION,
-                redis=REDIS_VERSION,
-                mode=mode,
-                port=port,
-                pid=os.getpid(),
-            )
-        )
+        versions = {"version": SHARDIS_VERSION, "redis": REDIS_VERSION}
+        handler.write(LOGO.format(**versions, mode=mode, port=port, pid=os.getpid()))
 
 
 def say_ready(listeners: list[Listener], shards: int, workers: int) -> None:

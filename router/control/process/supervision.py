@@ -6,7 +6,6 @@ it started, so `Type=notify` needs no NotifyAccess.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import select
 import signal
@@ -59,19 +58,14 @@ class Supervision:
         if self.mode != "systemd":
             return
         _notify(f"MAINPID={pid}\n")
-        ours, theirs = os.pipe()
-        try:
-            # systemd closes the descriptor once it has processed all earlier messages.
-            _notify(BARRIER, theirs)
-            os.close(theirs)
-            theirs = -1
+        reader, writer = os.pipe()
+        with open(reader, "rb") as ours:
+            with open(writer, "wb"):
+                # systemd closes the descriptor once it has processed all earlier messages.
+                _notify(BARRIER, writer)
             waiting = select.poll()
             waiting.register(ours, 0)  # wait for POLLHUP
             waiting.poll(BARRIER_SECONDS_MAX * 1000)
-        finally:
-            os.close(ours)
-            with contextlib.suppress(OSError):
-                os.close(theirs)
 
 
 def _stop_for_upstart() -> bool:

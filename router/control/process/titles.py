@@ -9,7 +9,7 @@ from typing import Any
 from actors.system.process import set_name, set_title
 from router.config import Config
 
-PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
+PLACEHOLDER = re.compile(r"\{\{|\{([^{}]*)\}|\{")  # an escaped brace, a variable, or a stray brace
 
 
 class TemplateError(ValueError):
@@ -40,22 +40,15 @@ def expand(template: str, config: Config, title: str) -> str:
         "tls-port": config.values.get("tls-port", 0),
         "unixsocket": config["unixsocket"],
     }
-    parts: list[str] = []
-    at = 0
-    while at < len(template):
-        if template.startswith("{{", at):
-            parts.append("{")
-            at += 2
-        elif template[at] == "{":
-            found = PLACEHOLDER.match(template, at)
-            if found is None or found[1] not in variables:
-                raise TemplateError(template)
-            parts.append(str(variables[found[1]]))
-            at = found.end()
-        else:
-            parts.append(template[at])
-            at += 1
-    result = "".join(parts).strip(" ")
+
+    def value(found: re.Match[str]) -> str:
+        if found[0] == "{{":
+            return "{"
+        if found[1] not in variables:
+            raise TemplateError(template)
+        return str(variables[found[1]])
+
+    result = PLACEHOLDER.sub(value, template).strip(" ")
     if not result:
         raise TemplateError(template)
     return result
