@@ -72,7 +72,7 @@ from router.control.shape.obstacles import Obstacles
 from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.child import Child, Role
-from router.control.supervisor.fanout import Fanout, command_waits
+from router.control.supervisor.fanout import Fanout
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
@@ -268,7 +268,6 @@ class Assembly(Components):
                 self.replication,
                 self.member.new_queries(),
                 self.supervisor.plan.run_id,
-                command_waits,
                 self._publish,
             )
             if not self.startup.predecessor.lives:  # an upgrade keeps the role
@@ -289,7 +288,7 @@ class Assembly(Components):
         )
         colocator = Colocator(self.config, self.moves)
         requests = Requests(Admin(self), self, self.recovery, colocator, self.node_data, blocks)
-        self._publisher = Publisher(self, self.program, requests.answer)
+        self._publisher = Publisher(self, requests.answer)
 
     # Events
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from actors.ipc.messages import ToRouter
 from router.control.components import Components
-from router.control.program import Program
+from router.control.info.rendering import InfoSections
 from router.control.supervisor.child import Child
 
 STATS_ONLY: Final = frozenset({"feed-due", "cluster-relay", "slot-samples"})
@@ -27,11 +27,9 @@ class Publisher:
     process can act on it.
     """
 
-    def __init__(
-        self, parts: Components, program: Program, answer: Callable[[Child, ToRouter], Any]
-    ) -> None:
+    def __init__(self, parts: Components, answer: Callable[[Child, ToRouter], Any]) -> None:
         self._answer = answer
-        self._sections = None if program.info_sections is None else program.info_sections(parts)
+        self._sections = InfoSections(parts)
         self._parts = parts
         self._board = parts.supervisor.plan.status_board
         self._values: dict[str, Any] = {}
@@ -44,7 +42,7 @@ class Publisher:
         Invalidate the workers' cached INFO if the request may change it.
         """
         op = message["op"]
-        if message["op"] == "info" and self._sections is not None:
+        if message["op"] == "info":
             return self._sections(child, message)
         if op in STATS_ONLY:
             return self._answer(child, message)
@@ -87,8 +85,7 @@ class Publisher:
     def _info_state(self) -> object:
         """Return the INFO state, other than stats, that can change without an admin command."""
         parts = self._parts
-        saver, rewriter = parts.saver, parts.rewriter
-        resync, bus = parts.resync, parts.bus
+        saver, rewriter, resync, bus = parts.saver, parts.rewriter, parts.resync, parts.bus
         return (
             (saver.in_background, saver.started, saver.last_save, saver.failed, saver.saves),
             (rewriter.is_on, rewriter.in_background, rewriter.scheduled, rewriter.started),

@@ -19,18 +19,7 @@ from cluster.bus.core import manual
 from cluster.bus.core.assignment import Assignment
 from cluster.bus.core.settings import listening_port
 from cluster.bus.core.state import ServerStatus
-from cluster.bus.runtime.messages import (
-    Adopt,
-    BusStatus,
-    Configure,
-    Execute,
-    Follow,
-    Publish,
-    Report,
-    ResetStats,
-    ToBus,
-    ToRouter,
-)
+from cluster.bus.runtime.messages import BusStatus, ToBus, ToRouter
 from cluster.bus.runtime.network import TlsContexts
 from cluster.bus.runtime.relay import Relay
 from cluster.bus.runtime.service import BusBoot
@@ -123,7 +112,7 @@ class Bus:
         slots = []
         with contextlib.suppress(CommandError):  # a shard has crashed since
             slots = [slot for slot, keys in enumerate(await self._role.data.key_counts()) if keys]
-        self._notify(Adopt(op="adopt", populated_slots=slots))
+        self._notify({"op": "adopt", "populated_slots": slots})
 
     async def stop(self) -> None:
         """Release the port and the nodes file. `start` may follow."""
@@ -167,7 +156,7 @@ class Bus:
         if reload_tls := bool(_tls_directive(changes)):
             with contextlib.suppress(TlsError):
                 self._tls = TlsContexts.load(self._config.values)
-        self._notify(Configure(op="configure", values=self._values(), reload_tls=reload_tls))
+        self._notify({"op": "configure", "values": self._values(), "reload_tls": reload_tls})
 
     def sleep(self, seconds: float) -> None:
         """Silence the bus at once for `seconds`, as DEBUG SLEEP does in Redis."""
@@ -177,17 +166,17 @@ class Bus:
 
     def follow(self, notices: list[list[bytes]]) -> None:
         """Forward the cluster commands in the primary's replication stream to the bus."""
-        self._notify(Follow(op="follow", notices=notices))
+        self._notify({"op": "follow", "notices": notices})
 
     def reset_stats(self) -> None:
-        self._notify(ResetStats(op="reset-stats"))
+        self._notify({"op": "reset-stats"})
 
     def publish(self, messages: Iterable[Published]) -> None:
         for message in messages:
             self._outbox.put(message)
 
     async def _send_publications(self, messages: list[Published]) -> None:
-        await self._request(Publish(op="publish", messages=messages))
+        await self._request({"op": "publish", "messages": messages})
 
     async def execute(self, caller: Mapping[str, Any], args: list[bytes]) -> bytes:
         """Run a CLUSTER or DEBUG subcommand in the bus; return its reply. Raises CommandError."""
@@ -219,16 +208,17 @@ class Bus:
                 async with asyncio.timeout(RESTART_SECONDS_MAX):
                     await self.process.ready.wait()
             status = list(self._server_status())
-            request = Execute(op="execute", call=list(call), wait_seconds=wait, status=status)
-            return await self._request(request)
+            return await self._request(
+                {"op": "execute", "call": list(call), "wait_seconds": wait, "status": status}
+            )
         except (ControlClosed, TimeoutError):
             raise CommandError(UNAVAILABLE) from None
 
     def _server_status(self) -> ServerStatus:
         return self._role.status(is_awake=time.monotonic() >= self._wakes_at)
 
-    def _report_message(self) -> Report:
-        return Report(op="report", status=list(self._server_status()))
+    def _report_message(self) -> ToBus:
+        return {"op": "report", "status": list(self._server_status())}
 
     def _report_now(self) -> None:
         self._notify(self._report_message())
@@ -241,7 +231,7 @@ class Bus:
         while await self.process.ready.wait():
             if self.process.link is None:
                 continue
-            answer = self.process.link.start_request({**self._report_message()})
+            answer = self.process.link.start_request(self._report_message())
             waited = 0  # counted, so that a suspended machine does not look like a stuck bus
             while not (await asyncio.wait([answer], timeout=1))[0]:
                 waited += 1

@@ -80,10 +80,8 @@ async def shardis_set_key_groups(
     call: Call, config: Config, acl: Acl, regrouping: Regrouping
 ) -> None:
     """Store the key groups for the next start."""
-    try:
+    with _as_command_error():
         groups = KeyGroups.from_words([text_of(word) for word in call.args[2:]])
-    except RuleError as error:
-        raise _error(str(error)) from None
     if groups and config["cluster-enabled"]:
         raise _error(IN_CLUSTER_MODE)
     if regrouping.is_active:

@@ -86,7 +86,7 @@ class Ledger:
     def __init__(self, clock: Callable[[], float], entries: Mapping[str, Entry]) -> None:
         self._clock = clock
         self.entries: Entries = {}
-        self._highest = WEAK
+        self.highest = WEAK
         self._digest = ""
         self.merge(entries)
 
@@ -98,17 +98,13 @@ class Ledger:
         self._digest = self._digest or fingerprint(self.entries)
         return self._digest
 
-    @property
-    def highest(self) -> int:
-        return self._highest
-
     def settle(self) -> None:
         """Mark all changes so far as stored everywhere, so that old deleted users can be dropped.
 
         Call this only once all members have stored this copy.
         """
         if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
-            self.merge({SETTLED: Entry(self._highest, "")})
+            self.merge({SETTLED: Entry(self.highest, "")})
 
     def _deleted(self) -> list[tuple[int, str]]:
         """Return (stamp, name) for each deleted user whose entries may be dropped, newest first."""
@@ -117,8 +113,8 @@ class Ledger:
 
     def put(self, key: str, value: str) -> None:
         """Set a value that overrides every change this copy has seen. Call `trim` afterwards."""
-        self._highest = max(self._highest + 1, int(1000 * self._clock()))
-        self.entries[key], self._digest = Entry(self._highest, value), ""
+        self.highest = max(self.highest + 1, int(1000 * self._clock()))
+        self.entries[key], self._digest = Entry(self.highest, value), ""
 
     def suggest(self, key: str, value: str) -> None:
         """Set a key if it has no entry, with a stamp so low that any real change overrides it."""
@@ -129,7 +125,7 @@ class Ledger:
         for key, entry in entries.items():
             if key not in self.entries or entry > self.entries[key]:
                 self.entries[key], self._digest = entry, ""
-                self._highest = max(self._highest, entry.stamp)
+                self.highest = max(self.highest, entry.stamp)
         self.trim()
 
     def newest_first(self, prefix: str) -> list[tuple[str, Entry]]:

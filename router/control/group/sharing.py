@@ -10,16 +10,8 @@ import contextlib
 import json
 import socket
 import time
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Collection,
-    Coroutine,
-    Iterable,
-    Mapping,
-)
-from contextlib import AbstractContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -42,6 +34,8 @@ from router.control.group.state import SharedState, labels, monitors_of
 from router.control.replication.role import Replication
 from router.control.sentinels.decision import Address
 from router.control.sentinels.queries import Queries
+from router.control.supervisor.fanout import command_waits
+from router.control.tasks import Tasks
 
 TICK_SECONDS: Final = 0.1
 ROUND_SECONDS: Final = 2.0
@@ -92,9 +86,8 @@ class Sharing:
         self._changes = 0  # in flight
         self._stored: tuple[Path, object] | None = None
         self._store_error = ""
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = Tasks()
         self._on_change: Callable[[], None] = lambda: None
-        self._waits: Callable[[], AbstractContextManager[object]] = contextlib.nullcontext
         self.fields: list[tuple[str, str]] = [(FIELD, "syncing")]
 
     # Start
@@ -138,7 +131,7 @@ class Sharing:
     ) -> None:
         identity = self._config["sentinel-group"], run_id
         self._queries = queries
-        self.peers = Peers(self.state, queries, identity, receive, lambda: self._is_changing)
+        self.peers = Peers(self.state, queries, identity, receive, lambda: self._changes > 0)
         self.peers.set_addresses(endpoints_of(self._config["sentinel-servers"]))
 
     def attach(
@@ -147,16 +140,13 @@ class Sharing:
         replication: Replication,
         queries: Queries,
         run_id: str,
-        waits: Callable[[], AbstractContextManager[object]],
         on_change: Callable[[], None],
     ) -> None:
         """Connect to the running server's components.
 
-        `waits` excludes time from a command's duration. `on_change` is called when `fields`
-        changes.
+        `on_change` is called when `fields` changes.
         """
-        self._applier, self._replication = applier, replication
-        self._waits, self._on_change = waits, on_change
+        self._applier, self._replication, self._on_change = applier, replication, on_change
         self._connect(queries, run_id, self._receive)
         self.peers.on_progress = self._review
         replication.awaits_group = not self._is_informed or bool(self.state.due.scripts)
@@ -165,7 +155,7 @@ class Sharing:
         """Keep exchanging and applying the ledger. Call whenever the dataset has been loaded."""
         state, replication, next_round = self.state, self._replication, 0.0
         if not self._config["sentinel-servers"]:
-            self._spawn(self._discover())
+            self._tasks.spawn(self._discover())
         try:
             while True:
                 if self._has_role and not self._joined_in:
@@ -211,10 +201,6 @@ class Sharing:
         """The other members, without any non-member replicas that the sentinels know."""
         is_listed = bool(self._config["sentinel-servers"])
         return [one for one in self.peers.others if is_listed or one.kind is not Kind.STRANGER]
-
-    @property
-    def _is_changing(self) -> bool:
-        return bool(self._changes)
 
     @property
     def _is_unverified(self) -> bool:
@@ -353,7 +339,7 @@ class Sharing:
         before, was_informed = state.facets(user), self._is_informed
         is_override = bool(settings) and scopes.OVERRIDES.issuperset(settings)
         needs_quorum = partial(self._needs_quorum, is_script)
-        with self._waits():
+        with command_waits():
             round = await peers.run_round(lambda at: not needs_quorum() or self._is_current(at))
         after = state.facets(user)
         if users.loses_access(before, after) or (before != after and not was_informed):
@@ -369,7 +355,7 @@ class Sharing:
             yield
             if not (is_cut_off and is_override):
                 state.record_settings(settings)
-            with self._waits():
+            with command_waits():
                 if was_valid and state.login == login and not state.accepts(login):
                     await self._replace_login(passwords)
                 if state.login != login or not was_valid or set(settings) & set(scopes.LOGIN):
@@ -385,7 +371,7 @@ class Sharing:
             if is_strict and needs_quorum():
                 raise CommandError(UNCONFIRMED)
         elif not client.get("exec"):  # that suspends all clients, including the sentinels
-            with self._waits():
+            with command_waits():
                 await self._outlast_primary(round, stamp)
 
     async def _outlast_primary(self, round: int, stamp: int) -> None:
@@ -474,7 +460,7 @@ class Sharing:
             raise CommandError(MALFORMED) from None
         is_trusted = not (entries and self._is_unverified)
         if is_trusted:
-            with self._waits():
+            with command_waits():
                 await self._receive(entries, caller)
         else:  # a real member has sent the current login, with which this one can fetch the rest
             state.hint_logins(entries)
@@ -485,7 +471,7 @@ class Sharing:
             reply["view"] = view
         reply["is_primary"] = self._replication.primary is None and self._is_informed
         reply["link"] = self._replication.replicator.status.link.local_address
-        reply["is_changing"] = self._is_changing
+        reply["is_changing"] = self._changes > 0
         reply["is_stored"] = is_trusted and not self._store_error
         return json.dumps(reply).encode()
 
@@ -504,16 +490,10 @@ class Sharing:
         self._changes += 1
         try:
             await applier.apply_users(caller, was_stale=not self._is_informed)
-            rest = self._spawn(applier.apply_settings()), self._spawn(applier.apply_scripts())
+            rest = [*map(self._tasks.spawn, (applier.apply_settings(), applier.apply_scripts()))]
             await asyncio.wait(rest, timeout=APPLY_SECONDS_MAX)  # an EXEC may hold them up
         finally:
             self._changes -= 1
-
-    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.ensure_future(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
     # The file
 

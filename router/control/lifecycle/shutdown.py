@@ -27,6 +27,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError, ShardDown
 from router.control.durability.snapshots.saving import Saver
 from router.control.replication.continuity import Continuity
+from router.control.tasks import Tasks
 
 NOW_SECONDS: Final = 1.0
 """The minimum time that processes get to exit, even with NOW. A clean exit needs this long."""
@@ -58,7 +59,7 @@ class Shutdown:
     _hand_over: Callable[[], Awaitable[None]] | None  # runs first after SIGTERM
 
     def __post_init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self._ending = asyncio.Lock()
         self.saved = False  # the final save is done, so no more commands may run
         self._requested: signal.Signals | None = None
@@ -233,11 +234,8 @@ class Shutdown:
     def _begin_requested(self) -> None:
         number, self._requested = self._requested, None
         assert number is not None
-        task = asyncio.ensure_future(
-            self._begin_for_signal(number, self._config.show(DIRECTIVES[number]).split())
-        )
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        flags = self._config.show(DIRECTIVES[number]).split()
+        self._tasks.spawn(self._begin_for_signal(number, flags))
 
     async def _begin_for_signal(self, number: signal.Signals, flags: Collection[str]) -> None:
         self._signalled = True

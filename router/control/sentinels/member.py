@@ -62,7 +62,7 @@ class Member:
         self._on_change = on_change
         self._resolver = Resolver(self._look_up, started=True)  # also needed while loading
         queries = partial(Queries, config, supervisor.plan.run_id, self._resolve)
-        self._queries = queries()
+        self.queries = queries()
         self.new_queries = queries
         self._tracker = Tracker(config, replication, rewriter, queries(), on_change)
         self.elections = Elections(
@@ -137,7 +137,7 @@ class Member:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._config["handover-timeout"]):
                 while self._replication.primary is None:
-                    views = await self._queries.views()
+                    views = await self.queries.views()
                     is_quiet = not any(view.stage for view in views.values())
                     is_due = is_quiet and self._replication.replicator.status.good_replicas
                     if is_due and await self._request_failover(list(views)) == AWAITS_FAILOVER:
@@ -163,21 +163,17 @@ class Member:
         except TimeoutError:
             logger.warning("The handover timed out")
 
-    @property
-    def queries(self) -> Queries:
-        return self._queries
-
     async def _take_role(self) -> str:
         """Take the role that the sentinels assign. Return why it has to wait, or "".
 
         REPLICAOF can change the role at any await.
         """
         replication, before = self._replication, self._replication.primary
-        views = list((await self._queries.views()).values())
-        named = named_primary(views, len(self._queries.sentinels))
+        views = list((await self.queries.views()).values())
+        named = named_primary(views, len(self.queries.sentinels))
         if named is None:
             return self._no_majority()
-        is_own, info = await self._queries.identify(named)
+        is_own, info = await self.queries.identify(named)
         if is_own is None:
             return f"cannot resolve the primary's hostname {named[0]}"
         is_vacant = (
@@ -265,7 +261,7 @@ class Member:
     async def _others(self, views: list[View]) -> dict[Address, Fields | None]:
         known = {address for view in views for address in (view.primary, *view.replicas)}
         addresses = sorted(known.union(endpoints_of(self._config["sentinel-servers"])))
-        answers = await asyncio.gather(*map(self._queries.identify, addresses))
+        answers = await asyncio.gather(*map(self.queries.identify, addresses))
         pairs = zip(addresses, answers, strict=True)
         return {address: info for address, (is_own, info) in pairs if not is_own}
 
@@ -280,11 +276,11 @@ class Member:
         if replication.primary is None and not status.replicas:
             logger.warning("No replica to hand over to")
             return ""
-        views = await self._queries.views()
-        named = named_primary(list(views.values()), len(self._queries.sentinels))
+        views = await self.queries.views()
+        named = named_primary(list(views.values()), len(self.queries.sentinels))
         if named is None:
             return self._no_majority()
-        is_own, info = await self._queries.identify(named)
+        is_own, info = await self.queries.identify(named)
         if replication.primary is None:
             if is_own and not any(view.stage for view in views.values()):
                 return await self._request_failover([a for a in views if views[a].primary == named])
@@ -301,7 +297,7 @@ class Member:
         reason = ""
         for sentinel in sentinels:
             try:
-                await self._queries.request_failover(sentinel)
+                await self.queries.request_failover(sentinel)
             except QueryError as error:
                 if not str(error).startswith("INPROG"):
                     reason = "sentinel {}:{}: {}".format(*sentinel, error)
@@ -310,7 +306,7 @@ class Member:
         return reason
 
     def _no_majority(self) -> str:
-        errors = sorted(self._queries.errors.items())
+        errors = sorted(self.queries.errors.items())
         details = "".join(f"; {host}:{port}: {error}" for (host, port), error in errors)
         return f"no majority of the sentinels has answered{details}"
 

@@ -82,8 +82,7 @@ class Queries:
     async def info(self, server: Address, *sections: str) -> Fields | None:
         command = "INFO", *(sections or ("server", "persistence", "replication", "keyspace"))
         with contextlib.suppress(QueryError):
-            (text,) = await self._call(server, "masteruser", "masterauth", [command])
-            return info_fields(str(text))
+            return info_fields(str(await self.ask_server(server, *command)))
         return None
 
     async def ask_server(self, server: Address, *command: str) -> Any:
@@ -167,9 +166,7 @@ class Queries:
                 raise LoginError if str(reply).startswith("NOAUTH") else reply
         return replies[len(login) :]
 
-    async def _exchange(
-        self, address: Address, commands: Sequence[Sequence[str | bytes]]
-    ) -> list[Any]:
+    async def _exchange(self, address: Address, commands: Sequence[Sequence[str]]) -> list[Any]:
         tls = outgoing_context(self._config.values) if self._config["tls-replication"] else None
         source = self._config["bind-source-addr"]
         source = source and await self._resolve(source)
@@ -181,7 +178,7 @@ class Queries:
         )
         replies: list[Any] = []
         try:
-            writer.write(b"".join(encode(list(map(_raw, words))) for words in commands))
+            writer.write(b"".join(encode(list(map(bytes_of, words))) for words in commands))
             while len(replies) < len(commands):
                 if not (data := await reader.read(REPLY_BYTES_MAX)):
                     raise QueryError("connection closed")
@@ -191,10 +188,6 @@ class Queries:
         finally:
             writer.transport.abort()
         return replies[: len(commands)]
-
-
-def _raw(word: str | bytes) -> bytes:
-    return word if isinstance(word, bytes) else bytes_of(word)
 
 
 def _pairs(flat: list[str]) -> Fields:

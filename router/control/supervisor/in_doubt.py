@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -26,6 +26,7 @@ from persistence.commit.journal import Journal
 from router.common.log import logger
 from router.control.supervisor.child import Child
 from router.control.supervisor.fence import ask_participants, end_transactions
+from router.control.tasks import Tasks
 
 COMMITS_SECONDS_MAX: Final = 10.0
 """How long a worker may take to finish its commits with a dead shard before it is killed."""
@@ -56,7 +57,7 @@ class InDoubtResolver:
         self.journals: dict[int, Journal] = defaultdict(lambda: Journal(JOURNAL_BYTES))
         self._left: dict[int, Owed] = {}  # by shard: outcomes recorded by dead workers
         self._concerned: dict[int, set[Child]] = {}  # by dead shard: workers with commits to finish
-        self._under_way: set[asyncio.Task[None]] = set()
+        self._under_way = Tasks()
 
     def shard_died(self, shard: Child) -> None:
         """Make the workers finish their commits in flight after `shard` has died.
@@ -66,7 +67,7 @@ class InDoubtResolver:
         concerned = {child for child in self._workers if child.link is not None}
         self._concerned[shard.index] = concerned
         for worker in concerned:
-            self._begin(self._end_commits(worker, concerned))
+            self._under_way.spawn(self._end_commits(worker, concerned))
 
     def shard_ready(self, index: int) -> None:
         """Forget the transaction outcomes that restarted shard `index` has now applied.
@@ -95,7 +96,7 @@ class InDoubtResolver:
         lost = any(worker in concerned for concerned in self._concerned.values())
         for concerned in self._concerned.values():
             concerned.discard(worker)
-        self._begin(self._end_transactions(worker, links, answers, lost))
+        self._under_way.spawn(self._end_transactions(worker, links, answers, lost))
 
     def forget(self) -> None:
         """Clear all state after a clean stop, which leaves nothing in doubt."""
@@ -108,9 +109,8 @@ class InDoubtResolver:
 
     async def over(self) -> None:
         """Wait until the in-doubt transactions left by all crashes so far are resolved."""
-        under_way = set(self._under_way)
-        if under_way:
-            await asyncio.wait(under_way)
+        if self._under_way:
+            await asyncio.wait(set(self._under_way))
 
     def owed_by(self, shard: int) -> Owed:
         """Return the transaction parts that a dead shard must redo or discard when it restarts.
@@ -145,17 +145,11 @@ class InDoubtResolver:
             "Shard %d died with a transaction in doubt. Reloading all shards from the AOF", shard
         )
         # The requester is a shard that this will kill, which must not cancel the operation.
-        await asyncio.shield(self._begin(self._begin_anew()))
+        await asyncio.shield(self._under_way.spawn(self._begin_anew()))
 
     async def _begin_anew(self) -> None:
         await asyncio.gather(*map(self.end, self._shards))
         self.on_doubt()
-
-    def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._under_way.add(task)
-        task.add_done_callback(self._under_way.discard)
-        return task
 
     async def _end_commits(self, worker: Child, concerned: set[Child]) -> None:
         link = worker.link

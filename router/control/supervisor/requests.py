@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
@@ -29,37 +29,30 @@ async def ask(
     Wait only for the children for which `is_awaited` is true, and recheck that whenever
     `health_changed` is set. `late`, if given, receives the replies that arrive after the wait.
     """
-    children = list(children)  # the list may change while we wait
-    answers = [
-        child.link.start_request(message) if child.link is not None else None for child in children
-    ]
-    await answered(children, answers, timeout_seconds, is_awaited, health_changed)
-    results: list[Any] = []
-    for child, answer in zip(children, answers, strict=True):
-        if answer is None:
-            results.append(None)
-        elif not answer.done():
+    asked = [(child, child.link and child.link.start_request(message)) for child in children]
+    await answered(asked, timeout_seconds, is_awaited, health_changed)
+
+    def reply_of(child: Child, answer: asyncio.Future[Any]) -> Any:
+        if not answer.done():
             if late is None:
                 answer.cancel()
             else:
                 answer.add_done_callback(partial(_pass_on, child, late))
             if is_awaited(child):  # otherwise the reason is already logged
                 logger.warning("%s did not reply to %r", child.name, message["op"])
-            results.append(None)
-        else:
-            try:
-                results.append(answer.result())
-            except ControlClosed:
-                results.append(None)
-            except ControlFailure as error:
-                logger.warning("%s failed to handle %r: %s", child.name, message["op"], error)
-                results.append(None)
-    return results
+            return None
+        try:
+            return answer.result()
+        except ControlFailure as error:
+            logger.warning("%s failed to handle %r: %s", child.name, message["op"], error)
+        except ControlClosed:
+            return None
+
+    return [None if answer is None else reply_of(child, answer) for child, answer in asked]
 
 
 async def answered(
-    children: Sequence[Child],
-    answers: Sequence[asyncio.Future[Any] | None],
+    asked: Collection[tuple[Child, asyncio.Future[Any] | None]],
     timeout_seconds: float | None,
     is_awaited: Callable[[Child], bool],
     health_changed: asyncio.Event,
@@ -71,11 +64,7 @@ async def answered(
     deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
     is_prompt = True
     while True:
-        waiting = {
-            answer
-            for child, answer in zip(children, answers, strict=True)
-            if answer is not None and not answer.done() and is_awaited(child)
-        }
+        waiting = {one for child, one in asked if one and not one.done() and is_awaited(child)}
         left = None if deadline is None else deadline - time.monotonic()
         if not waiting or (left is not None and left <= 0):
             return

@@ -46,6 +46,7 @@ from router.control.supervisor.forking import fork_child
 from router.control.supervisor.in_doubt import InDoubtResolver
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.relinking import Relinker
+from router.control.tasks import Tasks
 
 STABLE_SECONDS: Final = 5.0
 """A process that ran this long is restarted immediately; otherwise with exponential backoff."""
@@ -87,8 +88,8 @@ class Supervisor:
         self._epochs: dict[tuple[Role, int], int] = {}  # the next epoch of removed processes
         self.health_changed = asyncio.Event()  # set when any child's health changes
         self._broadcast_due = False
-        self._tasks: set[asyncio.Task[Any]] = set()
-        self._orders: set[asyncio.Task[Any]] = set()  # the tasks requested by children
+        self.spawn = Tasks().spawn
+        self._orders = Tasks()  # the tasks requested by children
         self.relinker = Relinker(self.coordinators, self.shards, plan.directory)
         self.settlement = InDoubtResolver(
             self.coordinators,
@@ -220,13 +221,13 @@ class Supervisor:
             *(child for child in self.shards if page.shard(child.index, "script")),
             *(child for child in self.workers if page.worker(child.index, "script")),
         ]
-        self._kill(busy)
+        self.kill_child(*busy)
         return bool(busy)
 
     def kill(self) -> None:
         """Kill all remaining processes without waiting, when exiting after an error."""
         self.stopping = True
-        self._kill(self.everyone)
+        self.kill_child(*self.everyone)
 
     async def close(self) -> None:
         """Kill whatever still runs, and wait until it has released its ports and files."""
@@ -234,14 +235,16 @@ class Supervisor:
         alive = [child.process for child in self.everyone if child.process is not None]
         await asyncio.gather(*(process.wait(KILLED_SECONDS_MAX) for process in alive))
 
-    def kill_child(self, child: Child) -> None:
-        """Kill one process, even a stopped one. It is then restarted."""
-        self._kill([child])
+    def kill_child(self, *children: Child) -> None:
+        """Kill processes, even stopped ones. They are then restarted."""
+        for child in children:
+            if child.process is not None:
+                child.process.kill()
 
     async def end_child(self, child: Child) -> None:
         """Like `kill_child`, but wait until the process has exited."""
         epoch = child.epoch
-        self._kill([child])
+        self.kill_child(child)
         await child.until(lambda: child.process is None or child.epoch != epoch)
 
     async def replace(self, child: Child, timeout_seconds: float) -> None:
@@ -268,10 +271,7 @@ class Supervisor:
         requests, which would leave a server-wide change half done, with locks held and other
         clients' commands waiting.
         """
-        task = self.spawn(work)
-        self._orders.add(task)
-        task.add_done_callback(self._orders.discard)
-        return asyncio.shield(task)
+        return asyncio.shield(self._orders.spawn(work))
 
     def pids(self) -> list[int]:
         """Return the PIDs of the running children."""
@@ -491,7 +491,8 @@ class Supervisor:
         A process that fails to switch is killed, because it would keep using the old sockets. Its
         replacement inherits the new ones.
         """
-        asked: list[tuple[Child, int, asyncio.Future[Any]]] = []
+        asked: dict[Child, asyncio.Future[Any]] = {}
+        epochs = {child: child.epoch for child in children}
         for child in children:
             if child.link is None or child.descriptors is None or not child.has_successor:
                 continue
@@ -500,23 +501,19 @@ class Supervisor:
                 send_listeners(child.descriptors, listeners)
             except OSError as error:
                 logger.error("Cannot pass listening sockets to %s: %s", child.name, error)
-                self._kill([child])
+                self.kill_child(child)
                 continue
             message = SetListeners(op="listeners", kinds=[listener.kind for listener in listeners])
-            asked.append((child, child.epoch, child.link.start_request(message)))
+            asked[child] = child.link.start_request(message)
         await requests.answered(
-            [child for child, _, _ in asked],
-            [answer for _, _, answer in asked],
-            None,
-            lambda child: not self.is_deaf(child),
-            self.health_changed,
+            asked.items(), None, lambda child: not self.is_deaf(child), self.health_changed
         )
-        for child, epoch, answer in asked:
+        for child, answer in asked.items():
             if not answer.done():
                 continue  # unresponsive; it switches when it resumes
-            if answer.exception() is not None and child.epoch == epoch:
+            if answer.exception() is not None and child.epoch == epochs[child]:
                 logger.error("%s cannot listen: %s", child.name, answer.exception())
-                self._kill([child])
+                self.kill_child(child)
 
     def broadcast_topology(self) -> None:
         """Bump the topology's version, and schedule sending it to all children.
@@ -703,9 +700,7 @@ class Supervisor:
                 child.epoch - 1,
                 how,
             )
-        if child in self._beginning:
-            return
-        if not child.joined:
+        if child in self._beginning or not child.joined:
             return
         if child.role is Role.SHARD and not retired:
             logger.warning("%s had %d keys; restarting it from the data on disk", child.name, keys)
@@ -749,7 +744,7 @@ class Supervisor:
         def kill_if_alive() -> None:
             if child.epoch == epoch and child.process is not None:
                 logger.error("%s (pid %d) disconnected from the router", child.name, child.pid)
-                self._kill([child])
+                self.kill_child(child)
 
         if not self.stopping and child.epoch == epoch:
             asyncio.get_running_loop().call_later(LINK_GRACE_SECONDS, kill_if_alive)
@@ -770,20 +765,9 @@ class Supervisor:
         stuck = [child for child in alive if child.process is not None]
         for child in stuck:
             logger.warning("%s (pid %d) did not exit in time; killing it", child.name, child.pid)
-        self._kill(stuck)
+        self.kill_child(*stuck)
         await asyncio.wait(ends)
         return False
 
     async def _ended(self, child: Child) -> None:
         await child.until(lambda: child.process is None)
-
-    def _kill(self, children: Iterable[Child]) -> None:
-        for child in children:
-            if child.process is not None:
-                child.process.kill()
-
-    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.get_running_loop().create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task

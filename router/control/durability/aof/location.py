@@ -247,7 +247,7 @@ class AofLocation:
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
         else:
             skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
-            newer = self._which_is_newer() if self._has_logs(self.path) else Newer.SNAPSHOT
+            newer = which_is_newer(*self._files()) if self._has_logs(self.path) else Newer.SNAPSHOT
             is_wanted = newer is Newer.AOF
             if newer is Newer.UNKNOWN:
                 logger.warning(
@@ -304,7 +304,7 @@ class AofLocation:
     def _counts(self) -> bool:
         if log_layout.has_all_bases(self.path):
             return True
-        if self._which_is_newer() is Newer.AOF:
+        if which_is_newer(*self._files()) is Newer.AOF:
             logger.warning(
                 "The initial AOF rewrite did not finish. Loading the previous AOF, which is "
                 "newer than the last snapshot"
@@ -312,9 +312,6 @@ class AofLocation:
             return True
         logger.warning("The initial AOF rewrite did not finish. Loading the last snapshot instead")
         return False
-
-    def _which_is_newer(self) -> Newer:
-        return which_is_newer(*self._files())
 
     def _files(self) -> tuple[Path, str, str, Path, str]:
         """Return (AOF path, appenddirname, appendfilename, dir, dbfilename)."""

@@ -67,6 +67,7 @@ from router.control.durability.requesters import Requesters
 from router.control.durability.snapshots.saving import Saver
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
+from router.control.tasks import Tasks
 
 LOOK_SECONDS: Final = 1.0
 """Interval between checks of the AOF's growth."""
@@ -100,7 +101,7 @@ class Rewriter:
     def __post_init__(self) -> None:
         self._barrier = self._saver.barrier
         self._target = Path()  # the directory of the rewrite in flight
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self.scheduled = False
         self.started: float | None = None  # monotonic; None if no rewrite is running
         self.requesters = Requesters()
@@ -128,10 +129,6 @@ class Rewriter:
             self._require_new_base()
             self.scheduled = True
         return self.place.is_loaded
-
-    @property
-    def _directory(self) -> Path:
-        return self.place.path
 
     def follow_rename(self, rename: Rename) -> None:
         self._target = rename(self._target)
@@ -178,8 +175,8 @@ class Rewriter:
             # After a merge, the AOF is still named for the count at startup.
             if max(len(self._supervisor.shards), self._supervisor.plan.shards) > 1:
                 await self.nest(is_required=False)
-            directory = self._target = self.place.home if self.has_base else self._directory
-            if not self.has_base or directory != self._directory:
+            directory = self._target = self.place.home if self.has_base else self.place.path
+            if not self.has_base or directory != self.place.path:
                 await self._mark_pending(directory)
             elif not self.is_on:
                 # A shard may have died during the last commit, which must not cover this rewrite.
@@ -191,9 +188,7 @@ class Rewriter:
             self._end(None)
             raise
         logger.info("Background append only file rewriting started")
-        task = asyncio.get_running_loop().create_task(self._finish(switched, second, epochs))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.spawn(self._finish(switched, second, epochs))
 
     async def _cut(self, directory: Path, *, base: bool) -> list[int]:
         """Switch all AOFs to new incr files in `directory` at one point in time.
@@ -211,13 +206,8 @@ class Rewriter:
         Only the returned function pauses the shards. See `_cut` for the arguments.
         """
         epochs, switched = self._barrier.epochs, self._switched
-        await self._barrier.ask_all(
-            {
-                "op": "rewrite-prepare",
-                "log": self._config["appendonly"],
-                "directory": str(directory),
-            }
-        )
+        log, target = self._config["appendonly"], str(directory)
+        await self._barrier.ask_all({"op": "rewrite-prepare", "log": log, "directory": target})
         await self._barrier.ask_all({"op": "sync-log"})  # shortens the fsync during the pause
 
         def cut(positions: list[Sequence[int] | None]) -> ToChild:
@@ -257,7 +247,7 @@ class Rewriter:
         if not self.place.awaits_nesting:
             return
         async with self._scheduler.run(Operation.MOVE_AOF):
-            before = self._directory
+            before = self.place.path
             try:
                 # One that is loading would miss its files. One that dies now waits for the job.
                 if not all(shard.ready for shard in self._supervisor.shards):
@@ -268,7 +258,7 @@ class Rewriter:
                     raise
                 logger.warning(NOT_NESTED, self._config["appenddirname"], error)
             finally:
-                message = AofRenamed(op="log-renamed", old=str(before), new=str(self._directory))
+                message = AofRenamed(op="log-renamed", old=str(before), new=str(self.place.path))
                 self._supervisor.notify(self._supervisor.shards, message)
 
     async def prepare_generation(self) -> Callable[[], Awaitable[None]]:
@@ -277,7 +267,7 @@ class Rewriter:
         The switch starts a new AOF generation, and is the only step that pauses clients. Neither
         step does anything if the AOF is off. Both need Resource.DATASET and raise SaveError.
         """
-        switch = await self._prepare_cut(self._directory, base=False) if self.is_on else None
+        switch = await self._prepare_cut(self.place.path, base=False) if self.is_on else None
 
         async def begin() -> None:
             if switch is not None:
@@ -313,7 +303,7 @@ class Rewriter:
             if not self.is_on:
                 raise SaveError("AOF is disabled")
             directory = _new_backup(self.place.base)
-            await self._cut(self._directory, base=False)
+            await self._cut(self.place.path, base=False)
             try:
                 await self._link_logs(directory)
             except BaseException:
@@ -335,7 +325,7 @@ class Rewriter:
             remember_groups(directory)
             remember_mode(directory)
             with contextlib.suppress(FileNotFoundError):
-                shutil.copy(self._directory / MOVED_SLOTS, directory)
+                shutil.copy(self.place.path / MOVED_SLOTS, directory)
 
         await DATA_DISK.run(write)
 
@@ -358,7 +348,7 @@ class Rewriter:
             counts = True
             if not self.has_base:
                 await self._commit_first(switched)
-            elif self._target != self._directory:
+            elif self._target != self.place.path:
                 await self._move(self._target, switched, epochs)
             elif not self.is_on:
                 await self._commit_detached()
@@ -374,7 +364,7 @@ class Rewriter:
             self._end(None)
             return
         try:
-            await DATA_DISK.run(trim_history, self._directory, second)
+            await DATA_DISK.run(trim_history, self.place.path, second)
         except OSError:
             pass  # the next rewrite retries it
         except LayoutError as error:
@@ -386,7 +376,7 @@ class Rewriter:
             self.has_base = True
             self.is_whole.set()
             with contextlib.suppress(OSError):  # the next start retries it
-                await DATA_DISK.run(log_layout.install_first_rewrite, self._directory)
+                await DATA_DISK.run(log_layout.install_first_rewrite, self.place.path)
         self._end(time.monotonic() - began)
 
     async def _commit_detached(self) -> None:
@@ -395,7 +385,7 @@ class Rewriter:
         All base files and their slot map take effect together.
         """
         plan, shards = self._supervisor.plan, len(self._supervisor.shards)
-        directory = self._directory
+        directory = self.place.path
         began = plan.shards if shards != plan.shards else 0
         # The stored map will not do: it stays behind after CONFIG SET dir.
         slots = slot_map(ranges_of(plan.slots, shards), began) if began or shards > 1 else ""
@@ -415,7 +405,7 @@ class Rewriter:
         """
         async with self._scheduler.run(Operation.COMMIT_AOF):
             self._require_unswitched(switched)
-            await _on_disk(log_layout.commit_first_rewrite, self._directory)
+            await _on_disk(log_layout.commit_first_rewrite, self.place.path)
 
     async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
         """Make the new base and incr files in `directory` the AOF, leaving the old files behind.
@@ -426,7 +416,7 @@ class Rewriter:
         def move() -> None:
             log_layout.commit_first_rewrite(directory)
             log_layout.install_first_rewrite(directory)
-            copy_slot_map(self._directory, directory)
+            copy_slot_map(self.place.path, directory)
             remember_mode(directory)
             self.place.move(directory)
 
@@ -462,7 +452,7 @@ class Rewriter:
             return
         name = str(self._config["appendfilename"])
         with contextlib.suppress(OSError, manifests.ManifestError):  # the shard reports these
-            for log in self._logs(self._directory):
+            for log in self._logs(self.place.path):
                 for path in log_layout.strays(log, manifests.read(log, name)):
                     self.scheduled = True
                     logger.warning(
@@ -497,7 +487,7 @@ class Rewriter:
             return
         self._switched += 1
         if self.has_base:
-            self.respawns.pin(self._supervisor.shards, self._directory)
+            self.respawns.pin(self._supervisor.shards, self.place.path)
         self.place.leave(is_whole=self.has_base)
         self.has_base = True
         self.is_whole.set()
@@ -535,7 +525,7 @@ class Rewriter:
                 self.place.keep_logged_map(directory)
             remember_groups(directory)
             log_layout.mark_first_rewrite(directory, paths)
-            if directory == self._directory:
+            if directory == self.place.path:
                 log_layout.remove_pointer(directory)
 
         try:
@@ -553,8 +543,8 @@ class Rewriter:
         """
         names = Names.of(self._config.values)
         try:
-            for log in self._logs(self._directory):
-                await DATA_DISK.run(validate, self._directory, names, aof=True, own=log)
+            for log in self._logs(self.place.path):
+                await DATA_DISK.run(validate, self.place.path, names, aof=True, own=log)
         except (OSError, LayoutError, manifests.ManifestError) as error:
             raise SaveError(f"{error}. Run BGREWRITEAOF to recreate the AOF") from None
 
@@ -584,7 +574,7 @@ class Rewriter:
         the EXEC's own. Raises SaveError.
         """
         if in_exec or self._scheduler.in_use(Resource.DATASET):
-            await self._mark_pending(self._directory)
+            await self._mark_pending(self.place.path)
             self.scheduled = True
             logger.info(
                 "AOF was enabled %s. An AOF background was scheduled to start when possible.",
@@ -605,7 +595,7 @@ class Rewriter:
         """Start scheduled and automatic rewrites, for the lifetime of the server."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
-            await self._saver.barrier.client_pause.after_block()  # which may schedule a rewrite
+            await self._barrier.client_pause.after_block()  # which may schedule a rewrite
             # A scheduled rewrite queues behind a save, or back-to-back saves would starve it.
             if self.in_background or (self._saver.in_background and not self.scheduled):
                 continue
@@ -619,11 +609,8 @@ class Rewriter:
                 continue
             await self._scheduler.begin(Operation.REWRITE)  # queue up between batches of slots
             is_ready = all(shard.ready for shard in self._supervisor.shards)
-            if (
-                self._scheduler.is_ending
-                or not is_ready
-                or before != (self._switched, self.rewrites)
-            ):
+            is_outdated = before != (self._switched, self.rewrites)
+            if self._scheduler.is_ending or not is_ready or is_outdated:
                 self._scheduler.end(Operation.REWRITE)
                 continue
             with contextlib.suppress(SaveError):

@@ -201,10 +201,8 @@ class CopyKeeper:
                 self._supervisor.plan.locate_files()
                 directory = self._job.path.parent  # it may have been renamed meanwhile
                 await run_pinned(directory, partial(install, manifest, self._job.path.name))
-        except (MergeError, OSError) as error:
+        except (LayoutError, MergeError, OSError) as error:
             self._failed(directory / name, describe(error))
-        except LayoutError as error:
-            self._failed(directory / name, str(error))
         else:
             self._settled()
         if self._job is not None:

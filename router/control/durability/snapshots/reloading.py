@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+from actors.ipc.messages import Reload
 from actors.system.disk_queue import DATA_DISK
 from persistence.files import layout, snapshot_set
 from router.common.log import logger
@@ -45,23 +46,13 @@ async def reload(
             restored = await DATA_DISK.run(begin_restore, directory, name)
             find = partial(snapshot_set.sources, directory, name, slots, restored=restored)
             sources = [await DATA_DISK.run(find, shard.index) for shard in shards]
-            outcomes = await asyncio.gather(
-                *(
-                    saver.barrier.ask(
-                        shard,
-                        {
-                            "op": "reload",
-                            "flush": flush,
-                            "replace": replace,
-                            "sources": [
-                                [str(source.path), source.whole] for source in sources[shard.index]
-                            ],
-                        },
-                    )
-                    for shard in shards
-                )
-            )
-            if restored and not any(outcome["error"] for outcome in outcomes):
+            request = Reload(op="reload", flush=flush, replace=replace, sources=[])
+            asked = []
+            for shard, own in zip(shards, sources, strict=True):
+                files = [[str(source.path), source.whole] for source in own]
+                asked.append(saver.barrier.ask(shard, {**request, "sources": files}))
+            errors = [one["error"] for one in await asyncio.gather(*asked) if one["error"]]
+            if restored and not errors:
                 saver.files.copy.forget()
                 await DATA_DISK.run(finish_restore, directory, name)
                 saver.files.saved_in = directory, name
@@ -69,7 +60,6 @@ async def reload(
             raise file_failure(str(error)) from None
         finally:
             saver.barrier.release()
-    errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
     if errors:
         raise SaveError(errors[0])
     logger.info("DB reloaded by DEBUG RELOAD")

@@ -34,6 +34,7 @@ from router.control.durability.snapshots.unsaved import UnsavedChanges
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
+from router.control.tasks import Tasks
 
 RETRY_SECONDS: Final = 5
 """Save points wait this long after a save fails or cannot start."""
@@ -57,7 +58,7 @@ class Saver:
     def __post_init__(self) -> None:
         self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, change counter at last cut
         self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at the last cut
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self.files = SnapshotFiles(self._config, self._supervisor)
         self.unsaved = UnsavedChanges(self._supervisor)
         self._last_save, self.saved_at = time.time(), time.monotonic()
@@ -210,9 +211,7 @@ class Saver:
 
         self._given_up = False
         self.started = time.monotonic()
-        task = asyncio.get_running_loop().create_task(run())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.spawn(run())
 
     async def _end_background(self, number: int, scheduled: bool) -> None:
         began = time.monotonic()
@@ -357,9 +356,7 @@ class Saver:
 
     async def _finish_files(self, number: int) -> None:
         """Wait for the shards' files, and commit them. Raises SaveError."""
-        shards = self._supervisor.shards
-        cuts = self._cuts
-        paths = self.files.unfinished
+        shards, cuts, paths = self._supervisor.shards, self._cuts, self.files.unfinished
         outcomes = await asyncio.gather(
             *(self.barrier.ask(shard, {"op": "saved"}) for shard in shards), return_exceptions=True
         )

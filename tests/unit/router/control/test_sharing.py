@@ -55,7 +55,7 @@ class Member:
         replication.replicator.status.link.local_address = ""
         supervisor = SimpleNamespace(shards=[], client_holders=[], ask=AsyncMock(return_value=[]))
         applier = Applier(self.state, supervisor, AsyncMock(), self.configure)
-        self.sharing.attach(applier, replication, self, str(port), contextlib.nullcontext, list)
+        self.sharing.attach(applier, replication, self, str(port), list)
 
     async def configure(self, pairs):
         self.config.commit(self.config.prepare(pairs))
