@@ -332,8 +332,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
                 future.set_exception(ControlFailure(str(body)))
             return
         if self._on_request is None:
-            if kind == REQUEST:
-                self._write_failure(number, "this control link has no request handler")
+            self._write_failure(kind, number, "this control link has no request handler")
             return
         try:
             result = self._on_request(body)
@@ -347,21 +346,19 @@ class ControlLink(asyncio.Protocol, Generic[M]):
             task = asyncio.ensure_future(self._finish(kind, number, body, result))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        elif kind == REQUEST:
-            self._write(Frames.encode_answer(number, result))
+        else:
+            self._write_answer(kind, number, result)
 
     async def _finish(self, kind: int, number: int, body: Any, result: Awaitable[Any]) -> None:
         try:
             answer = await result
         except asyncio.CancelledError:
-            if kind == REQUEST:
-                self._write_failure(number, "cancelled")
+            self._write_failure(kind, number, "cancelled")
             raise
         except Exception as error:
             self._fail(kind, number, body, error)
         else:
-            if kind == REQUEST:
-                self._write(Frames.encode_answer(number, answer))
+            self._write_answer(kind, number, answer)
 
     def _finished(self, kind: int, number: int, body: Any, result: asyncio.Future[Any]) -> None:
         """Send the reply to a request once `result`, the future that its handler returned, is done.
@@ -373,13 +370,11 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         try:
             answer = result.result()
         except asyncio.CancelledError:
-            if kind == REQUEST:
-                self._write_failure(number, "cancelled")
+            self._write_failure(kind, number, "cancelled")
         except Exception as error:
             self._fail(kind, number, body, error)
         else:
-            if kind == REQUEST:
-                self._write(Frames.encode_answer(number, answer))
+            self._write_answer(kind, number, answer)
 
     def _fail(self, kind: int, number: int, body: Any, error: Exception) -> None:
         operation = body.get("op") if isinstance(body, dict) else None
@@ -391,11 +386,15 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         else:
             _log.error("Control request %r failed", operation, exc_info=error)
             text = redacted(text)  # the requester may log it
-        if kind == REQUEST:
-            self._write_failure(number, f"{type(error).__name__}: {text}")
+        self._write_failure(kind, number, f"{type(error).__name__}: {text}")
 
-    def _write_failure(self, number: int, text: str) -> None:
-        self._write(Frames.encode(FAILURE, number, text))
+    def _write_answer(self, kind: int, number: int, answer: Any) -> None:
+        if kind == REQUEST:
+            self._write(Frames.encode_answer(number, answer))
+
+    def _write_failure(self, kind: int, number: int, text: str) -> None:
+        if kind == REQUEST:
+            self._write(Frames.encode(FAILURE, number, text))
 
     def _write(self, frame: bytes) -> None:
         if not self._closed and self._transport is not None:
