@@ -158,7 +158,11 @@ async def _begin_serving(server: Assembly) -> None:
 
 
 def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
-    """Return the background coroutines that run for as long as the server serves clients."""
+    """Return the background coroutines that run for as long as the server serves clients.
+
+    Their components are built here, and subscribe to events here, because they must not act during
+    a load and must start afresh after a failed upgrade.
+    """
     config, supervisor, replication = server.config, server.supervisor, server.replication
     holds, shape = server.moves.holds, (server.reshaper, server.regrouping)
     watchdog = Watchdog(

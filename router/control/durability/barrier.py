@@ -7,6 +7,12 @@ earlier requests, which never wait for it, so traffic can neither deadlock with 
 
 The router sends no batches itself. It announces a position far ahead of the counter instead, and
 advances the counter to that position once every shard knows it.
+
+Three mechanisms make things wait, each for a different purpose. The scheduler
+(maintenance/scheduler.py) decides which operations may run, and never affects clients. An operation
+that it has admitted can then pause clients: with this barrier, inside the shards, for a consistent
+cut of all keys; or with `SlotPauses` (topology/slot_pauses.py), before commands are routed, so that
+they can go to another shard afterwards.
 """
 
 from __future__ import annotations
