@@ -145,9 +145,7 @@ class Assembly(Components):
             slots=startup.slots,
             workers=workers,
             shards=shards,
-            worker_main=program.worker_main,
-            shard_main=program.shard_main,
-            replicator_main=program.replicator_main,
+            program=program,
             listeners=startup.listeners.sockets,
             tls=startup.context,
             configuration=self._boot_settings,
@@ -263,13 +261,8 @@ class Assembly(Components):
         self.configurator = inject(Configurator, self)
         if self.sharing is not None and self.member is not None:
             configure = partial(self.configurator.change, keeps_users=True)
-            self.sharing.attach(
-                Applier(self.sharing.state, self.supervisor, self.users.send_users, configure),
-                self.replication,
-                self.member.new_queries(),
-                self.supervisor.plan.run_id,
-                self._publish,
-            )
+            applier = Applier(self.sharing.state, self.supervisor, self.users.send_users, configure)
+            self.sharing.attach(applier, self.replication, self.member.new_queries(), self._publish)
             if not self.startup.predecessor.lives:  # an upgrade keeps the role
                 self.replication.forget_role()
         if self.startup.members.file is not None:

@@ -193,8 +193,7 @@ class Configurator:
             staged.abandon()
             self._release_directories(changes)
             raise
-        switched = changes.get("appendonly", self.config["appendonly"])
-        switched = switched != self.config["appendonly"]
+        switched = "appendonly" in changes and changes["appendonly"] != self.config["appendonly"]
         if switched:
             self.rewriter.switched(changes["appendonly"])
         elif self.config["appendonly"] and "dir" in changes:

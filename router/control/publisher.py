@@ -91,7 +91,7 @@ class Publisher:
             (rewriter.is_on, rewriter.in_background, rewriter.scheduled, rewriter.started),
             (rewriter.failed, rewriter.rewrites, rewriter.place.unloaded),
             (resync.is_active, parts.replication.damaged, parts.shutdown.continuity.deadline),
-            bus is not None and bus.is_up,
+            bus is not None and bus.data.is_up,
             parts.reshaper.phase,
             [(shard.epoch, shard.state) for shard in parts.supervisor.joined_shards],
         )

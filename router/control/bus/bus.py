@@ -53,7 +53,7 @@ class Bus:
         self.status = BusStatus()
         self._config = config
         self._supervisor = supervisor
-        self._role = role
+        self._role, self.data = role, role.data
         self._outbox = Relay("other cluster nodes", self._send_publications)
         self._listeners: list[Listener] = []
         self._port = 0
@@ -63,16 +63,6 @@ class Bus:
         self._tasks: list[asyncio.Task[None]] = []
         role.data.to_bus = self.publish
         role.on_change = self._report_now
-
-    @property
-    def view(self) -> ClusterView:
-        """The current view of the cluster, which workers and shards use to route commands."""
-        return self._role.data.view
-
-    @property
-    def is_up(self) -> bool:
-        """Whether the cluster's state is ok in this node's current view."""
-        return self._role.data.is_up
 
     async def start(self, served_until: float) -> None:
         """Start the bus, and wait until the node's view and role are known. Raises StartError.
@@ -111,7 +101,7 @@ class Bus:
     async def _adopt_keys(self) -> None:
         slots = []
         with contextlib.suppress(CommandError):  # a shard has crashed since
-            slots = [slot for slot, keys in enumerate(await self._role.data.key_counts()) if keys]
+            slots = [slot for slot, keys in enumerate(await self.data.key_counts()) if keys]
         self._notify({"op": "adopt", "populated_slots": slots})
 
     async def stop(self) -> None:
@@ -133,7 +123,7 @@ class Bus:
             self._listeners,
             plan.page,
             plan.health,
-            self._role.data.shared_view,
+            self.data.shared_view,
             values,
             self._tls,
             self._node_id,
@@ -189,10 +179,10 @@ class Bus:
             wait = 0
         has_keys = None
         if call.name in (b"FLUSHSLOTS", b"REPLICATE", b"RESET"):
-            has_keys = any(await self._role.data.key_counts())
+            has_keys = any(await self.data.key_counts())
         reply, error = await self._execute(call._replace(has_keys=has_keys), wait)
         if error == COUNT_KEYS:
-            has_keys = any(await self._role.data.key_counts([slot_of(args[2])]))
+            has_keys = any(await self.data.key_counts([slot_of(args[2])]))
             reply, error = await self._execute(call._replace(has_keys=has_keys), wait)
         if error:
             raise CommandError(error)
@@ -253,7 +243,7 @@ class Bus:
 
     async def _requested(self, request: ToRouter) -> ServerStatus | None:
         if request["op"] == "cluster-deliver":
-            await self._role.data.deliver(request["messages"])
+            await self.data.deliver(request["messages"])
             return None
         encoded, *fields = request["assignment"]
         view = ClusterView.decode(encoded)

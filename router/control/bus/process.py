@@ -87,6 +87,4 @@ class BusProcess:
         link, process, self.link, self._process = self.link, self._process, None, None
         if link is not None:
             link.close()
-        if process is None:
-            return None
-        return await process.wait(EXIT_SECONDS_MAX)
+        return None if process is None else await process.wait(EXIT_SECONDS_MAX)

@@ -168,5 +168,4 @@ class AdminBlocks:
         self._pause.for_block = mode
         if not mode:
             self._pause.block_ended.set()
-        message: Pause = {**self._pause.announcement(), "at_once": True}
-        self._supervisor.notify(self._supervisor.everyone, message)
+        self._supervisor.notify(self._supervisor.everyone, self._pause.announcement(at_once=True))

@@ -22,18 +22,16 @@ class Running(NamedTuple):
 
 def running(page: SharedPage) -> list[Running]:
     """Return all processes that are running a busy script. O(processes)"""
-    places = [
-        *((n, page.worker(n, "script"), page.set_worker, n) for n in range(page.workers)),
-        *(
-            (ROOM_FOR_WORKERS + n, page.shard(n, "script"), page.set_shard, n)
-            for n in range(page.shards)
-        ),
-    ]
-    return [
-        Running(state, process, partial(write, index, "kill", 1))
-        for process, state, write, index in places
-        if state
-    ]
+    found = []
+    for n in range(page.workers):
+        if state := page.worker(n, "script"):
+            found.append(Running(state, n, partial(page.set_worker, n, "kill", 1)))
+    for n in range(page.shards):
+        if state := page.shard(n, "script"):
+            found.append(
+                Running(state, ROOM_FOR_WORKERS + n, partial(page.set_shard, n, "kill", 1))
+            )
+    return found
 
 
 def raise_if_busy(page: SharedPage) -> None:

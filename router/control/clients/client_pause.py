@@ -76,13 +76,13 @@ class ClientPause:
         """
         return self.state != self._announced
 
-    def announcement(self) -> Pause:
+    def announcement(self, *, at_once: bool = False) -> Pause:
         """Return the control message with the current pause state, and record that state as sent.
 
-        A process answers the message once its commands in flight have finished.
+        A process answers the message `at_once`, or else once its commands in flight have finished.
         """
         mode, until = self._announced = self.state
-        return {"op": "pause", "mode": mode, "until": until}
+        return {"op": "pause", "mode": mode, "until": until, "at_once": at_once}
 
     async def after_block(self) -> None:
         """Wait until the running EXEC with admin commands, if any, ends. Later ones are ignored."""

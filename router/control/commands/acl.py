@@ -119,25 +119,18 @@ async def acl_getuser(call: Call, acl: Acl) -> None:
     call.reply.set(len(user.flags))
     for flag in user.flags:
         call.reply.bulk(flag)
-    call.reply.bulk(b"passwords")
-    call.reply.bulks(list(user.passwords))
-    root, *others = user.selectors
-    _describe(call.reply, root)
-    call.reply.bulk(b"selectors")
-    call.reply.array(len(others))
-    for selector in others:
-        call.reply.map(3)
-        _describe(call.reply, selector)
+    root, *others = map(_described, user.selectors)
+    for name, value in {b"passwords": [*user.passwords], **root, b"selectors": others}.items():
+        call.reply.bulk(name)
+        write_value(call.reply, value)
 
 
-def _describe(reply: Reply, selector: Selector) -> None:
-    for name, value in (
-        (b"commands", selector.describe_commands()),
-        (b"keys", selector.describe_keys()),
-        (b"channels", selector.describe_channels()),
-    ):
-        reply.bulk(name)
-        reply.bulk(value)
+def _described(selector: Selector) -> dict[bytes, object]:
+    return {
+        b"commands": selector.describe_commands(),
+        b"keys": selector.describe_keys(),
+        b"channels": selector.describe_channels(),
+    }
 
 
 @admin_command("ACL|SETUSER", arity=-3, flags=ADMIN, **ALL_NODES)

@@ -99,7 +99,7 @@ async def slot_stats(
     counts = await moves.keys(0, node)
     slots: Iterable[int] = range(SLOTS) if node is None else claims.slots_of(node)
     if bus is not None:
-        view = bus.view
+        view = bus.data.view
         held = view.mask({view.myself: 1, view.primary: 1})
         slots = [slot for slot in range(SLOTS) if held[slot]]
     write_value(call.reply, [(slot, {"key-count": counts[slot]}) for slot in choose(counts, slots)])
@@ -180,7 +180,7 @@ async def setslot(
     if call.in_exec:  # it waits for commands in flight, including this EXEC
         raise CommandError(INSIDE)
     slot = slot_of(call.args[2])
-    owner = open_slots.owner(slot)
+    owner = open_slots.owners[slot]
     action = call.args[3].upper()
     if action == b"STABLE" and len(call.args) == 4:
         await open_slots.close(myself, slot)

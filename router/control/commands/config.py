@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from router.control.replication.role import Replication
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
-    from router.control.supervisor.fanout import Fanout
 
 LOCAL_HOSTS = ("127.0.0.1", "[::1]", "[::ffff:127.0.0.1]")
 
@@ -54,12 +53,7 @@ async def config_set(call: Call, configurator: Configurator) -> None:
 
 @admin_command("CONFIG|RESETSTAT", arity=2, flags=ADMIN, **ALL_NODES)
 async def config_resetstat(
-    call: Call,
-    fanout: Fanout,
-    stats: ServerStats,
-    reshaper: Reshaper,
-    replication: Replication,
-    bus: Bus | None,
+    call: Call, stats: ServerStats, reshaper: Reshaper, replication: Replication, bus: Bus | None
 ) -> None:
     """Reset the statistics of all processes."""
     stats.reset()
@@ -68,7 +62,7 @@ async def config_resetstat(
     if bus is not None:
         bus.reset_stats()
     replication.lost_replicas.addresses.clear()
-    await fanout.broadcast({"op": "resetstat"})
+    await stats.fanout.broadcast({"op": "resetstat"})
     call.reply.ok()
 
 

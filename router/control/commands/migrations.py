@@ -19,7 +19,6 @@ from router.control.commands.cluster import CHANGES, ids_of, node_of
 from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
-    from protocol.reply import Reply
     from router.config import Config
     from router.control.bus.bus import Bus
     from router.control.supervisor.supervisor import Supervisor
@@ -162,13 +161,13 @@ async def getslotmigrations(
     call.reply.array(len(found))
     for one in found:
         is_export = call.node is None or one.source == ids[nodes[0]]
-        write_migration(call.reply, one, b"EXPORT" if is_export else b"IMPORT")
+        write_value(call.reply, described(one, b"EXPORT" if is_export else b"IMPORT"))
 
 
-def write_migration(reply: Reply, migration: Migration, operation: bytes) -> None:
-    """Write one migration's entry. `operation` is EXPORT or IMPORT."""
+def described(migration: Migration, operation: bytes) -> dict[bytes, bytes | int]:
+    """Return one migration's entry. `operation` is EXPORT or IMPORT."""
     updated = int(migration.updated)
-    fields: dict[bytes, bytes | int] = {
+    return {
         b"name": migration.name,
         b"operation": operation,
         b"slot_ranges": b" ".join(b"%d-%d" % one for one in migration.ranges),
@@ -181,7 +180,6 @@ def write_migration(reply: Reply, migration: Migration, operation: bytes) -> Non
         b"message": migration.job.error.encode(),
         b"cow_size": 0,  # migrations do not fork
     }
-    write_value(reply, fields)
 
 
 @admin_command("CLUSTER|CANCELSLOTMIGRATIONS", arity=2, **CHANGES)

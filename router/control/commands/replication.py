@@ -21,8 +21,8 @@ from replication.report import role_reply
 from router.common.log import logger
 from router.config import Config
 from router.control.admin import Call, admin_command
+from router.control.commands.replies import write_value
 from router.control.durability.aof.rewriting import Rewriter
-from router.control.durability.snapshots.saving import Saver
 from router.control.replication.failover import Failover, replicas_at
 from router.control.replication.role import DAMAGED, Address, Replication
 from router.control.sentinels.elections import Elections
@@ -208,20 +208,16 @@ async def failover(
             raise CommandError(b"ERR No failover in progress.")
         failover.abort("Failover manually aborted")
     else:
-        await _begin_failover(replication, failover, elections, *_failover_options(call.args[1:]))
+        await _begin_failover(replication, failover, elections, call.args[1:])
     if not call.in_exec:  # the end of the block announces the pause
         await replication.writes.confirm()
     call.reply.ok()
 
 
 async def _begin_failover(
-    replication: Replication,
-    failover: Failover,
-    elections: Elections | None,
-    target: Address | None,
-    timeout_ms: int,
-    force: bool,
+    replication: Replication, failover: Failover, elections: Elections | None, words: list[bytes]
 ) -> None:
+    target, timeout_ms, force = _failover_options(words)
     status = await replication.status(drain=False)
     if failover.is_running:
         raise CommandError(b"ERR FAILOVER already in progress.")
@@ -293,12 +289,7 @@ async def wait(call: Call, replication: Replication) -> None:
 
 @admin_command("WAITAOF", arity=4, flags=F.NOSCRIPT, **WAITS)
 async def waitaof(
-    call: Call,
-    config: Config,
-    supervisor: Supervisor,
-    saver: Saver,
-    rewriter: Rewriter,
-    replication: Replication,
+    call: Call, config: Config, supervisor: Supervisor, rewriter: Rewriter, replication: Replication
 ) -> None:
     """Wait until this client's writes are fsynced to the AOF, here and on replicas. O(shards)
 
@@ -324,35 +315,29 @@ async def waitaof(
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await rewriter.is_whole.wait()
-                is_passive = not (config["waitaof-forces-fsync"] or call.in_exec)
-                local = (
-                    is_passive and await _await_regular_fsync(config, supervisor, saver, rewriter)
-                ) or all(
-                    await supervisor.ask(supervisor.joined_shards, {"op": "sync-log"}, seconds)
-                )
+                if not (config["waitaof-forces-fsync"] or call.in_exec):
+                    local = await _await_regular_fsync(config, supervisor, rewriter)
+                if not local:
+                    shards = supervisor.joined_shards
+                    local = all(await supervisor.ask(shards, {"op": "sync-log"}, seconds))
         if not config["appendonly"]:
             raise CommandError(NO_LOG)
     elif config["appendonly"] and config["appendfsync"] == "always":
         local = rewriter.is_whole.is_set() and not config["no-appendfsync-on-rewrite"]
     status = await replication.acks(in_exec=call.in_exec)
-    call.reply.array(2)
-    call.reply.integer(local)
-    call.reply.integer(status.fsynced_replicas)
+    write_value(call.reply, [local, status.fsynced_replicas])
 
 
-async def _await_regular_fsync(
-    config: Config, supervisor: Supervisor, saver: Saver, rewriter: Rewriter
-) -> bool:
+async def _await_regular_fsync(config: Config, supervisor: Supervisor, rewriter: Rewriter) -> bool:
     """Wait until each shard's periodic fsync covers the writes so far, without forcing one.
 
     Return whether those writes are now on disk in a complete AOF; False after a timeout.
     """
-    barrier = saver.barrier
-    deadline, epochs = time.monotonic() + FSYNC_WAIT_SECONDS_MAX, barrier.epochs
+    deadline, epochs = time.monotonic() + FSYNC_WAIT_SECONDS_MAX, rewriter.barrier.epochs
     wanted: list[int] = []
     while config["appendonly"] and time.monotonic() < deadline:
         positions = await supervisor.ask(supervisor.shards, {"op": "log-positions"})
-        if None in positions or barrier.epochs != epochs:
+        if None in positions or rewriter.barrier.epochs != epochs:
             break
         wanted = wanted or [logged for logged, _ in positions]
         if all(synced >= goal for (_, synced), goal in zip(positions, wanted, strict=True)):

@@ -69,26 +69,21 @@ class Peer:
         return "{}:{}".format(*self.address)
 
 
+@dataclass(eq=False, repr=False)
 class Peers:
     """Exchanges the ledger with the other members, in rounds.
 
     A *round* is an exchange with every other member that begins after the round was started.
     """
 
-    def __init__(
-        self,
-        state: SharedState,
-        queries: Queries,
-        identity: tuple[str, str],
-        receive: Callable[[Entries], Awaitable[None]],
-        is_changing: Callable[[], bool],
-    ) -> None:
-        self._state = state
-        self._queries = queries
-        queries.reply_bytes_max = REPLY_BYTES_MAX
-        self._group, self._run_id = identity
-        self._receive = receive
-        self._is_changing = is_changing
+    _state: SharedState
+    _queries: Queries
+    _group: str
+    _receive: Callable[[Entries], Awaitable[None]]
+    _is_changing: Callable[[], bool]
+
+    def __post_init__(self) -> None:
+        self._queries.reply_bytes_max = REPLY_BYTES_MAX
         self._peers: dict[Address, Peer] = {}
         self._progress = asyncio.Event()
         self.round = 0
@@ -191,7 +186,7 @@ class Peers:
         """
         info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
         peer.is_primary = info.get("role") == "master"
-        if info.get("run_id") == self._run_id:
+        if info.get("run_id") == self._queries.run_id:
             peer.kind, peer.error = Kind.OWN, ""
         elif FIELD in info:
             return True

@@ -107,7 +107,7 @@ class Sharing:
         self._apply_at_start()
         if not is_upgrade:
             resolve = partial(_resolve_blocking, time.monotonic() + START_SECONDS_MAX)
-            self._connect(Queries(config, "", resolve), "", receive)
+            self._connect(Queries(config, "", resolve), receive)
             round = self.peers.begin_round()
             await self.peers.wait(round, self._has_heard_enough, START_SECONDS_MAX)
             self._is_informed = self._has_heard_enough()
@@ -126,12 +126,9 @@ class Sharing:
         if due:
             logger.info("The group's settings override the config file: %s", labels(due))
 
-    def _connect(
-        self, queries: Queries, run_id: str, receive: Callable[[Entries], Awaitable[None]]
-    ) -> None:
-        identity = self._config["sentinel-group"], run_id
-        self._queries = queries
-        self.peers = Peers(self.state, queries, identity, receive, lambda: self._changes > 0)
+    def _connect(self, queries: Queries, receive: Callable[[Entries], Awaitable[None]]) -> None:
+        group, self._queries = self._config["sentinel-group"], queries
+        self.peers = Peers(self.state, queries, group, receive, lambda: self._changes > 0)
         self.peers.set_addresses(endpoints_of(self._config["sentinel-servers"]))
 
     def attach(
@@ -139,7 +136,6 @@ class Sharing:
         applier: Applier,
         replication: Replication,
         queries: Queries,
-        run_id: str,
         on_change: Callable[[], None],
     ) -> None:
         """Connect to the running server's components.
@@ -147,7 +143,7 @@ class Sharing:
         `on_change` is called when `fields` changes.
         """
         self._applier, self._replication, self._on_change = applier, replication, on_change
-        self._connect(queries, run_id, self._receive)
+        self._connect(queries, self._receive)
         self.peers.on_progress = self._review
         replication.awaits_group = not self._is_informed or bool(self.state.due.scripts)
 

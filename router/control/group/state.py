@@ -108,11 +108,8 @@ class SharedState:
     def _find_edits(self, stored: Record, is_rewritten: bool) -> set[str]:
         def is_edited(key: str) -> bool:
             is_kept = self._config["aclfile"] if key.startswith(USER) else False
-            views = (
-                stored.current,
-                stored.writing,
-                None if is_kept or is_rewritten else stored.at_start,
-            )
+            at_start = None if is_kept or is_rewritten else stored.at_start
+            views = stored.current, stored.writing, at_start
             return all(view is None or view.get(key) != self._files.get(key) for view in views)
 
         return set(filter(is_edited, self._files.keys() | stored.current.keys()))
@@ -132,10 +129,8 @@ class SharedState:
                 edits.append(key)
         old, new = (users.by_user(view.items()) for view in (self.record.current, self._files))
         for name, edited in users.by_user((key, "") for key in edits).items():
-            facets = (one.get(name, {}) for one in (known, old, new))
-            if not users.record_edit(
-                ledger, name, next(facets), next(facets), next(facets), edited
-            ):
+            shared, before, after = (one.get(name, {}) for one in (known, old, new))
+            if not users.record_edit(ledger, name, shared, before, after, edited):
                 ignored.append(name)
         for key in edits:
             name = key.removeprefix(SETTING)

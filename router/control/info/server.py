@@ -155,7 +155,7 @@ def cluster(config: Config, bus: Bus | None) -> Fields:
         return [
             ("cluster_enabled", 1),
             ("cluster_member", "server"),
-            ("cluster_down", int(not bus.view.ok)),
+            ("cluster_down", int(not bus.data.view.ok)),
             ("cluster_bus_pid", bus.process.pid),
             ("cluster_bus_restarts", bus.process.restarts),
         ]

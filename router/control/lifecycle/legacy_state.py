@@ -90,11 +90,8 @@ def _add_directives(
     for directive in DIRECTIVES:
         name = directive.name
         configured = config.requested(name)
-        if (
-            name in running
-            and is_carried(name)
-            and running[name] != directive.kind.show(configured)
-        ):
+        is_changed = name in running and running[name] != directive.kind.show(configured)
+        if is_changed and is_carried(name):
             state.directives[name] = None if edited else as_text(name, configured), running[name]
 
 

@@ -15,13 +15,13 @@ SCRIPT_BYTES_MAX: Final = 48 << 20
 """The limit on the total size of the scripts, so that they fit in one control message."""
 SCRIPT_OVERHEAD_BYTES: Final = 8
 ASK_SECONDS_MAX: Final = 30.0
+EXPORT: Final[ExportScripts] = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
 
 
 async def collect_scripts(supervisor: Supervisor) -> bytes:
     """Return the cached Lua scripts of all shards, encoded for `restore_scripts`."""
-    request: ExportScripts = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
     evictable: dict[bytes, bool] = {}
-    for answer in await supervisor.ask(supervisor.shards, request, ASK_SECONDS_MAX):
+    for answer in await supervisor.ask(supervisor.shards, EXPORT, ASK_SECONDS_MAX):
         for text, is_evictable in answer or ():
             evictable[text] = is_evictable and evictable.get(text, True)
     kept, room = [], SCRIPT_BYTES_MAX
@@ -45,8 +45,7 @@ async def pass_on_scripts(supervisor: Supervisor, shard: Child) -> None:
 
     EVAL caches a script only where it ran, and other shards fetch it from there.
     """
-    request: ExportScripts = {"op": "cached-scripts", "bytes": SCRIPT_BYTES_MAX}
-    (scripts,) = await supervisor.ask([shard], request, ASK_SECONDS_MAX)
+    (scripts,) = await supervisor.ask([shard], EXPORT, ASK_SECONDS_MAX)
     if scripts:
         message: CacheScripts = {"op": "cache-scripts", "scripts": scripts}
         await supervisor.ask(supervisor.shards[:1], message, ASK_SECONDS_MAX)

@@ -76,10 +76,8 @@ class Successor:
     def __init__(self, sockets: Sequence[Listener]) -> None:
         """Start the process, and send it the listeners. Raises OSError."""
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        try:
+        with theirs:
             _start_program(theirs)
-        finally:
-            theirs.close()
         self._channel.setblocking(False)
         for at in range(0, len(sockets), LISTENERS_MAX):
             some = sockets[at : at + LISTENERS_MAX]
@@ -95,8 +93,7 @@ class Successor:
         except OSError:
             return {}
         message = unpack(packet)
-        if "pid" in message:
-            self.pid = message["pid"]
+        self.pid = message.get("pid", self.pid)
         return message
 
     def send_file(self, content: bytes, **message: Unpack[Packet]) -> None:
@@ -271,11 +268,9 @@ class Upgrade:
     # Prepare
 
     async def _prepared(self, state: RuntimeState) -> Successor:
-        sockets = [*self._listeners.sockets]
-        for listening in self._members.listeners:
-            sockets += listening.sockets
+        groups = self._listeners, *self._members.listeners
         try:
-            successor = Successor(sockets)
+            successor = Successor([one for group in groups for one in group.sockets])
         except OSError as error:
             raise UpgradeError(f"can't start the new process: {error.strerror}") from None
         try:

@@ -26,6 +26,7 @@ from router.common import log
 from router.common.listeners import ListenError, open_group
 from router.common.log import logger
 from router.config import Config, set_failed
+from router.control.lifecycle.endpoint import NOT_LISTENING
 from sessions.net import tls_context
 
 ANEW: Final = frozenset({"dashboard-port", "dashboard-bind", "tls-port"}) | tls_context.DIRECTIVES
@@ -91,9 +92,7 @@ class Dashboard:
                 self.open()
                 self._changed.set()
                 named = "dashboard-port" if "dashboard-port" in changes else "dashboard-bind"
-                raise set_failed(
-                    named, "Unable to listen on this port. Check server logs."
-                ) from None
+                raise set_failed(named, NOT_LISTENING) from None
         self._changed.set()  # `run` resumes after the new values are committed
 
     async def run(self) -> None:
@@ -144,7 +143,7 @@ class Dashboard:
         finally:
             os.close(theirs)
         self._told = b""
-        asyncio.get_running_loop().add_reader(self._sentinel, self._ended)
+        asyncio.get_running_loop().add_reader(self._sentinel, self._ended, self._process)
 
     def _tell(self) -> None:
         """Send the directives to the dashboard if they have changed."""
@@ -162,27 +161,20 @@ class Dashboard:
         if written != len(line):  # the pipe is full, and the router must not block
             self._process.kill()
 
-    def _ended(self) -> None:
+    def _ended(self, process: subprocess.Popen[bytes]) -> None:
         """Handle an unexpected exit of the dashboard."""
-        assert self._process is not None
-        pid, code = self._process.pid, self._process.poll()
-        if code is None:  # the sentinel closes before the exit status is there
-            self._await_status(self._process)
+        if process is not self._process:
+            return
+        if (code := process.poll()) is None:  # the sentinel closes before the exit status is there
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(self._sentinel)
+            loop.call_later(POLL_SECONDS, self._ended, process)
             return
         self._end()
         how = f"killed by signal {-code}" if code < 0 else f"exit code {code}"
-        logger.warning("The dashboard exited (pid %d, %s)", pid, how)
+        logger.warning("The dashboard exited (pid %d, %s)", process.pid, how)
         self._postpone()
         self._changed.set()
-
-    def _await_status(self, process: subprocess.Popen[bytes]) -> None:
-        def check() -> None:
-            if self._process is process:
-                self._ended()
-
-        loop = asyncio.get_running_loop()
-        loop.remove_reader(self._sentinel)
-        loop.call_later(POLL_SECONDS, check)
 
     def _postpone(self) -> None:
         """Schedule the next start, backing off after repeated early failures."""

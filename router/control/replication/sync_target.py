@@ -73,12 +73,11 @@ class SyncTarget:
         try:
             match request["step"]:
                 case "fsync":
-                    result = self._rewriter.is_whole.is_set() and all(
-                        await self._supervisor.ask(
-                            self._supervisor.shards, {"op": "sync-log"}, None
+                    if result := self._rewriter.is_whole.is_set():
+                        synced = await self._supervisor.ask(
+                            self._supervisor.shards, {"op": "sync-log"}
                         )
-                    )
-                    result &= self._rewriter.is_whole.is_set()
+                        result = all(synced) and self._rewriter.is_whole.is_set()
                 case "is-empty":
                     result = not await self._has_keys()
                 case "has-aof-error":

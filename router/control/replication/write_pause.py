@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from actors.ipc.control import ControlClosed, ControlFailure
-from actors.ipc.messages import Pause
 from replication import orders
 from replication.status import Status
 from router.control.clients.client_pause import ClientPause
@@ -47,7 +46,7 @@ class WritePause:
         Unlike `finish_in_flight`, this waits for neither unresponsive processes nor commands in
         flight.
         """
-        holders, message = self._supervisor.client_holders, self._message(at_once=True)
+        holders, message = self._supervisor.client_holders, self._pause.announcement(at_once=True)
         await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)
 
     async def final_status(self) -> Status:
@@ -65,16 +64,13 @@ class WritePause:
 
         This waits even for a stuck process, because it may still send a write.
         """
-        message, everyone = self._message(at_once=False), self._supervisor.everyone
+        message, everyone = self._pause.announcement(), self._supervisor.everyone
         asked = [one.link.start_request(message) for one in everyone if one.link is not None]
         await asyncio.gather(*asked, return_exceptions=True)
         await self._supervisor.settlement.over()
 
     def announce(self) -> None:
-        self._supervisor.notify(self._supervisor.everyone, self._message(at_once=True))
-
-    def _message(self, *, at_once: bool) -> Pause:
-        return {**self._pause.announcement(), "at_once": at_once}
+        self._supervisor.notify(self._supervisor.everyone, self._pause.announcement(at_once=True))
 
     def update_freeze(self) -> None:
         if self.is_frozen != self._pause.is_held:

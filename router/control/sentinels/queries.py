@@ -47,7 +47,7 @@ class Queries:
         self, config: Config, run_id: str, resolve: Callable[[str], Awaitable[str]]
     ) -> None:
         self._config = config
-        self._run_id = run_id
+        self.run_id = run_id
         self._resolve = resolve
         self.reply_bytes_max = REPLY_BYTES_MAX
         self.errors: dict[Address, str] = {}  # by sentinel that failed in the last `views`
@@ -97,7 +97,7 @@ class Queries:
         because ip_nonlocal_bind allows any.
         """
         if (info := await self.info(address)) is not None:
-            return info.get("run_id") == self._run_id, info
+            return info.get("run_id") == self.run_id, info
         return await self.is_announced(address), None
 
     async def is_own(self, address: Address) -> bool | None:

@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from actors.ipc.messages import Pause
 from protocol.replica_mode import has_fence
 from router.common.log import logger
 from router.config import Config
@@ -153,8 +152,7 @@ class StallFence:
         health.abandon_writes()
 
     def _announce(self) -> None:
-        message: Pause = {**self._pause.announcement(), "at_once": True}
-        self._supervisor.notify(self._supervisor.everyone, message)
+        self._supervisor.notify(self._supervisor.everyone, self._pause.announcement(at_once=True))
 
     async def _confirm(self, ask: Callable[[], Awaitable[Standing]]) -> None:
         """Poll the sentinels until the stall is over and can no longer cause a failover."""

@@ -8,7 +8,7 @@ process counts between its last report and its exit is lost.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from actors.system.process_stats import processor_seconds, resident_bytes
@@ -41,24 +41,18 @@ class Account:
     past: Answer = None  # the counters of its predecessors
 
 
+@dataclass(eq=False, repr=False)
 class Ledger:
-    """Accumulates one kind of stats for the workers or the shards, across process restarts."""
+    """Accumulates one kind of stats for the workers or the shards, across process restarts.
 
-    def __init__(
-        self,
-        counted: Callable[[Answer], Answer],
-        add: Callable[[Answer, Answer], Answer],
-        refreshed: Callable[[Answer, int], Answer] = lambda answer, pid: answer,
-    ) -> None:
-        """Create a ledger from the functions that handle one kind of stats answer.
+    `counted` extracts an answer's counters, and `add` adds past counters to an answer.
+    `refreshed` updates a stale answer with the kernel's current data on the process.
+    """
 
-        `counted` extracts an answer's counters, and `add` adds past counters to an answer.
-        `refreshed` updates a stale answer with the kernel's current data on the process.
-        """
-        self._counted = counted
-        self._add = add
-        self._refreshed = refreshed
-        self._accounts: dict[int, Account] = {}
+    _counted: Callable[[Answer], Answer]
+    _add: Callable[[Answer, Answer], Answer]
+    _refreshed: Callable[[Answer, int], Answer] = lambda answer, pid: answer
+    _accounts: dict[int, Account] = field(default_factory=dict)
 
     async def complete(
         self, group: Sequence[Child], asked: Awaitable[Sequence[Answer]]
@@ -156,8 +150,7 @@ def added_histograms(answer: Mapping[str, Any], past: Mapping[str, Any]) -> dict
 
 def added_times(answer: Sequence[Any], past: Sequence[Any]) -> Sequence[Any]:
     """Add two latency histograms that each cover all commands of a process."""
-    times: list[Any] = added_histograms({"": answer}, {"": past})[""]
-    return times
+    return list(added_histograms({"": answer}, {"": past})[""])
 
 
 class Ledgers:

@@ -13,6 +13,7 @@ from actors.ipc.messages import Stats
 from router.control.supervisor.child import Child, Role
 
 Ask = Callable[[Sequence[Child], Stats], Awaitable[list[Any]]]
+Kind = Literal["stats", "histograms"]
 
 
 @dataclass(slots=True)
@@ -55,9 +56,7 @@ class Samples:
         self._counts = counts
         self._latest: dict[tuple[str, int], Sample] = {}  # by operation and process number
 
-    async def collect(
-        self, op: Literal["stats", "histograms"], children: Sequence[Child], needed: Freshness
-    ) -> list[Any]:
+    async def collect(self, op: Kind, children: Sequence[Child], needed: Freshness) -> list[Any]:
         """Return each child's answer to `op`, or None for a child that did not answer.
 
         A cached answer is reused if it is as recent as `needed`.
@@ -77,9 +76,7 @@ class Samples:
     def _replies(self, child: Child) -> int:
         return self._counts.replies(child.index) if child.role is Role.SHARD else 0
 
-    def _is_fresh(
-        self, op: Literal["stats", "histograms"], child: Child, needed: Freshness
-    ) -> bool:
+    def _is_fresh(self, op: Kind, child: Child, needed: Freshness) -> bool:
         sample = self._latest.get((op, child.number))
         if sample is None or sample.epoch != child.epoch or sample.asked_at < needed.since:
             return False

@@ -85,12 +85,9 @@ class ServerStats:
         await ledgers.histograms.complete(shards, ask({"op": "histograms"}))
         await ledgers.times.complete(shards, ask({"op": "histogram"}))
         (answer,) = await self.fanout.ask([shard], {"op": "slowlog"})
-        entries = sorted(
-            [*self.monitor.entries, *(answer["entries"] if answer else ())],
-            key=lambda entry: entry[0],
-        )
+        entries = [*self.monitor.entries, *(answer["entries"] if answer else ())]
         self.monitor.entries.clear()
-        self.monitor.entries.extend(entries)
+        self.monitor.entries.extend(sorted(entries, key=lambda entry: entry[0]))
 
     async def sample(self) -> None:
         """Sample the rates and peak memory for the lifetime of the server."""

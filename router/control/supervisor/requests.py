@@ -29,7 +29,7 @@ async def ask(
     Wait only for the children for which `is_awaited` is true, and recheck that whenever
     `health_changed` is set. `late`, if given, receives the replies that arrive after the wait.
     """
-    asked = [(child, child.link and child.link.start_request(message)) for child in children]
+    asked = [(one, one.link.start_request(message) if one.link else None) for one in children]
     await answered(asked, timeout_seconds, is_awaited, health_changed)
 
     def reply_of(child: Child, answer: asyncio.Future[Any]) -> Any:

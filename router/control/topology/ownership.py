@@ -120,7 +120,27 @@ class Ownership:
         runs, the map is committed, and `tell` notifies all processes. The callbacks may be retried.
         `budget` limits the wait for commands in flight. Raises MoveError.
         """
-        await self._change(partial(self._try_to_resize, count, prepare, tell, budget))
+
+        async def attempt() -> None:
+            if any(owner >= count for owner in self.owners):
+                raise MoveError(f"more than {count} shards own slots")
+            # No slot can be opened during a removal, but one may have been opened just before it.
+            if count < len(self._supervisor.shards) and any(map(self.is_open, range(SLOTS))):
+                raise Again("a slot is being migrated manually")
+            change = self.change_of((), 0, count)
+            await change.prepare()
+            switch = await prepare()
+            try:
+                with self._holds.budgeted(budget):
+                    await self._holds.hold(())
+                await switch()
+                await change.commit()
+                await tell()
+            finally:
+                await self._holds.release()
+            await change.finish()
+
+        await self._change(attempt)
 
     @contextlib.asynccontextmanager
     async def shard_held(self, shard: Child) -> AsyncIterator[None]:
@@ -181,31 +201,6 @@ class Ownership:
                 await attempt()
 
         await insist(attempt_alone)
-
-    async def _try_to_resize(
-        self,
-        count: int,
-        prepare: Callable[[], Awaitable[Step]],
-        tell: Step,
-        budget: PauseBudget | None = None,
-    ) -> None:
-        if any(owner >= count for owner in self.owners):
-            raise MoveError(f"more than {count} shards own slots")
-        # No slot can be opened during a removal, but one may have been opened just before it.
-        if count < len(self._supervisor.shards) and any(map(self.is_open, range(SLOTS))):
-            raise Again("a slot is being migrated manually")
-        change = self.change_of((), 0, count)
-        await change.prepare()
-        switch = await prepare()
-        try:
-            with self._holds.budgeted(budget):
-                await self._holds.hold(())
-            await switch()
-            await change.commit()
-            await tell()
-        finally:
-            await self._holds.release()
-        await change.finish()
 
 
 class Change:

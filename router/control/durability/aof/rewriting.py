@@ -99,7 +99,7 @@ class Rewriter:
     place: AofLocation
 
     def __post_init__(self) -> None:
-        self._barrier = self._saver.barrier
+        self.barrier = self._saver.barrier
         self._target = Path()  # the directory of the rewrite in flight
         self._tasks = Tasks()
         self.scheduled = False
@@ -184,7 +184,7 @@ class Rewriter:
             self._require_unswitched(switched)
             epochs = await self._cut(self._target, base=True)
         except BaseException:
-            self._barrier.release(abandon=True)
+            self.barrier.release(abandon=True)
             self._end(None)
             raise
         logger.info("Background append only file rewriting started")
@@ -205,10 +205,10 @@ class Rewriter:
 
         Only the returned function pauses the shards. See `_cut` for the arguments.
         """
-        epochs, switched = self._barrier.epochs, self._switched
+        epochs, switched = self.barrier.epochs, self._switched
         log, target = self._config["appendonly"], str(directory)
-        await self._barrier.ask_all({"op": "rewrite-prepare", "log": log, "directory": target})
-        await self._barrier.ask_all({"op": "sync-log"})  # shortens the fsync during the pause
+        await self.barrier.ask_all({"op": "rewrite-prepare", "log": log, "directory": target})
+        await self.barrier.ask_all({"op": "sync-log"})  # shortens the fsync during the pause
 
         def cut(positions: list[Sequence[int] | None]) -> ToChild:
             self._require_unswitched(switched)
@@ -227,7 +227,7 @@ class Rewriter:
             # Fsync first: later writes must never be on disk without the earlier ones. Even a
             # read-only transaction logs parts, which must all be on one side of the cut.
             alone = len(self._supervisor.shards) > 1
-            await self._barrier.ask_while_paused(
+            await self.barrier.ask_while_paused(
                 {"op": "settle-log"}, cut, alone=alone, epochs=epochs
             )
             return epochs
@@ -272,7 +272,7 @@ class Rewriter:
         async def begin() -> None:
             if switch is not None:
                 await switch()
-                await self._barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
+                await self.barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
             elif self.is_on:
                 raise SaveError("appendonly was changed meanwhile")
 
@@ -317,7 +317,7 @@ class Rewriter:
         """Hard-link all shards' AOF files into `directory`. Raises SaveError, OSError."""
         shards = len(self._supervisor.shards)
         message: LinkAof = {"op": "link-log", "target": str(directory), "shards": shards}
-        await self._barrier.ask_all(message, to_the_end=True)
+        await self.barrier.ask_all(message, to_the_end=True)
         slots = ranges_of(self._supervisor.plan.slots, shards)
 
         def write() -> None:
@@ -338,13 +338,13 @@ class Rewriter:
         began = self.started or time.monotonic()
         counts = False  # whether some shards may have committed the new base
         try:
-            outcomes = await self._barrier.ask_all({"op": "saved"})
+            outcomes = await self.barrier.ask_all({"op": "saved"})
             self._supervisor.plan.locate_files()
             errors = [outcome["error"] for outcome in outcomes if outcome["error"]]
             if errors:
                 raise SaveError(errors[0])
             self.copied_bytes = sum(outcome["copied"] for outcome in outcomes)
-            await self._barrier.ask_all({"op": "rewrite-finish"})
+            await self.barrier.ask_all({"op": "rewrite-finish"})
             counts = True
             if not self.has_base:
                 await self._commit_first(switched)
@@ -352,7 +352,7 @@ class Rewriter:
                 await self._move(self._target, switched, epochs)
             elif not self.is_on:
                 await self._commit_detached()
-            await self._barrier.ask_all({"op": "rewrite-commit"})
+            await self.barrier.ask_all({"op": "rewrite-commit"})
         except SaveError as error:
             if not counts:
                 await self._give_up()
@@ -394,9 +394,9 @@ class Rewriter:
 
     async def _give_up(self) -> None:
         """Abort the rewrite, and wait until its files are deleted, as the disk may be full."""
-        self._barrier.release(abandon=True)
+        self.barrier.release(abandon=True)
         with contextlib.suppress(SaveError):
-            await self._barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
+            await self.barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
 
     async def _commit_first(self, switched: int) -> None:
         """Commit the first rewrite, making every shard's previous AOF obsolete.
@@ -422,7 +422,7 @@ class Rewriter:
 
         async with self._scheduler.run(Operation.MOVE_AOF):
             self._require_unswitched(switched)
-            if epochs != self._barrier.epochs:
+            if epochs != self.barrier.epochs:
                 raise SaveError("a shard restarted during the operation")
             await _on_disk(move)
 
@@ -494,14 +494,14 @@ class Rewriter:
         self.scheduled = False
         if self.in_background:
             logger.info("Killing running AOF rewrite child: %d", self._supervisor.shards[0].pid)
-            self._barrier.release(abandon=True)
+            self.barrier.release(abandon=True)
 
     def abandon(self) -> None:
         """At shutdown, abort a running rewrite, unless the AOF is incomplete without it."""
         if self._tasks and self.is_whole.is_set():
             logger.warning("There is a child rewriting the AOF. Killing it!")
             self._switched += 1
-            self._barrier.release(abandon=True)
+            self.barrier.release(abandon=True)
 
     def fsync_failed(self) -> None:
         """Schedule a rewrite after a failed fsync, as earlier writes may be lost."""
@@ -588,14 +588,14 @@ class Rewriter:
     async def reload(self) -> None:
         """Run DEBUG LOADAOF: flush the dataset, and load it from the AOF. Raises SaveError."""
         async with self._scheduler.run(Operation.RELOAD):
-            await self._barrier.ask_while_paused({"op": "reload-log"}, alone=True)
+            await self.barrier.ask_while_paused({"op": "reload-log"}, alone=True)
         logger.info("Append Only File loaded by DEBUG LOADAOF")
 
     async def run(self) -> None:
         """Start scheduled and automatic rewrites, for the lifetime of the server."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
-            await self._barrier.client_pause.after_block()  # which may schedule a rewrite
+            await self.barrier.client_pause.after_block()  # which may schedule a rewrite
             # A scheduled rewrite queues behind a save, or back-to-back saves would starve it.
             if self.in_background or (self._saver.in_background and not self.scheduled):
                 continue

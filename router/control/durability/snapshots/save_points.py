@@ -48,13 +48,9 @@ class SavePoints:
 
     def _reason_to_save(self) -> str:
         """Return the reason to save now, or "" if there is none."""
-        if (
-            self._saver.in_background
-            or self._scheduler.is_ending
-            or time.monotonic() < self._saver.next_try
-        ):
+        if self._saver.in_background or self._scheduler.is_ending:
             return ""
-        if self._refusals.restrictions.saving:
+        if time.monotonic() < self._saver.next_try or self._refusals.restrictions.saving:
             return ""
         if not all(shard.ready for shard in self._supervisor.shards):
             return ""

@@ -192,12 +192,8 @@ class Regrouping:
         message: Regroup = {"op": "regroup", "groups": groups.encode(), "generation": generation()}
         left = list(supervisor.coordinators)
         while left:
-            answers = await supervisor.ask(left, message)
-            left = [
-                child
-                for child, answer in zip(left, answers, strict=True)
-                if answer is None and child in supervisor.coordinators
-            ]
+            answers = zip(left, await supervisor.ask(left, message), strict=True)
+            left = [one for one, done in answers if done is None and one in supervisor.coordinators]
             if left:
                 await asyncio.sleep(RETRY_SECONDS)
 

@@ -98,10 +98,6 @@ class OpenSlots:
             for (node, slot), (peer, gives) in sorted(self._states.items())
         ]
 
-    def owner(self, slot: int) -> int:
-        """Return the shard that owns a slot."""
-        return self._moves.owners[slot]
-
     @property
     def owners(self) -> list[int]:
         """The owner of each slot. O(slots)"""
@@ -128,9 +124,9 @@ class OpenSlots:
 
     def _require_staying(self, shards: Iterable[Child]) -> None:
         """Raise CommandError if any of these shards is being removed, which would lose its keys."""
-        leaving = next((shard.index for shard in shards if shard.leaving), None)
-        if leaving is not None:
-            raise CommandError(SHARD_LEAVES % leaving)
+        for shard in shards:
+            if shard.leaving:
+                raise CommandError(SHARD_LEAVES % shard.index)
 
     async def open(self, node: int, slot: int, peer: int, *, gives: bool) -> None:
         """Mark `slot` on `node` as migrating to `peer` if `gives`, or else as importing from it.
@@ -184,7 +180,7 @@ class OpenSlots:
         """
         async with self._changing:
             self._require_still(slot)
-            if self.owner(slot) != owner:
+            if self.owners[slot] != owner:
                 self._require_staying([self._supervisor.shards[owner]])
                 self._opening = slot
                 try:
@@ -228,13 +224,13 @@ class OpenSlots:
 
         Return None unless both nodes have marked the slot for this migration.
         """
-        owner = self.owner(slot)
+        owner = self.owners[slot]
         peer, gives = self._states.get((owner, slot), (owner, False))
         return peer if gives and self._states.get((peer, slot)) == (owner, False) else None
 
     async def _end(self, node: int, slot: int) -> None:
         """Move a slot's keys back to its owner, then clear a node's state. Raises CommandError."""
-        taker, owner = self._taker(slot), self.owner(slot)
+        taker, owner = self._taker(slot), self.owners[slot]
         if taker is None or node not in (taker, owner):
             await self._forget([(node, slot)])
             return
@@ -252,7 +248,7 @@ class OpenSlots:
 
     async def _end_gathered(self, node: int, slot: int, taker: int) -> None:
         async with in_time(HELD_SECONDS_MAX):
-            await self._gather(slot, taker, self.owner(slot))
+            await self._gather(slot, taker, self.owners[slot])
         await self._moves.ownership.sync_logs()
         await self._forget([(node, slot)])
 
@@ -280,7 +276,7 @@ class OpenSlots:
         because it is loading too, all the keys count as belonging to the slot's owner.
         """
         slot, keys = message["slot"], message["keys"]
-        owner, taker = self.owner(slot), self._taker(slot)
+        owner, taker = self.owners[slot], self._taker(slot)
         found = None
         if taker is not None and node in (owner, taker):
             other = self._supervisor.shards[taker if node == owner else owner]

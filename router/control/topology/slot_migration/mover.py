@@ -28,6 +28,7 @@ from array import array
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
 
@@ -71,29 +72,25 @@ WAITING_MAX: Final = 1000
 """The limit on queued jobs, which CLUSTER SETSLOT has to search."""
 
 
+@dataclass(eq=False, repr=False)
 class SlotMover:
     """Queues the server's slot moves, and runs them one batch at a time."""
 
-    def __init__(
-        self,
-        config: Config,
-        supervisor: Supervisor,
-        scheduler: Scheduler,
-        place: AofLocation,
-        on_owners: Step | None = None,
-    ) -> None:
-        self._config = config
-        self._supervisor = supervisor
-        self._scheduler = scheduler
+    _config: Config
+    _supervisor: Supervisor
+    _scheduler: Scheduler
+    _place: AofLocation
+    _on_owners: Step | None = None
+
+    def __post_init__(self) -> None:
+        core = self._config, self._supervisor, self._scheduler
         self._waiting: deque[Job] = deque()
         self._task: asyncio.Task[None] | None = None
         self.jobs: list[Job] = []  # in the order of their ids
-        self.holds = SlotPauses(supervisor)
-        self.ownership = Ownership(config, supervisor, scheduler, place, self.holds, on_owners)
+        self.holds = SlotPauses(self._supervisor)
+        self.ownership = Ownership(*core, self._place, self.holds, self._on_owners)
         self._copier = Copier(self.holds)
-        self._cutover = Cutover(
-            config, supervisor, scheduler, self.holds, self._copier, self.ownership
-        )
+        self._cutover = Cutover(*core, self.holds, self._copier, self.ownership)
         self._count = 0
 
     @property

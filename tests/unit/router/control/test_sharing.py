@@ -55,7 +55,8 @@ class Member:
         replication.replicator.status.link.local_address = ""
         supervisor = SimpleNamespace(shards=[], client_holders=[], ask=AsyncMock(return_value=[]))
         applier = Applier(self.state, supervisor, AsyncMock(), self.configure)
-        self.sharing.attach(applier, replication, self, str(port), list)
+        self.run_id = str(port)
+        self.sharing.attach(applier, replication, self, list)
 
     async def configure(self, pairs):
         self.config.commit(self.config.prepare(pairs))

@@ -52,13 +52,14 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
     asyncio.run(wish())
 
 
-def test_no_shard_goes_while_a_slot_is_open() -> None:
+def test_no_shard_goes_while_a_slot_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """The slot may have been opened just before the removal, with keys on the removed shard."""
     wishes = Idle()
     wishes.ownership.is_open = lambda slot: slot == 5
     nothing = AsyncMock()
+    monkeypatch.setattr("router.control.topology.ownership.insist", lambda attempt: attempt())
     with pytest.raises(Again, match="migrated manually"):
-        asyncio.run(wishes.ownership._try_to_resize(1, nothing, nothing))
+        asyncio.run(wishes.ownership.resize(1, nothing, nothing))
     nothing.assert_not_called()
 
 
