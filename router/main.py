@@ -67,6 +67,7 @@ def load_program(config: Config) -> Program:
     from replication.process.replicator import replicator_main
     from router.control.commands.membership import routed_to_bus
     from router.control.commands.sharing import routed_to_group
+    from router.control.info.rendering import InfoSections
     from router.table import as_before_8, as_of_74, full_table
     from router.worker.worker import worker_main
     from shards.process.main import shard_main
@@ -87,6 +88,7 @@ def load_program(config: Config) -> Program:
         partial(shard_main, table=native),
         table,
         partial(replicator_main, table=native),
+        InfoSections,
     )
 
 

@@ -145,7 +145,9 @@ class Assembly(Components):
             slots=startup.slots,
             workers=workers,
             shards=shards,
-            program=program,
+            worker_main=program.worker_main,
+            shard_main=program.shard_main,
+            replicator_main=program.replicator_main,
             listeners=startup.listeners.sockets,
             tls=startup.context,
             configuration=self._boot_settings,
@@ -281,7 +283,7 @@ class Assembly(Components):
         )
         colocator = Colocator(self.config, self.moves)
         requests = Requests(Admin(self), self, self.recovery, colocator, self.node_data, blocks)
-        self._publisher = Publisher(self, requests.answer)
+        self._publisher = Publisher(self, self.program, requests.answer)
 
     # Events
 

@@ -191,7 +191,8 @@ class Configurator:
             self.settings.apply(changes)
         except SetError:
             staged.abandon()
-            self._release_directories(changes)
+            if moves_files:
+                self.rewriter.place.hold()
             raise
         switched = "appendonly" in changes and changes["appendonly"] != self.config["appendonly"]
         if switched:
@@ -199,7 +200,8 @@ class Configurator:
         elif self.config["appendonly"] and "dir" in changes:
             self.rewriter.place.stay(Path(changes["dir"]))
         self.config.commit(changes)
-        self._release_directories(changes)
+        if moves_files:
+            self.rewriter.place.hold()
         self.endpoint.commit(staged)
         if self.bus is not None:
             self.bus.configure(changes)
@@ -234,10 +236,6 @@ class Configurator:
         except DirectoryInUse as error:
             name = next(one for one in ("dir", "appendonly", "save") if one in changes)
             raise set_failed(name, str(error)) from None
-
-    def _release_directories(self, changes: dict[str, Any]) -> None:
-        if not changes.keys().isdisjoint(("appendonly", "dir")):
-            self.rewriter.place.hold()
 
     async def _resize_shards(self, count: int) -> None:
         try:

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from actors.ipc.boot import Boot
+from actors.ipc.messages import SectionsRequest
 from protocol.commands import CommandTable
+from router.common.info import Sections
+from router.control.components import Components
+from router.control.supervisor.child import Child
+
+AnswerSections = Callable[[Child, SectionsRequest], Awaitable[Sections]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,3 +23,4 @@ class Program:
     shard_main: Callable[[Boot], None]
     table: CommandTable
     replicator_main: Callable[[Boot], None] | None = None
+    info_sections: Callable[[Components], AnswerSections] | None = None

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from actors.ipc.messages import ToRouter
 from router.control.components import Components
-from router.control.info.rendering import InfoSections
+from router.control.program import Program
 from router.control.supervisor.child import Child
 
 STATS_ONLY: Final = frozenset({"feed-due", "cluster-relay", "slot-samples"})
@@ -27,9 +27,11 @@ class Publisher:
     process can act on it.
     """
 
-    def __init__(self, parts: Components, answer: Callable[[Child, ToRouter], Any]) -> None:
+    def __init__(
+        self, parts: Components, program: Program, answer: Callable[[Child, ToRouter], Any]
+    ) -> None:
         self._answer = answer
-        self._sections = InfoSections(parts)
+        self._sections = None if program.info_sections is None else program.info_sections(parts)
         self._parts = parts
         self._board = parts.supervisor.plan.status_board
         self._values: dict[str, Any] = {}
@@ -42,7 +44,7 @@ class Publisher:
         Invalidate the workers' cached INFO if the request may change it.
         """
         op = message["op"]
-        if message["op"] == "info":
+        if message["op"] == "info" and self._sections is not None:
             return self._sections(child, message)
         if op in STATS_ONLY:
             return self._answer(child, message)

@@ -35,7 +35,7 @@ from router.control.replication.role import Replication
 from router.control.sentinels.decision import Address
 from router.control.sentinels.queries import Queries
 from router.control.supervisor.fanout import command_waits
-from router.control.tasks import Tasks
+from router.control.supervisor.tasks import Tasks
 
 TICK_SECONDS: Final = 0.1
 ROUND_SECONDS: Final = 2.0

@@ -59,11 +59,9 @@ class Endpoint:
         """
         settings = {**self._config.values, **changes}
         change = Change()
-        if not tls_context.DIRECTIVES.isdisjoint(changes):
+        if changes_tls := not tls_context.DIRECTIVES.isdisjoint(changes):
             change.tls_files = file_versions(settings)
-        if settings["tls-port"] and (
-            self._supervisor.plan.tls is None or not tls_context.DIRECTIVES.isdisjoint(changes)
-        ):
+        if settings["tls-port"] and (self._supervisor.plan.tls is None or changes_tls):
             try:
                 change.context = tls_context.server_context(settings)
             except tls_context.TlsError:

@@ -27,7 +27,7 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError, ShardDown
 from router.control.durability.snapshots.saving import Saver
 from router.control.replication.continuity import Continuity
-from router.control.tasks import Tasks
+from router.control.supervisor.tasks import Tasks
 
 NOW_SECONDS: Final = 1.0
 """The minimum time that processes get to exit, even with NOW. A clean exit needs this long."""
@@ -115,20 +115,10 @@ class Shutdown:
         logger.info("User requested shutdown...")
         self._on_leaving(True)
         try:
-            await self._begin_after_replicas(flags)
-        except ShutdownRefused:
-            self._on_leaving(False)
-            raise
-
-    async def _begin_after_replicas(self, flags: Collection[str]) -> None:
-        await self._wait_for_replicas(flags)
-        try:
+            await self._wait_for_replicas(flags)
             await self._begin_with_retries(flags)
         except ShutdownRefused:
-            logger.warning(
-                "Errors trying to shut down the server. Check the logs for more information."
-            )
-            self.continuity.cancel()
+            self._on_leaving(False)
             raise
 
     async def _wait_for_replicas(self, flags: Collection[str]) -> None:
@@ -163,6 +153,12 @@ class Shutdown:
                 may_retry = await self._wait_for(down, flags)
                 retries[down.shard.index] += 1
                 may_retry &= retries[down.shard.index] < SAVE_RETRIES_MAX
+            except ShutdownRefused:
+                logger.warning(
+                    "Errors trying to shut down the server. Check the logs for more information."
+                )
+                self.continuity.cancel()
+                raise
 
     async def _wait_for(self, down: ShardDown, flags: Collection[str]) -> bool:
         """Wait for the shard that failed the final save to restart. Return False on a timeout.

@@ -26,7 +26,6 @@ from router.common import log
 from router.common.listeners import ListenError, open_group
 from router.common.log import logger
 from router.config import Config, set_failed
-from router.control.lifecycle.endpoint import NOT_LISTENING
 from sessions.net import tls_context
 
 ANEW: Final = frozenset({"dashboard-port", "dashboard-bind", "tls-port"}) | tls_context.DIRECTIVES
@@ -92,7 +91,9 @@ class Dashboard:
                 self.open()
                 self._changed.set()
                 named = "dashboard-port" if "dashboard-port" in changes else "dashboard-bind"
-                raise set_failed(named, NOT_LISTENING) from None
+                raise set_failed(
+                    named, "Unable to listen on this port. Check server logs."
+                ) from None
         self._changed.set()  # `run` resumes after the new values are committed
 
     async def run(self) -> None:

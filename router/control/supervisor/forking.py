@@ -31,9 +31,9 @@ def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]
     if boot.debts is not None:
         kept.append(boot.debts.fileno())
     main = {
-        Role.WORKER: plan.program.worker_main,
-        Role.SHARD: plan.program.shard_main,
-        Role.REPLICATOR: plan.program.replicator_main,
+        Role.WORKER: plan.worker_main,
+        Role.SHARD: plan.shard_main,
+        Role.REPLICATOR: plan.replicator_main,
     }[role]
     assert main is not None
     return fork_process(plan, role.value, boot.index, partial(main, boot), kept)

@@ -26,7 +26,7 @@ from persistence.commit.journal import Journal
 from router.common.log import logger
 from router.control.supervisor.child import Child
 from router.control.supervisor.fence import ask_participants, end_transactions
-from router.control.tasks import Tasks
+from router.control.supervisor.tasks import Tasks
 
 COMMITS_SECONDS_MAX: Final = 10.0
 """How long a worker may take to finish its commits with a dead shard before it is killed."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from actors.ipc.accept_board import AcceptBoard
 from actors.ipc.aof_board import AofBoard
-from actors.ipc.aof_records import AofRecords
+from actors.ipc.boot import Boot
 from actors.ipc.eviction_board import EvictionBoard
 from actors.ipc.health import Health
 from actors.ipc.listening import Listener
@@ -19,7 +19,6 @@ from actors.ipc.passage import Passage
 from actors.ipc.rounds import Rounds
 from actors.ipc.status_board import StatusBoard
 from router.common.directory import PrivateDirectory
-from router.control.program import Program
 from router.control.supervisor.child import Child
 
 
@@ -35,13 +34,15 @@ class Plan:
     slots: list[tuple[int, int, int]]
     workers: int  # this and the counts below are the values at startup
     shards: int
-    program: Program
+    worker_main: Callable[[Boot], None]
+    shard_main: Callable[[Boot], None]
     listeners: list[Listener]  # shared by all workers
     configuration: Callable[[], dict[str, Any]]  # returns a snapshot for a new process
     on_request: Callable[[Child, ToRouter], Any]  # handles all requests except "ready"
     before_send: Callable[[], None] = lambda: None  # called before any message to a child
     locate_files: Callable[[], None] = lambda: None  # see router/control/data_directory
     on_doubt: Callable[[], None] = lambda: None  # all shards are about to reload their AOFs
+    replicator_main: Callable[[Boot], None] | None = None
     on_ready: Callable[[Child], None] = lambda child: None
     on_exit: Callable[[Child, bool], None] = lambda child, planned: None  # before its restart
     keep_descriptors: frozenset[int] = frozenset()  # for crash reports, for example
@@ -60,7 +61,3 @@ class Plan:
     @property
     def aof_board(self) -> AofBoard:
         return self.status_board.aof_board
-
-    @property
-    def aof_records(self) -> AofRecords:
-        return self.status_board.aof_records

@@ -46,7 +46,7 @@ from router.control.supervisor.forking import fork_child
 from router.control.supervisor.in_doubt import InDoubtResolver
 from router.control.supervisor.plan import Plan
 from router.control.supervisor.relinking import Relinker
-from router.control.tasks import Tasks
+from router.control.supervisor.tasks import Tasks
 
 STABLE_SECONDS: Final = 5.0
 """A process that ran this long is restarted immediately; otherwise with exponential backoff."""
@@ -195,11 +195,10 @@ class Supervisor:
         begun = time.monotonic()
         clean = await self._stop_group(self.coordinators, begun + timeout_seconds / 2)
         clean = await self._stop_group(self.shards, begun + timeout_seconds) and clean
-        orders = list(self._orders)
-        for order in orders:
+        for order in self._orders:
             order.cancel()
-        if orders:
-            await asyncio.wait(orders)
+        if self._orders:
+            await asyncio.wait(self._orders)
         return clean
 
     def revive(self) -> None:
@@ -584,7 +583,7 @@ class Supervisor:
             eviction_board=plan.eviction_board,
             health=plan.health,
             status_board=plan.status_board,
-            aof_record=None if is_worker else plan.aof_records[child.index],
+            aof_record=None if is_worker else plan.status_board.aof_records[child.index],
             config=plan.configuration(),
             hash_seed=plan.hash_seed,
             run_id=plan.run_id,

@@ -37,7 +37,7 @@ class AofAudit:
     def process_exited(self, child: Child) -> None:
         if child.role is not Role.SHARD:
             return
-        record = self._plan.aof_records[child.index]
+        record = self._plan.status_board.aof_records[child.index]
         if child.joined and self._config["appendonly"]:
             if record.has_gap:
                 self._on_loss(f"{child.name} exited with writes missing from its AOF", None)
@@ -64,7 +64,7 @@ class AofAudit:
         """
         if (shard := child.index) not in self._written:
             return
-        record = self._plan.aof_records[shard]
+        record = self._plan.status_board.aof_records[shard]
         opened = {record.sequence: record.opened_size}  # it has been appended to since
         is_logged = child.joined and self._rewriter.is_on and self._rewriter.has_base
         has_shrunk = is_logged and self._has_shrunk(shard, opened)

@@ -67,7 +67,7 @@ from router.control.durability.requesters import Requesters
 from router.control.durability.snapshots.saving import Saver
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.supervisor import Supervisor
-from router.control.tasks import Tasks
+from router.control.supervisor.tasks import Tasks
 
 LOOK_SECONDS: Final = 1.0
 """Interval between checks of the AOF's growth."""

@@ -34,7 +34,7 @@ from router.control.durability.snapshots.unsaved import UnsavedChanges
 from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
-from router.control.tasks import Tasks
+from router.control.supervisor.tasks import Tasks
 
 RETRY_SECONDS: Final = 5
 """Save points wait this long after a save fails or cannot start."""

@@ -131,8 +131,7 @@ class SlotAssignment:
             await self._tell(node)
             raise CommandError(NOT_SAVED)
         await self._tell(node)
-        others = [slot for slot, owner in dropped.items() if owner != node]
-        if others:
+        if others := [slot for slot, owner in dropped.items() if owner != node]:
             asyncio.get_running_loop().call_later(HEARD_SECONDS, self._hear_later, node, others)
 
     async def claim(self, node: int, slots: Sequence[int], *, later: bool) -> None:
@@ -143,10 +142,10 @@ class SlotAssignment:
         """
         await self.hear(node, slots)
         taking = self._open_slots.take_over(node, slots)
-        if not later:
+        if later:
+            self._supervisor.spawn(self._take_later(taking))
+        else:
             await taking
-            return
-        self._supervisor.spawn(self._take_later(taking))
 
     async def _take_later(self, taking: Coroutine[Any, Any, None]) -> None:
         try:

@@ -57,7 +57,7 @@ def test_no_shard_goes_while_a_slot_is_open(monkeypatch: pytest.MonkeyPatch) -> 
     wishes = Idle()
     wishes.ownership.is_open = lambda slot: slot == 5
     nothing = AsyncMock()
-    monkeypatch.setattr("router.control.topology.ownership.insist", lambda attempt: attempt())
+    monkeypatch.setattr(wishes.ownership, "_change", lambda attempt: attempt())  # no retries
     with pytest.raises(Again, match="migrated manually"):
         asyncio.run(wishes.ownership.resize(1, nothing, nothing))
     nothing.assert_not_called()
