@@ -91,9 +91,9 @@ def command_for(suite: str, files: list[Path], options: argparse.Namespace) -> l
         "bind": "127.0.0.1",
         "pidfile": "redis.pid",
         "sched-batch": "no",  # as on a machine with a CPU for each process
-        "shards": str(options.shards),
-        "io-workers": str(options.workers),
     }
+    shape = {"shards": options.shards, "io-workers": options.workers}
+    directives |= {name: str(count) for name, count in shape.items() if count is not None}
     if suite != "sentinel":
         directives["cluster-member"] = "server"
     if suite == "unit":
@@ -164,8 +164,8 @@ def main() -> None:
     parser.add_argument("checkout", type=Path, help="Redis 7.4 source tree")
     parser.add_argument("names", nargs="*", default=[""], help="prefixes of SUITE/FILE")
     parser.add_argument("--logs", type=Path, default=runner.ROOT / "build/redis-suite/cluster")
-    parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--workers", type=int, default=1)
+    parser.add_argument("--shards", type=int, help="fixed shard count (default: auto)")
+    parser.add_argument("--workers", type=int, help="fixed worker count (default: auto)")
     parser.add_argument("--port", type=int, default=22600, help="first port")
     parser.add_argument("--timeout", type=int, default=3600, help="seconds allowed per Tcl run")
     options = parser.parse_args()
