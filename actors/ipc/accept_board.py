@@ -34,7 +34,8 @@ class AcceptBoard:
     def expect(self, workers: int) -> None:
         """Mark the first `workers` workers as STARTING.
 
-        The workers that are already running then leave them a share of the waiting connections.
+        Running workers then leave some pending connections in the accept queue for the starting
+        ones.
         """
         for index in range(workers):
             self.states[index], self.deadlines[index] = STARTING, 0

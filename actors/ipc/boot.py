@@ -45,7 +45,10 @@ def link_path(
 
 @dataclass(slots=True)
 class Topology:
-    """The running processes with their epochs (run numbers), and the owner of each slot."""
+    """Lists the server's shards and workers, and which shard owns each slot.
+
+    Each process has an epoch, a number that changes whenever the process is restarted.
+    """
 
     version: int
     shards: list[tuple[int, int, bool]]  # (index, epoch, up)
@@ -78,7 +81,10 @@ class Topology:
 
 @dataclass(slots=True)
 class Boot:
-    """One process's start parameters; inherited through fork, so nothing is pickled."""
+    """The parameters with which the router starts a worker or shard process.
+
+    The process inherits them through fork, so they are never pickled.
+    """
 
     index: int
     epoch: int

@@ -116,10 +116,10 @@ class Health:
         self._failing_since[process] = since if is_failing else 0
 
     def set_stuck_worker(self, process: int | None) -> None:
-        """Record the stuck worker whose replacement is overdue, or None to clear the record.
+        """Record that a worker is stuck and has not been replaced in time.
 
-        Such a worker makes the server unhealthy: its clients hang, and its key locks are not
-        released.
+        `process` is its process number, or None to clear the record. Such a worker makes the server
+        unhealthy: its clients hang, and its key locks are not released.
         """
         self._fields[_WORKER] = 0 if process is None else process + 1
 
@@ -143,8 +143,8 @@ class Health:
     def has_old_members(self) -> bool:
         """Return whether another server in this failover group runs an older shardis version.
 
-        That happens during a rolling upgrade. The acknowledgements of all replicas then count
-        towards min-sync-replicas, even of those that take no part in elections.
+        That happens during a rolling upgrade. Every replica then counts towards min-sync-replicas,
+        even one that takes no part in failover elections.
         """
         return bool(self._fields[_OLD_MEMBERS])
 
@@ -171,8 +171,9 @@ class Health:
     ) -> None:
         """Every BEAT_MS, record a heartbeat of `process`, check server health and call `after`.
 
-        `needs_disk` returns whether requests are waiting for that process's disk I/O, which helps
-        to detect a hung disk. The default always returns False.
+        `process` is a process number as in `Vitals.beat`, not a PID. `needs_disk` returns whether
+        requests are waiting for that process's disk I/O, which helps to detect a hung disk. The
+        default always returns False.
         """
         loop.call_later(BEAT_MS / 1000, self.keep_beating, process, loop, after, needs_disk)
         self.vitals.beat(process, needs_disk=needs_disk())

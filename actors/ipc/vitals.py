@@ -56,8 +56,8 @@ def name_of(process: int) -> str:
 class Vitals:
     """Tracks in shared memory when each process last sent a heartbeat and was last active.
 
-    A busy process can be active (running or ready to run) without sending heartbeats. Created
-    before the first fork.
+    A busy process can be active (running or ready to run) without sending heartbeats. Create this
+    object before the first fork.
     """
 
     def __init__(
@@ -77,7 +77,10 @@ class Vitals:
         self._needs_disk = shared_words(PROCESSES)
 
     def disk_of(self, process: int) -> memoryview:
-        """Return a process's disk I/O counters, which only that process updates."""
+        """Return a process's disk I/O counters, indexed by DISK_COMPLETED, DISK_IN_FLIGHT, etc.
+
+        `process` is a process number (see FIRST_SHARD), not a PID. Only that process updates them.
+        """
         return self._disk[process * DISK_FIELDS : (process + 1) * DISK_FIELDS]
 
     def started(self, process: int, pid: int) -> None:
@@ -92,9 +95,11 @@ class Vitals:
         return self._pid[process] != 0
 
     def beat(self, process: int, *, needs_disk: bool = False) -> None:
-        """Record a heartbeat of the process numbered `process` (see FIRST_SHARD; not a PID).
+        """Record a heartbeat of `process`.
 
-        `needs_disk` means that requests are waiting for its disk I/O to complete.
+        `process` is not a PID, but an index in this order: workers, the replicator, shards (from
+        FIRST_SHARD), the router. `needs_disk` means that requests are waiting for the process's
+        disk I/O to complete.
         """
         now = self._beat_at[process] = self._now()
         self._needs_disk[process] = needs_disk
@@ -111,7 +116,11 @@ class Vitals:
         return completed == before and self.waits_for_disk(process)
 
     def observe(self, processes: Iterable[int]) -> None:
-        """Sample the activity of the processes whose heartbeat is overdue. O(processes)"""
+        """Check whether processes with an overdue heartbeat are merely busy. O(processes)
+
+        A process is recorded as active if it is runnable or has used CPU since the last check,
+        unless it is stalled on disk I/O.
+        """
         now = self._now()
         for process in processes:
             if now - self._beat_at[process] > OVERDUE_MS and (pid := self._pid[process]):
