@@ -62,9 +62,10 @@ def sweep(selection: Selection, options: Options, reference: str) -> dict[str, A
 
 
 class Emulation:
-    """Measures throughput on virtual cores, which emulate machines with various CPU counts.
+    """Measures the throughput that servers would reach on machines with various CPU counts.
 
-    It collects one result in `cells` per server, CPU count, workload and client count.
+    The CPUs are emulated: each process runs on a virtual clock, as if it had a core of its own (see
+    virtual_cores.c). `cells` collects one result per server, CPU count, workload and client count.
     """
 
     def __init__(self, tools: Tools, options: Options, reference: str) -> None:

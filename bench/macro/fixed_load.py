@@ -33,7 +33,10 @@ class Connection:
     waits: list[float] = field(default_factory=list)  # each reply's latency in seconds
 
     def send(self, request: bytes = b"", lines: int = 0) -> None:
-        """Send `request` and expect a reply of `lines` lines. By default, send `self.request`."""
+        """Send `request`, and add `lines` to the number of reply lines still expected.
+
+        They default to the connection's own `self.request` and `self.lines`.
+        """
         self.left += lines or self.lines
         self.sent_at = time.perf_counter()
         self.socket.sendall(request or self.request)

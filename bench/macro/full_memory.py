@@ -101,7 +101,7 @@ def deleted(keys: int) -> Iterator[Words]:
 
 
 def growing(keys: int) -> Iterator[Words]:
-    """Write small values, then append to them in random order."""
+    """Yield commands that SET `keys` / 2 small values, then APPEND to them at random."""
     chance = random.Random(2)
     for number in range(keys // 2):
         yield "SET", f"key:{number}", "x" * 16

@@ -129,8 +129,8 @@ def sweep(
 ) -> dict[str, Any]:
     """Measure each case's CPU time as a plain command, in an EXEC and in a script.
 
-    The first variant must be the reference, Redis 8. For every other variant, the result has rows
-    of [Redis's ms, the variant's ms, ratio].
+    `variants` are the server configurations to compare. The first must be the reference, Redis 8.
+    For each of the others, the result has rows of [Redis's ms, this server's ms, ratio].
     """
     rows: dict[str, dict[str, list[float]]] = {v.name: {} for v in variants[1:]}
     with session() as opened, ExitStack() as stack:

@@ -151,12 +151,12 @@ def drive_script(
 ) -> list[float]:
     """Run `generator`, the compiled scripted_load.c, and return the numbers that it prints.
 
-    `commands` make up one operation, and `keys` is the range of their random numbers. The result
-    starts with the operation count, the elapsed seconds, and the p50 and p99 latency in ms.
-    `prefix` goes before the generator's command line.
+    `commands` make up one operation, and their random numbers are below `keys`. Each client
+    pipelines `depth` operations. The result starts with the operation count, the elapsed seconds,
+    and the p50 and p99 latency in ms. `prefix` is a wrapper command to run the generator with.
 
-    On virtual cores, the run lasts for at least `pipelines` pipelines. It ends early, with an empty
-    result, once `until` returns true.
+    On emulated CPUs (virtual_cores.c), the run continues until at least `pipelines` pipelines have
+    completed, and it ends early, with an empty result, once `until` returns true.
     """
     script = "".join("\t".join(shlex.split(command)) + "\n" for command in commands)
     arguments = map(str, (server.port, clients, depth, seconds, keys, pipelines))

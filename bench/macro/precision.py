@@ -1,4 +1,4 @@
-"""Decides whether a comparison has run for enough rounds to be published."""
+"""Computes a benchmark comparison's margin of error, to decide if it needs more rounds."""
 
 from __future__ import annotations
 

@@ -141,10 +141,10 @@ class Overview:
         return overview.values(self.result["samples"], row, workload, field)
 
     def _ratio(self, workload: str, field: str, row: str = DEFAULT) -> float:
-        """Return a server's measurement `field` for `workload`, divided by that of Redis.
+        """Return a server's result for `workload`, divided by the result of Redis.
 
-        `row` names the server, which is compared with the Redis that has the same AOF setting.
-        Return 0 if either value was not measured.
+        `field` is the metric, and `row` names the server. The Redis run with the same AOF setting
+        is the baseline. Return 0 if either result is missing.
         """
         reference = NEWEST + AOF_SUFFIX * row.endswith(AOF_SUFFIX)
         ours, redis = (self._values(one, workload, field) for one in (row, reference))

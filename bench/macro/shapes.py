@@ -59,7 +59,10 @@ def shapes(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
 
 
 def render(result: dict[str, Any]) -> str:
-    """Format a table for each client count, and a line for each goal that says if it was met."""
+    """Format the results as Markdown, with a table of CPU time for each number of clients.
+
+    A list follows, which says whether each target in SHAPES was met.
+    """
     by_key = {(s["row"], s["clients"], s["test"], s["round"]): s for s in result["samples"]}
     rounds = range(result["options"]["rounds"])
 

@@ -55,7 +55,8 @@ class Driver:
     def run(self, case: Case, pipelines: Sequence[bytes], depth: int) -> float:
         """Send `pipelines` of `depth` requests each, and return the server's CPU µs per request.
 
-        If `case` uses up its data, that data is loaded first. Raises ServerFailed on any error.
+        If the command of `case` consumes data, as LPOP does, enough data is loaded first. Raises
+        ServerFailed on any error.
         """
         requests = len(pipelines) * depth
         if case.drain:

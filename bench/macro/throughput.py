@@ -49,9 +49,10 @@ class Throughput:
         return statistics.median(values) if values else None
 
     def ratios(self, row: str, depth: int, test: str, field: str = "rps") -> list[float]:
-        """Return the server `row`'s result divided by redis-server's, for each round.
+        """Return the ratio of one server's result to redis-server's, for each round.
 
-        The result is the metric `field` of the benchmark `test`, at the pipeline depth `depth`.
+        `row` names the server. The result compared is the metric `field` of the benchmark `test`,
+        at the pipeline depth `depth`.
         """
         pairs = (
             (
@@ -67,9 +68,10 @@ class Throughput:
         return statistics.median(ratios) if ratios else None
 
     def mean_ratio(self, row: str, depth: int, field: str = "rps") -> float | None:
-        """Return the ratio of `field` on the server `row` to redis-server's, at pipeline `depth`.
+        """Return a server's result divided by redis-server's, averaged over SET, GET and INCR.
 
-        It is the geometric mean over SET, GET and INCR, or None if one of them has no result.
+        `row` names the server, `depth` is the pipeline depth, and `field` is the metric. The mean
+        is geometric. Return None if one of the three commands has no result.
         """
         return geometric_mean([self.ratio(row, depth, test, field) for test in TESTS])
 

@@ -148,7 +148,10 @@ def measure_rate(server: Server, rate: Rate, seconds: float) -> dict[str, float]
 def transactions(
     variants: Sequence[Variant], options: Options, rates: Sequence[Rate]
 ) -> dict[str, Any]:
-    """Measure each case in `rates` on every server, in interleaved rounds."""
+    """Measure the throughput of each workload in `rates` on each server, in interleaved rounds.
+
+    Return the "samples", and the servers that "failed".
+    """
     order = random.Random(options.seed)
     samples: list[dict[str, Any]] = []
     with session() as opened:
@@ -236,7 +239,8 @@ def measure_wakes(
 ) -> list[float]:
     """Push to lists that `clients` are blocked on, and return each wake-up latency in seconds.
 
-    Raises ServerFailed unless each push wakes the client that has waited longest.
+    `draw` picks each list, `pusher` sends the RPUSH, and `load` reads the clients' replies. Raises
+    ServerFailed unless each push wakes the client that has waited longest.
     """
     waiting: dict[int, list[Connection]] = {key: [] for key in range(BLOCKED_KEYS)}
     for number, client in enumerate(clients):
@@ -262,10 +266,10 @@ def measure_wakes(
 
 
 def expire(server: Server, sockets: list[socket.socket]) -> dict[str, float]:
-    """Close `sockets`, then run a million BLPOPs with timeouts to look for memory leaks.
+    """Run a million BLPOPs with timeouts, to look for memory leaks.
 
-    Some of them time out, and the others are served by a push. Return the elapsed time and the
-    memory growth.
+    First close `sockets`, the clients still blocked from the previous measurement. Some BLPOPs time
+    out, and the others are served by a push. Return the elapsed time and the memory growth.
     """
     for one in sockets:
         one.close()

@@ -56,10 +56,10 @@ def types_memory(variants: Sequence[Variant], options: Options) -> dict[str, Any
 
 
 class Comparison:
-    """Measures cases on a session's servers, and records the samples and failures.
+    """Runs the same benchmark cases on several servers, and records the samples and failures.
 
-    A case that fails on a server is skipped there from then on. The server's other cases continue
-    unless it has died.
+    If a case fails on a server, it is not run on that server again. The other cases still are,
+    unless the server has died.
     """
 
     def __init__(self, opened: Session, options: Options) -> None:

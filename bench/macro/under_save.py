@@ -35,8 +35,9 @@ VALUE: Final = "".join(f"{n * n % 65521:04x}" for n in range(1, 251))
 class Data:
     """A benchmark dataset, and the write `command` to run against it.
 
-    It has `items` times --memory-keys keys or elements. `fill` is the command that loads them. For
-    a collection, `item` has the arguments that are repeated for each element; see `Fill`.
+    `items` is its size as a multiple of --memory-keys: 0.5 means half that many keys or elements.
+    `fill` is the command that loads the data, such as "RPUSH list". For a collection, `item` has
+    the arguments to append to `fill` for each element.
     """
 
     items: float

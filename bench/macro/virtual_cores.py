@@ -45,7 +45,7 @@ Prefix = tuple[str, ...]
 
 
 def obstacle() -> str:
-    """Return the reason why this machine cannot run virtual cores, or "" if it can."""
+    """Return why this machine cannot simulate one CPU per server process, or "" if it can."""
     if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
         return f"virtual cores need x86-64 Linux, not {platform.machine()} {platform.system()}"
     if cpu_quota() != math.inf:
@@ -122,10 +122,10 @@ class Machine:
         self._warm_up(workload)
 
     def _warm_up(self, workload: Workload) -> None:
-        """Run the workload briefly on the real clock, without virtual cores.
+        """Run the workload briefly on the real CPUs, without the virtual core simulation.
 
-        This also lets a server with `shards auto` notice that it is not idle, which takes one cron
-        period.
+        This also gives a server with `shards auto` (automatic resharding) time to detect that it is
+        under load, which takes one cron period.
         """
         script, depth = _script(workload), workload.depth
         overview.drive_script(
@@ -204,7 +204,7 @@ class Machine:
         return Outcome(operations / elapsed, others[0] / elapsed if others else 0, busy / elapsed)
 
     def _hold_shape(self) -> int:
-        """Wait for any resize to finish, turn `shards auto` off, and return the shard count."""
+        """Wait until automatic resharding settles, then freeze the shard count and return it."""
         deadline, calm_checks = time.monotonic() + START_SECONDS_MAX, 0
         # Check twice, because the policy looks idle for a moment between changing the key groups
         # and resizing.

@@ -163,7 +163,10 @@ class Server:
         return factory(host=HOST, port=self.port, protocol=2, socket_timeout=None)
 
     def clocks(self) -> Any:
-        """Return each process's CPU seconds. The clock ID is computed as in clock_getcpuclockid."""
+        """Return an array with the CPU seconds that each server process has used.
+
+        `~pid << 3 | 2` is the ID of a process's CPU clock, as clock_getcpuclockid computes it.
+        """
         return np.array([time.clock_gettime(~pid << 3 | 2) for pid in self.pids])
 
     def memory(self) -> Any:

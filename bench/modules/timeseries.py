@@ -2,7 +2,7 @@
 
     python -m bench.modules.timeseries [--quick] [--shards N] [--redistimeseries PATH]
 
-With RedisTimeSeries's module, the same rows run on Redis 7.2 for comparison.
+With --redistimeseries, the same benchmarks also run on Redis 7.2 with that module, for comparison.
 """
 
 from __future__ import annotations

@@ -38,7 +38,10 @@ def median_ms(run: Callable[[Any], object], queries: Any) -> float:
 
 
 def build(client: Any, algorithm: str, dim: int, metric: str) -> float:
-    """Create an index named after its algorithm. Returns the seconds until it is complete."""
+    """Create a vector index, and return the seconds that it takes to index the stored keys.
+
+    `algorithm` is FLAT or HNSW, and also serves as the index's name.
+    """
     started = time.perf_counter()
     field = f"v VECTOR {algorithm} 6 TYPE FLOAT32 DIM {dim} DISTANCE_METRIC {metric}"
     client.execute_command("FT.CREATE", algorithm, "SCHEMA", *field.split())
