@@ -112,10 +112,11 @@ def parse(text: str) -> list[Identity]:
 
 
 def parse_open(text: str, identities: Sequence[Identity]) -> list[State]:
-    """Return the slots that the text of a nodes file marks as migrating or importing.
+    """Parse the text of nodes.conf, and return the slots that are migrating or importing.
 
-    Each is a tuple (node, slot, peer, migrating). `migrating` is 1 if `node` sends the slot to
-    `peer`, and 0 if it imports the slot from `peer`. Both nodes are indexes into `identities`.
+    Each item is (node, slot, peer, migrating), where `node` and `peer` are indexes into
+    `identities`. `migrating` is 1 if `node` sends the slot to `peer`, and 0 if it imports the slot
+    from `peer`.
     """
     numbers = {identity.id: number for number, identity in enumerate(identities)}
     return [
@@ -263,8 +264,9 @@ class NodesFile:
     def resize(self, ports: Sequence[tuple[int, int]], slots: Slots) -> None:
         """Change the number of nodes to `len(ports)`, and save the file. Raises OSError.
 
-        `ports` has each node's (port, bus port). Nodes are added or removed at the end, but if
-        `let_go` has marked a node for removal, the last node takes its place.
+        `ports` has each node's (port, bus port). Nodes are normally added or removed at the end of
+        the list. If exactly one node is removed and `let_go` has marked one, the marked node is
+        removed instead, and the last node moves to its index.
         """
         self.identities = resized(self.identities, len(ports), self.going)
         self.going = None

@@ -27,10 +27,10 @@ REQUESTS_MAX: Final = 4096
 
 
 class Advisor:
-    """Advises on the shard count, based on the load and the request samples over time.
+    """Recommends a shard count, based on the load and on samples of the requests.
 
-    Call `step` once per tick, and pass it a new sample from the shard if `wants_sample` returned
-    True.
+    Call `step` once a second. Before each call, ask `wants_sample` whether to pass it a new sample
+    of requests. Only a one-shard server is sampled.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -52,11 +52,11 @@ class Advisor:
     def step(
         self, load: Load, sample: Sample | None, groups: KeyGroups, *, may_learn: bool
     ) -> Advice | None:
-        """Process one tick. Return new advice, or None if the previous advice still applies.
+        """Evaluate one second of load. Return new advice, or None to keep the previous advice.
 
-        `sample` is None if none was taken. `groups` has the current key group rules, which keep
-        keys with a common prefix in one slot. With `may_learn`, the advice may add or drop learned
-        rules.
+        `sample` is None if no requests were sampled. `groups` has the current key group rules,
+        which keep keys with a common prefix in one slot. With `may_learn`, the advice may add rules
+        that are learned from the sampled requests, or drop rules that were learned earlier.
         """
         self._tick += 1
         if sample is None:
@@ -81,8 +81,8 @@ class Advisor:
     def note_change(self, before: int, after: int) -> None:
         """Restart sampling after an actual or attempted resize from `before` to `after` shards.
 
-        A decrease is also recorded: after several recent ones, the advisor waits longer before it
-        advises adding shards again.
+        This also prevents flapping: if the shard count has recently dropped several times, the
+        advisor waits longer before it advises adding shards again.
         """
         self._direction = self._sampled_ticks = self._rests_until = 0
         self._window = []

@@ -54,9 +54,10 @@ class Forecast:
         """The share of the data that is in the largest slot."""
 
     def _add(self, request: Request, slots: int) -> float:
-        """Add a sampled request to the totals. `slots` is the number of slots that it uses.
+        """Add a sampled request that touches `slots` slots to the request and CPU time totals.
 
-        Return the microseconds of work to charge to each of those slots.
+        Return the microseconds of load that it puts on each of those slots. The caller sums these
+        to find the busiest slot.
         """
         work_us = request.microseconds * request.weight
         self.requests += request.weight

@@ -128,10 +128,10 @@ def _has_tag(key: bytes) -> bool:
 
 
 def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
-    """Return whether the rules `groups` put most of the sampled keys or bytes into one slot.
+    """Return whether these key groups would put most sampled keys or bytes into one slot.
 
-    Only slots that hold a key with one of `prefixes` are considered. A slot of up to SMALL_BYTES
-    may hold any share of the bytes.
+    Only slots that hold a key starting with one of `prefixes` are considered. A slot's share of the
+    bytes is ignored if its estimated size is at most SMALL_BYTES.
     """
     fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
     counts: Counter[bytes] = Counter()

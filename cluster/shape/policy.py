@@ -147,7 +147,8 @@ def advise_split(
     """Return advice on whether a single-shard server should split, and into how many shards.
 
     `groups` has the current key group rules, which keep keys with a common prefix in one slot. With
-    `may_learn`, the advice may add or drop learned rules. O(sample)
+    `may_learn`, the advice may infer new rules from `sample`, or drop rules that were inferred
+    earlier. O(sample)
     """
     if not needs_sample(machine, load):
         return advise_quiet(machine)
@@ -185,9 +186,9 @@ def _count_for_size(forecast: Forecast, limit: int) -> int:
 
 
 def advise_quiet(machine: Machine) -> Advice:
-    """Return the advice to keep a single shard, for a server that has no reason to add more.
+    """Return the advice to stay at one shard, for a server with a light load or a single CPU.
 
-    The advice includes the reason, and what would make the server add shards.
+    The advice says why, and what would make the server add shards.
     """
     if machine.shards_max < 2:
         return Advice(1, "there is only one CPU", "It needs a second CPU to split")
@@ -221,8 +222,8 @@ def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -
     """Advise whether a server with several shards should have fewer, more or the same number.
 
     The advice is based on the measured cross-shard load. `has_learned` says whether the server has
-    learned key groups: rules that keep keys with a common prefix in one slot. If so, and one shard
-    has most of the keys, such a rule is assumed to be at fault.
+    learned key groups: rules that keep keys with a common prefix in one slot. If it has, and one
+    shard holds most of the keys, the imbalance is blamed on such a rule.
     """
     shards = load.shards
     if shards > machine.shards_max:

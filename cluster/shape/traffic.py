@@ -12,7 +12,10 @@ from typing import NamedTuple
 
 
 class Kind(Enum):
-    """How a request runs if it spans shards. See docs/internals/transactions.md."""
+    """Classifies a request by the coordination it needs when its keys are on several shards.
+
+    See docs/internals/transactions.md.
+    """
 
     SPLIT = auto()
     """Each shard runs its part independently, as for MGET. Includes all single-key commands."""

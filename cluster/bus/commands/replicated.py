@@ -1,7 +1,7 @@
 """Tracks, on a replica, the slot migrations of its Redis 8 or Valkey 9 primary.
 
 The replica needs to know about them if it is promoted. They arrive as CLUSTER commands in the
-replication stream, which replication/replica/cluster_commands.py passes on as notices.
+replication stream, and replication/replica/cluster_commands.py forwards each one (a `notice`) here.
 """
 
 from __future__ import annotations

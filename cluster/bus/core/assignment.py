@@ -74,7 +74,7 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
 
 
 def give_back(state: State, failed: Assignment) -> None:
-    """Queue for retry the key deletions in `failed`, an update that the server did not apply.
+    """Requeue the key deletions of a cluster state update that the server failed to apply.
 
     Do nothing if this node is no longer a primary.
     """

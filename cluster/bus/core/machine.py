@@ -130,10 +130,11 @@ def commit(state: State) -> None:
 
 
 def prepare_commit(state: State) -> bool:
-    """Advance the state after a batch of events, and return whether to save the nodes file.
+    """Update failovers and cluster health, and return whether the nodes file must be saved.
 
-    This is the first step of `commit`. The caller then saves the file if needed, and calls
-    `finish_commit` to send the queued packets. It must process no event in between.
+    This is the first step of `commit`, which follows each batch of events. The caller then saves
+    the file if needed, and calls `finish_commit` to send the queued packets. It must process no
+    event in between.
     """
     manual.advance(state)
     election.campaign(state)

@@ -49,7 +49,10 @@ def on_paused(state: State, sender: Node) -> None:
 
 
 def report_offset(state: State) -> None:
-    """During a manual failover, send the replica our final offset once writes are paused."""
+    """Send this primary's final offset to the replica that is running CLUSTER FAILOVER.
+
+    Do nothing unless writes are paused and the replica shares this primary's replication history.
+    """
     if state.handover and state.offers_handover:
         links.ping(state, state.handover.replica)
 

@@ -65,9 +65,10 @@ class Publish(TypedDict):
 
 
 class Assign(TypedDict):
-    """Asks the router to adopt this node's role and slot map, and to delete keys that it has lost.
+    """Asks the router to apply this node's role and slot map, as decided by the cluster bus.
 
-    The response is a ServerStatus.
+    The router must also delete the keys of any slots that the node has lost. The response is a
+    ServerStatus.
     """
 
     op: Literal["assign"]
