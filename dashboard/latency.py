@@ -56,9 +56,9 @@ class CommandLatency:
     def totals(self) -> dict[str, Any]:
         """Return the recent p99 latency of the slowest command, and that command's name.
 
-        The keys are "latency", in microseconds, and "slowest_command". If commands spend longer
-        than that p99 queued for a shard, "latency" is the time in the queue and "slowest_command"
-        is None. Both are None if there is no data.
+        The keys are "latency", in microseconds, and "slowest_command". If the wait in a shard's
+        queue exceeds that p99, "latency" is that wait and "slowest_command" is None. Both are None
+        if there is no data.
         """
         latency: float | None = self._queue_wait
         slowest = None

@@ -100,7 +100,7 @@ async def serve(sockets: list[socket.socket], settings: Settings) -> None:
     loop = asyncio.get_running_loop()
 
     def told() -> None:
-        """Read and apply new directives from stdin, or exit if the router has closed the pipe."""
+        """Apply a config update that the router sent on stdin, or exit if stdin is closed."""
         line = read_line()
         if not line:
             os._exit(0)

@@ -24,7 +24,10 @@ MEASURES: Final = ("keys", "slots", "memory", "operations")
 
 
 class Line:
-    """A blocking wrapper around a session's connection, so that a thread can run shardctl code."""
+    """A blocking client that uses a signed-in user's asyncio connection to the server.
+
+    It lets another thread run synchronous shardctl code.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
