@@ -71,10 +71,11 @@ def flags_of_call(args: list[bytes], look_up: Callable[[bytes, bytes], int | Non
 
 
 def command_flags(scripts: Iterable[ScriptFlags]) -> F:
-    """Return the combined command flags (WRITE, DENYOOM, STALE) for running these scripts.
+    """Return the command flags that decide whether the server may run these scripts now.
 
-    The flags decide whether the server refuses the call, or the EXEC that contains the calls.
-    Scripts without a shebang add no restriction.
+    There are several scripts when an EXEC contains several calls. WRITE and DENYOOM are set if any
+    script needs them, and STALE only if every script allows stale data. Scripts without a shebang
+    add no restriction.
     """
     flags = F.STALE
     for declared in scripts:

@@ -28,10 +28,10 @@ class ScriptSession:
         self.server_cluster: Any = None  # the Cluster to use if the whole server is a cluster node
 
     def come_by(self, client: Any) -> None:
-        """Adopt the cluster view and local address of the client that runs the next script.
+        """Copy the cluster state, local address and transport from the client that runs a script.
 
-        `client` is that client's session. It is None in a shard if the script came through a
-        worker.
+        `client` is the real client's session. It is None if a worker sent the script to this shard.
+        The cluster state is then `server_cluster`, and the rest is left unchanged.
         """
         self.cluster = self.server_cluster if client is None else client.cluster
         if client is not None:
