@@ -66,10 +66,11 @@ def validate(
 
 
 def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
-    """Return the dataset ID stored with the AOF in `logs` or the snapshot in `directory`, or "".
+    """Return the stored dataset ID, which marks files as belonging together, or "" if none.
 
-    The AOF's ID takes precedence even if the AOF is not loaded, because the AOF and the slot map
-    must keep the same ID.
+    Look in the AOF files in `logs`, and then in the snapshot in `directory`. The AOF's ID takes
+    precedence even if the AOF is not loaded, because the AOF and the slot map must keep the same
+    ID.
     """
     unreadable = contextlib.suppress(OSError, LayoutError, manifests.ManifestError)
     for folder in layout.shard_folders(logs):

@@ -42,7 +42,8 @@ class Position(NamedTuple):
 class Generation(NamedTuple):
     """A period of writes that begins with the same header in every shard's AOF.
 
-    All writes before it are durable, and their transactions are resolved.
+    When a generation begins, all earlier writes are durable, and every earlier cross-shard
+    transaction has been either committed or aborted.
     """
 
     number: int
@@ -94,10 +95,11 @@ def has_header(path: Path) -> bool:
 
 
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
-    """Yield the AOF comment lines that record `debt`, a transaction part to be redone.
+    """Yield the AOF comment lines that record `debt`: a transaction's writes that a shard missed.
 
-    `tag` is b"#OWE" in a surviving shard's AOF, and b"#REDO" in the AOF of the shard that must redo
-    the part. `assigned` is the latter shard's last sequence number.
+    `tag` is b"#REDO" in the AOF of that shard, which must redo the writes. It is b"#OWE" in the AOF
+    of a surviving shard. With b"#OWE", `assigned` is the last sequence number that `debt.shard` has
+    given to a write.
     """
     size = 0
     for at in range(0, len(debt.commands), DATA_BYTES_MAX):

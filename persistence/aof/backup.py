@@ -278,8 +278,9 @@ def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
 def _require_covered(directory: Path, second: int) -> None:
     """Raise BackupError if the backup cannot restore the data as of Unix time `second`.
 
-    A backup's coverage can have gaps: removing a shard deletes that shard's AOF, even if a shard
-    with the same number is added later.
+    Even a time after the AOFs begin may be unrestorable. Removing a shard deletes its AOF, so the
+    period in which it held slots is lost. Adding a shard with the same number later does not bring
+    that period back.
     """
     begun = [_begun(*log) for log in logs_in(directory)]
     periods = covered_periods(shard_counts(directory), begun)
@@ -327,9 +328,9 @@ def _begun(log: Path, manifest: Manifest) -> int:
 
 
 def _make_consistent(directory: Path, logs: list[tuple[Path, Manifest]]) -> None:
-    """Discard the writes that depend on a write that was cut from another shard's AOF.
+    """Make the shards' AOFs consistent after each has been truncated at the restore time.
 
-    Call it after truncating each AOF at the restore time.
+    This discards every write that depends on a write that was truncated from another shard's AOF.
     """
     plan = plan_rewind(scan_all(logs))
     if plan is None:

@@ -50,9 +50,9 @@ class Choice:
 
 
 def rewind(root: Path, logs: Sequence[ScannedLog]) -> Choice | None:
-    """Plan a rollback of all AOFs to their latest consistent point. Return None if there is none.
+    """Plan to roll the shards' AOFs back to the latest point at which they all agree.
 
-    Raises LayoutError, LogError, OSError.
+    Return None if there is no such point. Raises LayoutError, LogError, OSError.
     """
     plan = plan_rewind(logs)
     if plan is None:
@@ -75,10 +75,11 @@ def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
 
 
 def append_unchecked_generation(repairs: Sequence[Repair]) -> None:
-    """Make each repair append an AOF header that turns off startup's checks of earlier writes.
+    """Make each repair end its AOF with a header that makes startup accept the earlier writes.
 
-    The header has no checkpoint, so the AOFs are not compared with each other. It names no slot
-    map, so they are not compared with the stored map either.
+    A generation header normally has a checkpoint, with which startup checks that the shards' AOFs
+    agree, and names a slot map, which must match the stored one. This header has neither, so both
+    checks are skipped.
     """
     newest = newest_generation([repair.log for repair in repairs])
     generation = Generation.after(newest.number, (), is_start=True)

@@ -1,8 +1,8 @@
 """Detects that the shards' AOFs, or the slot map, were copied at different times.
 
-Only mismatches that a crash cannot cause count. The evidence is the fsyncs and checkpoints (the
-durable positions of all shards) recorded in the AOFs, since they prove that a write was on disk.
-The amount of missing data is not used as evidence.
+A mismatch is reported only if a crash could not have caused it. The evidence is the fsyncs and
+checkpoints (the durable positions of all shards) recorded in the AOFs, since they prove that a
+write was on disk. The amount of missing data is not used as evidence.
 """
 
 from __future__ import annotations
@@ -82,8 +82,9 @@ def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
 def _checkpoint_problem(shard: int, log: ScannedLog, newest: Generation) -> str:
     """Describe how a shard's AOF contradicts the checkpoint of generation `newest`, or return "".
 
-    A crash may lose the header of that generation, but the AOF must still reach the checkpoint. If
-    a server start began the generation, the AOF must end exactly there.
+    The checkpoint records how far each shard's AOF was durable when that generation began. A crash
+    may lose the generation's header, but the AOF must still reach the checkpoint. If the generation
+    began at server startup, the AOF must end exactly there.
     """
     if shard >= len(newest.checkpoint) or newest.checkpoint[shard].generation != log.generation.id:
         return "is from an earlier time or another history than"
@@ -116,12 +117,14 @@ def _follows_gap(shard: int, header: Header) -> bool:
 
 
 def fitting_maps(logs: Sequence[ScannedLog], ends: Sequence[int]) -> list[int]:
-    """Return the stamps (IDs) of the slot maps that fit the AOFs if truncated at offsets `ends`.
+    """Return the stamps (IDs) of the slot maps with which the AOFs can be loaded.
 
-    The first stamp is that of the map in force. The list is empty if the AOFs record no map.
+    Each AOF is read only up to its offset in `ends`. The first stamp is that of the map in use at
+    that point. The list is empty if the AOFs record no map.
 
-    A proposed map fits too if every AOF has recorded it. The router commits a map only after that,
-    and no command uses the moved slots until a later stamp is in force.
+    Before the router commits a new map, every AOF records it as proposed. So if they all have, the
+    proposed map is listed too. Either map is safe, because no command uses the moved slots until
+    the AOFs record a later stamp as being in use.
     """
     newest = newest_generation(logs)
     in_force, proposals = 0, set()

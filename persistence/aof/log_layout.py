@@ -80,9 +80,10 @@ def log_directory(directory: Path, folder: str, index: int, shards: int) -> Path
 
 
 def owner_of(index: int, shards: int, groups: KeyGroups = NO_GROUPS) -> str:
-    """Return the text that names a manifest's shard, such as "shard 1 of 3".
+    """Return the text by which an AOF manifest identifies its shard, such as "shard 1 of 3".
 
-    Return "" for a single shard, so that the manifest matches redis-server's.
+    Any key group rules in `groups` are appended. Return "" for a single shard, so that the manifest
+    matches redis-server's.
     """
     if shards <= 1 and not index:
         return ""
@@ -180,7 +181,10 @@ def _is_copy(directory: Path, origin: str) -> bool:
 
 
 def write_pointer(directory: Path, place: Path) -> None:
-    """Write a pointer file in `directory` to the AOFs in `place`. Raises OSError."""
+    """Make a server that starts in `directory` load the AOFs in `place`. Raises OSError.
+
+    This writes the pointer file log-elsewhere in `directory`.
+    """
     note = b"%b %b\n" % (quote(os.fsencode(directory.resolve())).encode(), os.fsencode(place))
     replace_bytes(directory / ELSEWHERE, note)
 
@@ -197,7 +201,10 @@ def write_nested_pointer(directory: Path, folder: str) -> None:
 
 
 def remove_pointer(directory: Path) -> None:
-    """Delete the log-elsewhere file, so that startup uses `directory`'s AOFs. Raises OSError."""
+    """Delete the file `log-elsewhere`, which points to AOFs in another directory, if it exists.
+
+    Startup then uses the AOFs in `directory`. Raises OSError.
+    """
     if (directory / ELSEWHERE).exists():
         (directory / ELSEWHERE).unlink()
         with contextlib.suppress(OSError):  # the file is removed either way
@@ -237,11 +244,13 @@ def shards_of_logs(
 def active_aofs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> tuple[list[Path], int]:
-    """Return the AOF directories that startup loads, and the shard count they are named for.
+    """Return the AOF directories that startup loads, and the shard count behind their paths.
 
-    After an online resize, that count differs from the number of directories. `folder` is
-    appenddirname, `shards` is the server's shard count (0 if unknown), and `read` returns the
-    manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
+    Paths depend on the shard count, but an online resize does not rename them. So after a resize,
+    the returned count is still the one with which the server last started.
+
+    `folder` is appenddirname, `shards` is the server's shard count (0 if unknown), and `read`
+    returns the manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
     """
     slots = LOGGED_MAP if (directory / LOGGED_MAP).exists() else SLOT_MAP
     if began := read_began(directory, slots):  # resized online, and not restarted since
@@ -252,9 +261,10 @@ def active_aofs(
 
 
 def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
-    """Write dir/log-begins, which marks the AOFs with these manifests as unfinished.
+    """Create the marker file `log-begins` in `directory`, to flag new AOFs as incomplete.
 
-    The marker stays until every shard has written its first base file. Raises OSError.
+    The file lists the `manifests` of those AOFs. It stays until every shard has written its first
+    base file. Raises OSError.
     """
     next_of(directory / LOGGED_MAP).unlink(missing_ok=True)
     replace_file(directory / BEGINS, _listing(directory, manifests))
@@ -283,9 +293,9 @@ def _listing(directory: Path, manifests: Iterable[Path]) -> str:
 
 
 def unmark_first_rewrite(directory: Path) -> None:
-    """Remove log-begins and log-begun, once the new AOFs are installed or abandoned.
+    """Delete log-begins and log-begun, the marker files of a rewrite that starts new AOFs.
 
-    Raises OSError.
+    Call it once the new AOFs are installed or abandoned. Raises OSError.
     """
     notes = [path for path in (directory / BEGINS, directory / BEGUN) if path.exists()]
     for path in notes:
@@ -300,17 +310,20 @@ def has_all_bases(directory: Path) -> bool:
 
 
 def commit_first_rewrite(directory: Path) -> None:
-    """Commit the new AOFs of all shards at once, by renaming log-begins to log-begun.
+    """Commit a rewrite that starts new AOFs in `directory`, for all shards at once.
 
-    Each AOF must already have its base file and its ".next" manifest. Raises OSError.
+    This renames the marker file log-begins to log-begun. Each shard's AOF must already have its
+    base file and its pending (".next") manifest. Raises OSError.
     """
     rename_file(directory / BEGINS, directory / BEGUN)
 
 
 def install_first_rewrite(directory: Path) -> None:
-    """Put the manifests that log-begun lists in place, and move obsolete AOFs aside.
+    """Put the new manifests of a committed AOF rewrite in place, and move old AOFs aside.
 
-    Do nothing if there is no log-begun file. Raises OSError.
+    The rewrite is the first one after the AOF was enabled, or one made with `appendonly no`. Its
+    commit marker, the file log-begun, lists the manifests. Do nothing if there is no such file.
+    Raises OSError.
     """
     try:
         lines = (directory / BEGUN).read_text().splitlines()
@@ -338,7 +351,7 @@ def install_first_rewrite(directory: Path) -> None:
 
 
 def next_of(manifest: Path) -> Path:
-    """Return the path of a manifest's pending replacement."""
+    """Return the path of the ".next" file that replaces `manifest` when a rewrite commits."""
     return manifest.with_name(f"{manifest.name}.next")
 
 

@@ -89,10 +89,10 @@ def nest_copy(directory: Path, name: AofName) -> Path:
 
 
 def seal(directory: Path, name: AofName) -> None:
-    """Make the AOF under appendonlydir/shards the one that startup loads.
+    """Commit the AOF's move to appendonlydir/shards, so that startup loads it from there.
 
-    AOFs in dir/shard-N are moved aside, and appendonlydir's manifest becomes a placeholder. Raises
-    OSError.
+    The manifest in appendonlydir is replaced by a placeholder that marks the move. Any AOFs in the
+    shard-N subdirectories of `directory` are moved aside first. Raises OSError.
     """
     for folder in shard_folders(directory):
         log_layout.retire(directory, folder / name.folder)

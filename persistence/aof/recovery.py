@@ -1,16 +1,18 @@
 """Decides how much of each shard's AOF to load, so that the shards restart in a consistent state.
 
-The result is a prefix of the acknowledged history:
+After a power failure, the AOFs may end at different times. Recovery keeps the acknowledged writes
+up to some point, with no gaps:
 
-1. Only the newest generation (the writes since the last header common to all AOFs) is examined.
-   That header's checkpoint guarantees that all earlier writes are durable.
-2. Each AOF is truncated after its last write whose dependencies are still in the other AOFs.
-3. If a cross-shard transaction then lacks one shard's part, that part is redone if it has a redo
-   record (a "debt"). Otherwise the other parts are overwritten with blank comments. Truncating at
-   the transaction instead would lose acknowledged writes.
+1. It examines only the newest generation: the writes after the last header that all AOFs share.
+   All writes before that header are known to be on disk.
+2. Each write depends on the earlier writes of the other shards. Each AOF is truncated after its
+   last write whose dependencies have all survived.
+3. A cross-shard transaction may now lack one shard's writes. They are redone if there is a redo
+   record (a "debt") for them. Otherwise the rest of the transaction is erased, by overwriting it
+   with blank comments. Truncating at the transaction instead would lose acknowledged writes.
 
-No client has seen such an incomplete transaction. Its locks are held until it has committed, so any
-write that followed from it depends on all its parts.
+Erasing is safe because no client has seen the transaction. It held its locks until it committed, so
+any write based on its results depends on all its writes, and was dropped in step 2.
 
 The files are edited by persistence/aof/repair. See docs/internals/recovery.md.
 """
@@ -81,10 +83,11 @@ def recover(
     debts: Iterable[Debt] = (),
     allow_torn: bool = True,
 ) -> Plan:
-    """Repair the AOFs so that they are consistent, as startup does, and return the plan used.
+    """Make the shards' AOFs consistent, as startup does, and return the repair plan used.
 
-    If `slot_map` is given, it must match the AOFs. `debts` are transaction parts to redo besides
-    the logged ones. Without `allow_torn`, a truncated AOF is an error. Raises LogError, OSError.
+    If `slot_map` is given, it must match the AOFs. `debts` are committed writes that crashed shards
+    must redo, in addition to those that the AOFs list. Without `allow_torn`, a truncated AOF is an
+    error. Raises LogError, OSError.
     """
     resume_repairs(root, [directory for directory, _ in logs])
     scanned = scan_all(logs)
@@ -139,12 +142,14 @@ def plan_recovery(
     debts: Iterable[Debt] = (),
     is_shortened: bool = False,
 ) -> Plan:
-    """Plan the repairs that make the AOFs consistent. Raises LogError, OSError.
+    """Plan the repairs that make the shards' AOFs consistent. Raises LogError, OSError.
 
-    If `slot_map` is given and does not match the AOFs, the plan lists a conflict. `debts` are
-    transaction parts to redo that the router knows of, besides the logged ones. `is_shortened`
-    means that writes may be missing even though the machine has not rebooted, which matters only
-    for formats before 4. O(commands in the newest generation)
+    If `slot_map` is given and does not match the AOFs, the plan lists a conflict. `debts` comes
+    from the router: each is one shard's writes in a committed transaction, to be redone if that
+    shard's AOF lacks them. The AOFs may record more debts.
+
+    `is_shortened` means that the AOFs may have lost writes even though the machine has not
+    rebooted. It matters only for AOF formats before 4. O(commands since the last generation header)
     """
     plan = Plan([Repair(log, log.end) for log in logs], [log.position for log in logs], [])
     plan.conflicts += log_conflicts(logs)
@@ -223,10 +228,10 @@ def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
 
 
 def _kept_writing(plan: Plan, shard: int, sequence: int) -> bool:
-    """Return whether `shard` logged writes after number `sequence` without having restarted.
+    """Return whether `shard` kept logging writes past sequence number `sequence`, with no restart.
 
-    Such a shard did not crash, but only lost its connection. Redoing its part of a transaction
-    would overwrite newer data.
+    If so, the shard did not crash at that point, but only lost its connection. A transaction that
+    it missed then must not be redone on it, because that would overwrite newer data.
     """
     has_restarted = any(
         header.before.generation == header.generation.id and header.sequence >= sequence

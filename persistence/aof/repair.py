@@ -203,7 +203,8 @@ def _save_plan_or_make_room(
 ) -> Path | None:
     """Save the repair plan and return its folder, freeing space first if the disk is full.
 
-    Return None if freeing space left nothing to edit. A full disk must not block startup.
+    A full disk must not block startup. Space is freed by cutting preallocated space and torn writes
+    off the AOFs. Return None if that completes the repair, so that no plan is needed.
     """
     try:
         try:

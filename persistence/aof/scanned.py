@@ -1,4 +1,8 @@
-"""Scans a shard's incr files once, to find their headers, redo records and valid length."""
+"""Scans one shard's incremental AOF files once, for the metadata that recovery needs.
+
+It finds the length of the valid data, and the comment lines described in
+persistence/aof/annotations: generation headers, and redo records of cross-shard transactions.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,11 @@ UNEXPECTED_END: Final = (
 
 
 class Header(NamedTuple):
-    """A scanned AOF header, which begins a generation or resumes it after a shard restart."""
+    """A generation header found in an AOF, and its location there.
+
+    A generation is a period of writes that begins with the same header in every shard's AOF. A
+    shard that restarts logs the header again, to continue the same generation.
+    """
 
     generation: Generation
     offset: int  # the offset of its last line
@@ -103,12 +111,18 @@ class ScannedLog:
 
     @property
     def generation(self) -> Generation:
-        """The last generation in this AOF."""
+        """The generation (period of writes) that this AOF's last header begins or continues.
+
+        It is an empty generation numbered 0 if the AOF has no header.
+        """
         return self.headers[-1].generation if self.headers else Generation(0, 0, False, ())
 
     @property
     def first_header(self) -> Header:
-        """The header that began this AOF's last generation, not a repeat after a restart."""
+        """The header at which this AOF's last generation (period of writes) begins.
+
+        A shard writes the header again whenever it restarts. Those repeats are skipped.
+        """
         entered = (
             one for one in reversed(self.headers) if one.before.generation != self.generation.id
         )

@@ -20,9 +20,10 @@ logger = logging.getLogger("shardis")
 
 
 def translate(args: list[bytes]) -> list[bytes] | None:
-    """Return our equivalent of a command that RediSearch has logged or replicated.
+    """Translate a RediSearch command from an AOF or a primary into its shardis equivalent.
 
-    If there is none, log a warning and return None. The command must be in NAMES.
+    For example, _FT.CREATE becomes FT.CREATE. If there is no equivalent, log a warning and return
+    None. Call this only if the command's name is in NAMES.
     """
     name = args[0].upper().removeprefix(b"_")
     if name in APPLIED:

@@ -73,9 +73,10 @@ def choose_name(
 
 
 def unfinished_change(root: Path) -> Path | None:
-    """Return the path that marks an interrupted restore, rewrite or resharding, or None.
+    """Return the marker left in `root` by an interrupted restore, AOF rewrite or resharding.
 
-    Only a server start can finish or discard such a change.
+    The marker is a file or a directory. Return None if there is none. Only a server start can
+    finish or discard such a change.
     """
     names = COMMITTED, log_layout.BEGINS, log_layout.BEGUN, log_layout.COUNTS
     return next((root / name for name in names if (root / name).exists()), None)

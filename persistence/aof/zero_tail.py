@@ -28,9 +28,10 @@ def written_size(path: Path) -> int:
 
 
 def written_sizes(paths: Sequence[Path]) -> list[int]:
-    """Return the sizes of an AOF's consecutive files, without the zeros at the AOF's end.
+    """Return the size of each file of an AOF, not counting zeros at the end of the AOF.
 
-    Zeros that are followed by data in a later file are corruption, so they count toward the size.
+    `paths` must be in replay order. Zeros that are followed by data in a later file are corruption,
+    so they do count toward the size.
     """
     sizes = [path.stat().st_size for path in paths]
     for at in reversed(range(len(paths))):

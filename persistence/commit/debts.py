@@ -52,7 +52,7 @@ def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:
 
 
 def debts_in(release: Sequence[bytes]) -> list[Debt]:
-    """Return the transaction parts (debts) that a SHARDIS.RELEASE command carries."""
+    """Decode from a SHARDIS.RELEASE command the committed writes that dead shards must redo."""
     return [Debt(*msgpack.unpackb(argument)) for argument in release[1:]]
 
 
@@ -83,14 +83,17 @@ class Debts:
         os.close(self._file)
 
     def fileno(self) -> int:
-        """Return the memory file's descriptor, which a forked process must keep open."""
+        """Return the descriptor of the in-memory file that holds the records.
+
+        A forked process must keep it open.
+        """
         return self._file
 
     def owe(self, shard: int, number: int, time_ms: int, database: int, raw: bytes) -> None:
-        """Record that `shard` may not have applied its part of committed transaction `number`.
+        """Record that `shard` may have missed its writes in the committed transaction `number`.
 
         `raw` has the commands to redo, in RESP, and `time_ms` is the transaction's timestamp. If
-        the commands cannot be stored, record the part as in doubt.
+        the commands cannot be stored, record the transaction as in doubt instead.
         """
         try:
             self._note(shard, OWED, [number, time_ms, database, raw])
@@ -98,13 +101,13 @@ class Debts:
             self.doubt(shard, number)
 
     def disown(self, shard: int, number: int) -> None:
-        """Record that transaction `number` was aborted, so `shard` must discard its part."""
+        """Record that transaction `number` aborted, so `shard` must discard its writes for it."""
         self._note(shard, DISOWNED, number)
 
     def doubt(self, shard: int, number: int) -> None:
-        """Record that `shard` may or may not have run its part of transaction `number`.
+        """Record that `shard` may or may not have run its commands of transaction `number`.
 
-        The part cannot be redone, so the other shards keep their keys locked.
+        They cannot be redone, so the other shards keep the transaction's keys locked.
         """
         self._note(shard, DOUBTED, number)
         self._has_new_doubt = True
@@ -118,7 +121,10 @@ class Debts:
         return found
 
     def forget(self, shard: int) -> None:
-        """Drop the records of a shard that is serving again. O(bytes) if it had any."""
+        """Drop a shard's unfinished transactions, once it has resolved them and is serving again.
+
+        O(bytes) if it had any.
+        """
         if not os.fstat(self._file).st_size:
             return
         left = self.read()
@@ -175,7 +181,7 @@ class Debts:
 
 
 def add(to: dict[int, Owed], more: Mapping[int, Owed]) -> None:
-    """Merge `more`, another worker's unfinished transactions by shard, into `to`."""
+    """Merge `more` into `to`. Both map each shard to its unfinished transactions."""
     for shard, owed in more.items():
         known = to.setdefault(shard, Owed())
         known.parts += owed.parts

@@ -42,9 +42,10 @@ def write_groups(directory: Path, groups: KeyGroups) -> None:
 
 
 def remember_groups(directory: Path, *, even_none: bool = False) -> None:
-    """Write the active key groups (implied hash tag rules) to shards.groups, unless it exists.
+    """Create the file shards.groups from the active key groups, unless the file already exists.
 
-    If no groups are active, write the file only if `even_none` is set. Raises OSError.
+    Key groups are rules that give keys an implied hash tag. If none are active, create the file
+    only if `even_none` is set. Raises OSError.
     """
     if (even_none or active_groups()) and not (directory / GROUP_FILE).exists():
         write_groups(directory, active_groups())

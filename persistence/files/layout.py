@@ -114,7 +114,11 @@ def parse_ranges(text: str, line: str, name: str) -> Ranges:
 
 
 def read_manifest(directory: Path, name: str = MANIFEST) -> Manifest | None:
-    """Read the manifest or a slot map; None if it is missing. Raises LayoutError, OSError."""
+    """Parse the file `name` in `directory`, or return None if it is missing.
+
+    The default is shards.manifest. Slot map files, such as shards.slots, have the same format.
+    Raises LayoutError, OSError.
+    """
     try:
         return Manifest.parse((directory / name).read_text("utf-8", "replace"), name)
     except FileNotFoundError:
@@ -153,7 +157,7 @@ def slots_mask(ranges: Iterable[tuple[int, int]]) -> bytes:
 
 
 def ranges_of(slots: Sequence[Sequence[int]], shards: int) -> tuple[Ranges, ...]:
-    """Group (first, last, shard) triples into slot ranges per shard."""
+    """Return each shard's (first, last) slot ranges, from (first, last, shard) triples."""
 
     def own(index: int) -> Iterator[tuple[int, int]]:
         return ((first, last) for first, last, owner in sorted(map(tuple, slots)) if owner == index)

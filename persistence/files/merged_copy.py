@@ -147,9 +147,10 @@ def has_shard_files(directory: Path, name: str, manifest: Manifest) -> bool:
 
 
 def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
-    """Whether dir/`name` is the server's merged copy of the last snapshot saved as `name`.
+    """Whether the RDB file `name` in `directory` is an up-to-date merge of the shards' files.
 
-    Raises OSError.
+    That is, the server itself merged it from the last snapshot saved under that name. Raises
+    OSError.
     """
     record = _records(manifest).get(name_key(name), _Record(0))
     is_recorded = bool(record.current) and _is_maintained(manifest)
@@ -184,10 +185,11 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
 
 
 def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Record:
-    """Return a record that marks the RDB file `name`, if any, as older than snapshot `saving`.
+    """Return the shards.manifest entry that marks the RDB file `name` as out of date.
 
-    `before` is the existing manifest, which shows whether that file is the server's own merged
-    copy.
+    `saving` is the number of the new snapshot, and `before` is the manifest before that snapshot.
+    The file, if it exists, is recorded as `older` if `before` shows that the server produced it by
+    merging the shards' files, and as `superseded` otherwise.
     """
     found = fingerprint(directory / name)
     known = _records(before).get(name_key(name), _Record(0))
@@ -225,9 +227,10 @@ def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> Non
 
 
 def record_present(directory: Path, name: str, manifest: Manifest) -> None:
-    """Record the existing dir/`name` in the manifest, and forget earlier files of that name.
+    """Record the fingerprint of the RDB file `name` in the snapshot manifest.
 
-    Do not call it for a file that an operator has restored (Standing.RESTORED). Raises OSError.
+    It replaces the fingerprints of any earlier files with that name. Do not call this for a file
+    that an operator has restored (Standing.RESTORED). Raises OSError.
     """
     if standing(directory, name, manifest) is Standing.CURRENT:
         record = _Record(manifest.saving, fingerprint(directory / name))

@@ -48,7 +48,10 @@ class ModeRecord:
 
     @classmethod
     def parse(cls, text: str) -> ModeRecord:
-        """Parse a mode file. An unknown mode counts as fixed, so the shard count is left alone."""
+        """Parse the text of shards.mode, which says whether the shard count is automatic.
+
+        An unknown mode is read as Mode.FIXED, so the shard count is left alone.
+        """
         fields = dict(line.strip().partition(" ")[::2] for line in text.splitlines())
         mode = next((one for one in Mode if one == fields.get("mode")), Mode.FIXED)
         target = int(fields["target"]) if is_number(fields.get("target", "")) else 0
@@ -69,7 +72,7 @@ def use_mode(record: ModeRecord | None) -> None:
 
 
 def has_mode() -> bool:
-    """Return whether this server keeps a shards.mode file.
+    """Return whether this server records its shard count mode (auto or fixed) in shards.mode.
 
     It does if its data was created with `shards auto`, or if an operator has set the mode since.
     """
@@ -85,9 +88,10 @@ def read_mode(directory: Path) -> ModeRecord | None:
 
 
 def remember_mode(directory: Path) -> None:
-    """Write the mode set by `use_mode` to shards.mode, or delete that file if the mode is None.
+    """Save to shards.mode in `directory` whether the server chooses its own shard count.
 
-    Call it for a directory whose files record a shard count. Raises OSError.
+    The value comes from `use_mode`; if it is None, the file is deleted. Call this for any directory
+    whose data files record a shard count. Raises OSError.
     """
     record = _active
     if record == read_mode(directory):

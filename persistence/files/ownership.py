@@ -68,7 +68,10 @@ def _identity(directory: Path) -> tuple[int, int] | None:
 
 
 class DirectoryLocks:
-    """The data directory locks that one process holds. They survive a directory's rename."""
+    """The locks that one process holds on data directories.
+
+    A lock stays valid if its directory is renamed.
+    """
 
     def __init__(self) -> None:
         self._held: dict[tuple[int, int] | None, tuple[int, bool]] = {}  # descriptor, is exclusive

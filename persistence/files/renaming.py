@@ -1,4 +1,4 @@
-"""Translates stored paths after the data directory has been renamed."""
+"""Updates the paths that a running server holds after its data directory is renamed."""
 
 from __future__ import annotations
 

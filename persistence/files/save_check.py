@@ -41,9 +41,10 @@ def _recorded(manifest: Manifest, name: str) -> tuple[int, str]:
 
 
 def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
-    """Return a copy of the manifest that records the dataset ID and the save ID `save`.
+    """Return a copy of the manifest that records `save` as the ID of the latest snapshot.
 
-    `name` is the dbfilename of that save. If `save` is "", return the manifest unchanged.
+    `name` is that snapshot's dbfilename. The copy also records this server's dataset ID, which
+    shows that a directory's files belong together. If `save` is "", return the manifest unchanged.
     """
     if not save:
         return manifest

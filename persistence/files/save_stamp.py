@@ -1,8 +1,10 @@
-"""Defines the RDB aux fields that identify a snapshot file's dataset and save. Redis ignores them.
+"""Defines the RDB aux fields that say which dataset and which save a file comes from.
+
+Redis ignores these fields.
 
 shardis-dataset   the dataset ID
 shardis-save      the save ID, the shard's index and the shard count
-shardis-aof       where the AOFs ended at that moment (persistence/aof/recency)
+shardis-aof       where the AOFs ended at the time of the save (persistence/aof/recency)
 """
 
 from __future__ import annotations
@@ -26,9 +28,9 @@ COPY_FIELD: Final = b"shardis-copy"
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """Identifies the dataset, save and shard that an RDB file comes from.
+    """Where an RDB file comes from: which dataset, which SAVE or BGSAVE, and which shard.
 
-    Files from Redis and from earlier releases have only `created`.
+    For a file from Redis or an earlier shardis release, only the time `created` is known.
     """
 
     created: int = 0

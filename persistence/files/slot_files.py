@@ -1,20 +1,20 @@
 """Reads and writes the files that record which shard owns each slot, now and in the past.
 
-dir/shards.slots holds the current slot map once any slot has moved
-(router/control/topology/slot_migration), in the format of shards.manifest. It is authoritative,
-whatever the AOFs contain. If the shard count changed at run time, it has a line such as `began 2`:
-the AOFs are still named for that many shards until the next start (persistence/aof/log_layout).
-That start relabels the AOF manifests, so until then the file also records the AOFs' key groups
-(rules that give keys an implied hash tag by prefix).
+dir/shards.slots holds the current slot map, in the format of shards.manifest. It exists once any
+slot has moved (router/control/topology/slot_migration), and is authoritative, whatever the AOFs
+contain. If the shard count changes at run time, the AOFs' names and manifests are not updated until
+the next start (persistence/aof/log_layout). Until then, this file also records the original shard
+count, in a line such as `began 2`, and the AOFs' key groups (rules that give keys an implied hash
+tag by prefix).
 
 dir/shards.moved is the slot history, which point-in-time restores need. It has one line per moved
 range, with the Unix time, the previous owner and the slots:
 
     1798052300 0 0-511
 
-dir/shards.logged is the map from when the AOF was disabled, or last rewritten while disabled. The
-AOFs can be loaded only with that map, so it is kept while they are older than the current one
-(`keep_logged_map`).
+dir/shards.logged is a copy of the slot map, made when the AOF is disabled or is rewritten while
+disabled (`keep_logged_map`). The existing AOFs can be loaded only with that map, so it is kept for
+as long as they predate the current slot map.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ def read_slot_map(directory: Path, name: str = SLOT_MAP) -> tuple[Ranges, ...] |
 def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
     """Return the text of a slot map file, given each shard's slot ranges.
 
-    `began` is the shard count at startup if the server has been resized since, or else 0.
+    After an online resize, pass the shard count that the server started with as `began`. The file
+    records it, because the AOF paths still depend on that count.
     """
     if not began:
         return Manifest(tuple(slots), others=identity_lines()).text()

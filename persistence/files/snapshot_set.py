@@ -60,9 +60,9 @@ def commit(directory: Path, name: str, manifest: Manifest) -> None:
 
 
 def commit_plain(directory: Path, name: str) -> None:
-    """Make dir/`name` the current snapshot, by deleting the manifest and the shards' RDB files.
+    """Make the single RDB file `name` the current snapshot, in place of a sharded snapshot.
 
-    Raises OSError.
+    This deletes the sharded snapshot's manifest and RDB files. Raises OSError.
     """
     with contextlib.suppress(FileNotFoundError):
         os.unlink(directory / MANIFEST)
@@ -105,7 +105,7 @@ def settle(directory: Path, name: str) -> Manifest | None:
 
 
 def shard_files(directory: Path, name: str) -> list[Path]:
-    """Return the RDB files called `name` in all shard-N directories, even unlisted ones."""
+    """Return each existing shard-N/`name` RDB file, even if the manifest omits its shard."""
     return [folder / name for folder in shard_folders(directory) if (folder / name).is_file()]
 
 
@@ -212,9 +212,10 @@ def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
 
 
 def fallback_advice(directory: Path, name: str) -> str:
-    """Return advice on starting from dir/`name` when the shards' RDB files fail to load.
+    """Return advice on loading the single RDB file `name` when the shards' files fail to load.
 
-    Return "" if that file offers no alternative.
+    `name` is dbfilename, in `directory`. Return "" if that file is missing or is already the one
+    that startup loads, or if there is no readable manifest of a sharded snapshot.
     """
     try:
         manifest = read_manifest(directory)

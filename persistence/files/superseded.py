@@ -27,9 +27,9 @@ def _folder(directory: Path) -> Path:
 
 
 def set_aside_plain(directory: Path, name: str) -> Path:
-    """Move the RDB file dir/`name` to a new superseded-* folder, and return its new path.
+    """Move the RDB file `name` into a new subfolder of `directory`, and return its new path.
 
-    Raises OSError.
+    The subfolder is named `superseded-<time>`. Raises OSError.
     """
     folder = _folder(directory)
     try:

@@ -23,7 +23,7 @@ AOF: Final = "aof"
 
 @dataclass(frozen=True, slots=True)
 class DataFiles:
-    """The snapshot or the AOF in a data directory.
+    """Identifies one set of files in a data directory: either its snapshot or its AOF.
 
     `kind` is RDB or AOF, and `name` is dbfilename or appenddirname respectively.
     """
@@ -46,7 +46,10 @@ class DataFiles:
         return f"{self.kind} {digest.hexdigest()}\n"
 
     def mark(self) -> None:
-        """Record that the next start is meant to load these files. Raises OSError."""
+        """Write a marker file saying that the next start should load this snapshot or AOF.
+
+        Raises OSError.
+        """
         (self.directory / MARKER).write_text(self.fingerprint())
 
     def is_marked(self) -> bool:

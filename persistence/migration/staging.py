@@ -29,9 +29,10 @@ class StagingKey:
         self._file = ctx.settings.aof_file
 
     def is_in_aof(self, ctx: Context) -> bool:
-        """Return whether the current incr file has the pieces logged under this key so far.
+        """Return whether the AOF still writes to the incr file in which this staging key was begun.
 
-        It does not after a switch to a new file, as in an AOF rewrite.
+        After a switch to a new file, as in an AOF rewrite, the part of the value logged so far
+        cannot be used, because a staging key exists in only one file.
         """
         return ctx.settings.aof_file is self._file
 
@@ -42,9 +43,9 @@ class StagingKey:
 
 
 class StagedParcel:
-    """A value that arrives in pieces from another shard, and is logged to the AOF meanwhile.
+    """A value that another shard sends in pieces, each logged to the AOF as it arrives.
 
-    Its database must not be flushed or swapped before the transaction commits.
+    Its database must not be flushed or swapped until the transaction that receives it commits.
     """
 
     def __init__(self, ctx: Context) -> None:

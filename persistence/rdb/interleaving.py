@@ -91,7 +91,7 @@ class _Input:
         self._database = 0
 
     def _map(self) -> mmap.mmap | None:
-        """Map the file as written so far, or return None if all of it has been copied."""
+        """Memory-map this growing RDB file, or return None if it has no new data to merge."""
         if os.fstat(self._descriptor).st_size <= self._offset:
             return None
         return mmap.mmap(self._descriptor, 0, access=mmap.ACCESS_READ)

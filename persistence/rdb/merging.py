@@ -122,13 +122,19 @@ class Output:
         self._file.write(data)
 
     def copy(self, data: bytes | memoryview, source_checksum: int) -> int:
-        """Write `data` from a source file, and return `source_checksum` updated with it."""
+        """Append `data`, which was read from a source file, to the output.
+
+        `source_checksum` is that file's checksum so far. Return it updated to include `data`.
+        """
         self._checksum, source_checksum = checksums(data, self._checksum, source_checksum)
         self._file.write(data)
         return source_checksum
 
     def mark_as_copy(self, value: bytes) -> None:
-        """Write the aux field that marks a merged file. `value` must be under 64 bytes."""
+        """Write the aux field that marks this RDB file as merged from several shards' files.
+
+        `value` is the field's value, and must be under 64 bytes.
+        """
         self.write(bytes([AUX, len(COPY_FIELD)]) + COPY_FIELD + bytes([len(value)]) + value)
 
     def finish(self) -> None:
