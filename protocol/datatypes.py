@@ -8,7 +8,10 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DataTypeInfo:
-    """A data type's metadata. Its callbacks (hooks) are defined by shards/types/datatype.pxd."""
+    """A data type's metadata, without its code.
+
+    The callbacks (hooks) that implement a type are declared in shards/types/datatype.pxd.
+    """
 
     number: int
     """The in-memory type tag, which is never persisted. Below 16; module types start at 7."""

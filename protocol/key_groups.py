@@ -71,7 +71,11 @@ class Rule(NamedTuple):
         return b"%d" % self.depth + (b"" if self.separator == COLON else b"x" + self.separator)
 
     def hashed_part(self, key: bytes) -> bytes:
-        """Return the bytes to hash for a key that matches this rule and has no hash tag. O(key)"""
+        """Return the implied hash tag of `key`: the bytes that determine its slot. O(key)
+
+        For example, the rule `bull: 2` gives `bull:mail` for `bull:mail:7`. The key must match this
+        rule, and have no explicit hash tag.
+        """
         segments = key.split(self.separator, self.depth)[: self.depth]
         return self.tag or self.separator.join(segments) or key
 

@@ -55,10 +55,10 @@ class Setting:
         return rng.choice([default, default, lowest, small])
 
     def markers(self, name: str) -> list[bytes]:
-        """Return the paths of the marker files `name`.below and `name`.above.
+        """Return the paths of the two files that tell tests which sides of a threshold have run.
 
-        Each file is created when the code path on that side of the threshold `name` first runs. The
-        list is empty unless SHARDIS_KNOBS has `report=`.
+        They are `name`.below and `name`.above. Each is created when the code path on that side of
+        the threshold `name` first runs. The list is empty unless SHARDIS_KNOBS has `report=`.
         """
         return [os.fsencode(f"{self._report}/{name}.{side}") for side in SIDES if self._report]
 
@@ -67,10 +67,10 @@ SETTING: Final = Setting(os.environ.get(VARIABLE, ""))
 
 
 class _Observed(int):
-    """An int threshold that records on which sides of it the compared values fall.
+    """An int threshold that records whether it was compared with smaller or larger values.
 
-    The first value below it creates one marker file, and the first value above it another. Tests
-    can thus see which code paths ran. All ordering comparisons count, including those in `min` and
+    The first smaller value creates one marker file, and the first larger value another. Tests can
+    thus see which code paths ran. All ordering comparisons count, including those in `min` and
     `max`.
     """
 

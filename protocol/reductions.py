@@ -34,8 +34,8 @@ class Reduction:
     """A plan for running a multi-key command, such as SUNION, in two steps.
 
     Each shard first combines its own source keys into a partial result. A final command then
-    combines the partial results. `kinds` holds the accepted key types: the command cannot fail if
-    every source key has one of them.
+    combines the partial results. The plan applies only if the type of every source key is in
+    `kinds`, which guarantees that the command cannot fail.
     """
 
     kinds: frozenset[int]
@@ -125,9 +125,10 @@ def sets(args: Args, first: int, store: bytes, *, keeps_first: bool = False) -> 
 
 
 def common_count(args: Args, first: int, type: bytes) -> Reduction | None:
-    """Return how to split SINTERCARD or ZINTERCARD by shard, or None for invalid arguments.
+    """Return a plan for SINTERCARD or ZINTERCARD in which each shard intersects its own keys first.
 
-    `first` is the index in `args` of the first source key, and `type` is b"set" or b"zset".
+    Return None if the arguments are invalid. `first` is the index in `args` of the first source
+    key, and `type` is b"set" or b"zset".
     """
     if (parts := _counted(args, first)) is None:
         return None

@@ -93,7 +93,7 @@ class AllOrNone:
 
 @dataclass(frozen=True, slots=True)
 class FirstNonEmpty:
-    """Pops from the first key that exists (BLPOP, ZMPOP)."""
+    """The strategy for commands that pop from the first key that exists (BLPOP, ZMPOP)."""
 
     type: bytes
 
@@ -275,9 +275,9 @@ class FanOut:
 class Local:
     """The strategy for a connection-level command, such as CLIENT SETNAME.
 
-    Such a command is independent of the others in a MULTI block, so the worker can run it after the
-    shards have run those. SELECT has this strategy although it affects later commands, so the
-    worker handles it specially.
+    In a MULTI block, such a command does not affect the other commands. The worker can therefore
+    run it last, after the shards have run the rest of the block. SELECT is the exception: it has
+    this strategy but affects later commands, so the worker handles it specially.
     """
 
     stateless: bool = False

@@ -22,7 +22,7 @@ def text_of(value: bytes) -> str:
 
 
 def bytes_of(text: str) -> bytes:
-    """Encode text to bytes: the inverse of `text_of`."""
+    """Encode text as UTF-8 with `surrogateescape`. This is the inverse of `text_of`."""
     return text.encode("utf-8", "surrogateescape")
 
 
