@@ -41,12 +41,13 @@ def shared_offset() -> memoryview:
 
 
 class History:
-    """The replication IDs, offset and backlog, which the replicator process owns.
+    """The server's replication IDs, offset and backlog, kept in the replicator process.
 
-    The backlog is never trimmed here; the component that sets `on_append` must do that.
+    This class never trims the backlog. The code that installs the `on_append` callback must do
+    that.
 
-    `next_start` is one integer in shared memory, which is kept at `offset + 1`. If this process
-    dies, the router reads it to choose the offset at which the replacement starts.
+    `next_start` is one integer in shared memory, which is kept at `offset + 1`. If the replicator
+    dies, the router reads it to choose the offset at which the new replicator starts.
     """
 
     def __init__(self, next_start: memoryview | None = None) -> None:
@@ -103,7 +104,7 @@ class History:
         self._next_start[0] = self.offset + 1
 
     def adopt(self, replid: str, offset: int, database: int) -> None:
-        """Adopt the position of a snapshot that has replaced the dataset."""
+        """Switch to a snapshot's replication ID, offset and selected database, after loading it."""
         self.change_id()
         self.replid, self.offset, self.database = replid, offset, database
         self.backlog = Backlog(offset)

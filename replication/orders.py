@@ -34,7 +34,7 @@ class Describe(Order):
 
 @dataclass(frozen=True)
 class Settle(Order):
-    """Wait until the replication offset covers every write in the dataset.
+    """A request to wait until the replication offset includes every write made so far.
 
     The sender must have stopped writes first.
     """
@@ -72,7 +72,10 @@ class Detach(Order):
 
 @dataclass(frozen=True)
 class Promote(Order):
-    """Become a primary. The router keeps writes paused until the replicator has replied."""
+    """Make this server a primary.
+
+    The router keeps writes paused until the replication process has replied to this request.
+    """
 
 
 @dataclass(frozen=True)
@@ -98,9 +101,10 @@ class Flush(Order):
 
 @dataclass(frozen=True)
 class Freeze(Order):
-    """Stop (if `frozen`) or resume adding PING and GETACK to the replication stream.
+    """A request to stop adding PING and GETACK to the replication stream, or to resume.
 
-    While writes are paused too, the offset then stays fixed, so that replicas can catch up with it.
+    `frozen` is true to stop. If writes are paused too, the offset then stays fixed, so that
+    replicas can catch up with it.
     """
 
     frozen: bool

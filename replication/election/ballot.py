@@ -147,12 +147,14 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 
 
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
-    """Return the key in `ballots` of the server with the most recent data.
+    """Return the key in `ballots` (the servers' reports) of the server with the newest data.
 
-    The last primary had every write, so it wins unless another ballot proves that it has lost some.
-    Another server proves that if its `confirmed` offset is beyond the primary's offset. If the
-    primary's AOF is not durable, it is enough that a server that kept running has a higher offset
-    than the primary.
+    The last primary had every write, so it wins unless it has provably lost some. In that case the
+    highest-ranking ballot wins.
+
+    A loss is proven if another server's `confirmed` offset (which the primary is known to have
+    saved) is beyond the primary's offset. If the primary's AOF is not durable, a higher offset on
+    any server that kept running is also proof.
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]

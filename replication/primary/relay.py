@@ -87,8 +87,8 @@ def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> Sy
 class Lease:
     """Keeps a replica's session open in the worker while the replication process serves it.
 
-    It sets itself as `session.reader`, so the worker reads no commands from the replica. `end` is
-    the worker's connection to the replication process; closing it disconnects the replica.
+    Meanwhile the worker reads no commands from the replica. `end` is the worker's end of a socket
+    to the replication process. Closing that socket disconnects the replica.
     """
 
     def __init__(self, host: Barriers, session: Session, end: socket.socket) -> None:
@@ -191,11 +191,11 @@ class Relay(asyncio.Protocol):
         self._ended.set()
 
     def _await_output(self, delay_seconds: float) -> None:
-        """Resume reading the replication stream once the buffered output has gone to the replica.
+        """Resume reading from the replicator process once the replica's output buffer is empty.
 
-        If the replication process has finished sending or has disconnected, stop relaying instead.
-        While output remains, check again after `delay_seconds`. Polling avoids a callback, which
-        would add a branch to every client's writes.
+        While the buffer has data, check again after `delay_seconds`. Polling avoids a callback,
+        which would add a branch to every client's writes. If the replicator has finished sending or
+        has disconnected, end the relayed connection instead of resuming.
         """
         if self._ended.is_set():
             return

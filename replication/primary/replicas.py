@@ -110,8 +110,8 @@ class Replicas:
     def relays(self) -> list[str]:
         """The relay IDs of the replicas that this primary has heard from recently.
 
-        A replica forwards the client connections on its primary-port to this primary. Its relay ID
-        shows which connections came through it. See router/worker/primary_port/members.py.
+        A replica forwards the clients on its `primary-port` to this primary, and labels each
+        forwarded connection with its own relay ID. See router/worker/primary_port/members.py.
         """
         alive = (one for one in self.all if one.silent_seconds < RELAY_SILENCE_SECONDS_MAX)
         return list(filter(None, (one.request.handshake.relay_id for one in alive)))

@@ -14,9 +14,9 @@ from sessions.commands.replication import Handshake
 
 
 def sync_path(directory: str, epoch: int) -> str:
-    """Return the path of the socket through which workers hand replicas to the replicator.
+    """Return the path of the Unix socket on which the replicator accepts replicas from workers.
 
-    `epoch` identifies one run of the replicator process.
+    The replicator is the replication process, and `epoch` changes each time it restarts.
     """
     return f"{directory}/sync.{epoch}"
 

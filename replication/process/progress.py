@@ -30,8 +30,8 @@ class Progress:
     def longest_stall(self, status: Status) -> Stall | None:
         """Return the longest replication stall, or None if none has lasted STALL_SECONDS_MIN.
 
-        A stall means that data is pending but the offset is not advancing. A replica that is not
-        acknowledging is reported only if this server has no stall of its own to report.
+        A stall means that data is pending but the offset is not advancing. A stall within this
+        server takes precedence over one caused by a replica that has stopped acknowledging.
         """
         now = time.monotonic()
         stalls = (
@@ -49,8 +49,9 @@ class Progress:
     def _pending(self, status: Status) -> Iterator[tuple[str, int]]:
         """Yield (message, offset) for each stage of replication that has data waiting.
 
-        The stages are shards to stream, primary to this server, and this server to each replica.
-        The message is reported as a stall if the stage's offset stays the same for too long.
+        The stages are: adding the shards' writes to the replication stream, applying the primary's
+        stream, and sending the stream to each replica. If a stage's offset stays the same for too
+        long, its message is reported as a stall.
         """
         if self._is_draining:
             yield "the shards' writes are not reaching the stream", status.offset

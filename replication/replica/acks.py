@@ -39,10 +39,10 @@ class Acks:
         self._fsync: asyncio.Task[None] | None = None
 
     def send(self, *, periodic: bool = False) -> None:
-        """Acknowledge the applied offset now, and again after any fsync that appendfsync requires.
+        """Send the primary a REPLCONF ACK, and start an AOF fsync if appendfsync calls for one.
 
-        `periodic` is True when the link's timer calls this. Only such calls trigger the fsync of
-        `appendfsync everysec`.
+        Another ACK follows when that fsync is done. `periodic` is True when the link's timer calls
+        this. With `appendfsync everysec`, only those calls start an fsync.
         """
         if periodic or self._sent_ahead != self._history.offset:
             self._send()

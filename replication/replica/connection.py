@@ -86,7 +86,10 @@ class Connection(asyncio.Protocol):
         self._status.last_io = time.monotonic()
 
     def read_directly(self, poller: Poller) -> None:
-        """Receive input through `poller` instead of asyncio, until reading is next paused."""
+        """Receive input through `poller` instead of asyncio.
+
+        The connection switches back to asyncio the next time that it pauses reading.
+        """
         if self._direct_input is None and self._transport and not self._paused:
             self._direct_input = DirectInput(poller, self._transport, self.data_received)
 

@@ -77,9 +77,10 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 def _json_rules() -> Generator[bytes, bytes, int]:
     """Detect the primary's version, and return its JSON compatibility flags (protocol/json_rules).
 
-    This sends HELLO, whose reply has the RedisJSON version, and then SHARDIS without arguments. The
-    second command always fails, so its error marks the end of HELLO's reply. The error's text also
-    tells a shardis 0.2.0 primary from Redis. Unlike INFO, neither command needs an ACL permission.
+    This sends two commands which, unlike INFO, need no ACL permission. The first is HELLO, whose
+    reply has the RedisJSON version. The second is a bare `SHARDIS` command, which always fails. Its
+    error marks the end of HELLO's reply, and is "wrong number of arguments" only if the primary is
+    shardis 0.2.0.
     """
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):
@@ -117,10 +118,11 @@ def relay_id(proposed: str) -> Generator[bytes, bytes, str]:
 
 
 def psync(position: Position | None, *, failover: bool) -> Generator[bytes, bytes, Resync]:
-    """Send PSYNC to resume after `position`, or for a full sync if None. Return the answer.
+    """Send PSYNC, and return the primary's parsed answer: a full or a partial resync.
 
-    `failover` adds the FAILOVER option. Yields requests and receives replies, like `greet`. Raises
-    LinkError.
+    Ask to resume after `position`, or for a full sync if it is None. `failover` adds the FAILOVER
+    option. This generator does no I/O: it yields each request, and the caller sends in the reply.
+    Raises LinkError.
     """
     if position is None:
         logger.info("Partial resynchronization not possible (no cached master)")

@@ -103,9 +103,10 @@ class PrimaryLink:
         return was_up
 
     async def between_rounds(self) -> None:
-        """Wait for the batch of commands in flight, so that the offset matches the dataset.
+        """Wait until the shards have applied the batch of replicated commands in flight, if any.
 
-        Writes must be paused, or the next batch could start right away.
+        The replication offset then matches the dataset. Pause writes first, or the next batch could
+        start right away.
         """
         if self._applier is not None:
             await self._applier.between_rounds()

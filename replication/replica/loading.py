@@ -29,10 +29,10 @@ logger = logging.getLogger("shardis")
 
 
 async def ask_router(host: Host, request: ResyncRequest) -> bool:
-    """Ask the router to run one step of a sync, such as beginning or committing it.
+    """Send the router a request for this replica, such as to begin or commit a full sync.
 
-    `request` names the step. Return the router's answer for the steps "is-empty", "fsync" and
-    "has-aof-error", and True for the others. Raises LinkError if the step fails.
+    Three requests have a yes/no result: "is-empty" (there are no keys), "fsync" (all AOFs were
+    fsynced) and "has-aof-error". The others return True. Raises LinkError if the request fails.
     """
     assert host.control is not None
     try:

@@ -28,9 +28,9 @@ Cursors = tuple[dict[int, int], dict[int, tuple[int, bool]]]
 class Stream:
     """The replication stream, merged from all shards' writes.
 
-    `emit` is called with the stream's data, always in whole commands and transactions. `ask` sends
-    a request to the router. If any writes are lost, the stream stops and calls `broken` with the
-    reason.
+    The constructor takes three callbacks. `emit` receives the stream's data, always in whole
+    commands and transactions. `broken` receives the reason if the stream has to stop because it has
+    missed a write. `ask` sends a control request to the router and returns the reply.
     """
 
     def __init__(
@@ -63,9 +63,9 @@ class Stream:
 
     @property
     def has_gap(self) -> bool:
-        """Whether a shard has crashed, so that the stream is incomplete.
+        """Whether the replication stream is missing writes because a shard has crashed.
 
-        The stream does not receive the writes of the process that replaces that shard.
+        The crashed shard is restarted, but the new process's writes do not reach this stream.
         """
         return self.collector is not None and self.collector.has_gap
 
