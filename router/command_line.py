@@ -112,10 +112,10 @@ def read_command_line(arguments: Sequence[str]) -> Config:
 
 
 def option_lines(words: Sequence[str], first: bool = True) -> tuple[bool, str]:
-    """Convert command-line options to config lines, in O(words).
+    """Convert command-line options to config lines, and return (read stdin, lines). O(words)
 
-    Return whether "-" asks to read the config from stdin, and the lines. `first` is False if a file
-    name preceded `words`, in which case only a final "-" means stdin.
+    The flag is True if the first or last word is "-", which asks to read the config from stdin.
+    Pass `first=False` if a file name preceded `words`: then only a final "-" counts.
     """
     from_input = False
     lines = ""

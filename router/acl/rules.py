@@ -60,7 +60,7 @@ def has_spaces(text: bytes) -> bool:
 
 @dataclass(slots=True)
 class Selector:
-    """Commands, keys and channels that are permitted together."""
+    """An ACL selector: a set of allowed commands, and the keys and channels they may use."""
 
     all_keys: bool = False
     all_channels: bool = False

@@ -27,7 +27,10 @@ A Unix socket path is limited to 107 bytes, including the directory's and the so
 
 
 class PrivateDirectory:
-    """A locked directory with mode 0700, which can be recreated under the same path."""
+    """The directory for a server's IPC sockets. It has mode 0700, and is locked while in use.
+
+    If something deletes it, `ensure` recreates it at the same path.
+    """
 
     def __init__(self, base: str) -> None:
         self.path = os.path.join(base, f"{PREFIX}{os.getpid()}-{os.urandom(4).hex()}")

@@ -132,10 +132,11 @@ class Listeners:
                 os.unlink(settings["unixsocket"])
 
     def stage(self, settings: Settings) -> Staged:
-        """Bind the new sockets that `settings` needs, and return the change to commit or abandon.
+        """Bind the new sockets that `settings` needs, and return them as a pending change.
 
-        If a new address, such as a wildcard, conflicts with our own old sockets on its port, those
-        stop listening. They stay bound, so that the change can be rolled back. Raises ListenError.
+        The caller then commits or abandons the change. A new address, such as a wildcard, may
+        conflict with our old sockets on the same port. The old sockets then stop listening, but
+        stay bound so that the change can be rolled back. Raises ListenError.
         """
         bound = {_place(listener): listener for listener in self.sockets}
         for kind in ("tcp", "tls"):
@@ -164,7 +165,10 @@ class Listeners:
         return given_up
 
     def set_primary_port(self, settings: Settings, is_open: bool) -> None:
-        """Bind or close this process's sockets for primary-port. Raises ListenError."""
+        """Open this process's listeners on `primary-port` if `is_open`, or else close them.
+
+        That port always leads clients to the current primary. Raises ListenError.
+        """
         if not is_open:
             for listener in [one for one in self.sockets if one.kind == "primary"]:
                 self.sockets.remove(listener)
@@ -302,7 +306,7 @@ def _resolve(address: str, port: int) -> list[Place]:
 
 
 def _again(listener: Listener) -> Listener:
-    """Duplicate a listener, so that its socket can be reused with another `kind`, such as TLS."""
+    """Duplicate a listening socket, so that the copy can serve another protocol, such as TLS."""
     same = Listener(fileno=os.dup(listener.fileno()))
     same.setblocking(False)
     return same

@@ -108,8 +108,9 @@ class _SourceLoader(SourceFileLoader):
 def pin(packages: Iterable[str], libraries: Iterable[str] = ()) -> None:
     """Make later imports load the files as they are now, even if a reinstall replaces them.
 
-    Call it after the startup imports. `packages` are our own, and `libraries` are third-party. Our
-    sources are copied into memory, so that editing them in place has no effect either.
+    Call it after the startup imports. `packages` names shardis's own packages, and `libraries`
+    names third-party ones. The source files of `packages` are copied into memory, which also
+    protects against editing them in place.
     """
     finder = next((entry for entry in sys.meta_path if isinstance(entry, PinnedFinder)), None)
     if finder is None:

@@ -19,7 +19,8 @@ _mmap.restype = ctypes.c_ssize_t
 class OverwrittenError(CommandError):
     """A file was overwritten in place, so the contents that the server needs are gone.
 
-    Pinning (mapping a file into memory) only protects against deletion and replacement.
+    The server keeps such files mapped into memory, but that only protects them from being deleted
+    or replaced by a new file.
     """
 
     def __init__(self, path: str) -> None:
@@ -59,9 +60,10 @@ class PinnedFile:
         return _identity(self.path) == (self._inode, self._size, self._modified_ns)
 
     def restore(self) -> int:
-        """Copy the file's original contents to a new in-memory file, and return its descriptor.
+        """Copy the preserved contents to a new in-memory file, and return its descriptor.
 
-        Raises OverwrittenError if an in-place overwrite is detected, and OSError.
+        Raises OSError. Raises OverwrittenError if the contents are lost because the file was
+        overwritten in place, which is detected only if its size has changed.
         """
         contents = memoryview(self._copy)
         if self._address:

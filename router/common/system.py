@@ -54,7 +54,7 @@ class Machine:
 
     @property
     def group(self) -> tuple[Path, Path]:
-        """The cgroup mount point, and the file that lists the process's cgroups."""
+        """The paths /sys/fs/cgroup and /proc/<process>/cgroup, under `root`."""
         return self.root / "sys/fs/cgroup", self.root / "proc" / self.process / "cgroup"
 
 
@@ -217,7 +217,10 @@ def report(settings: Settings, machine: Machine | None = None) -> tuple[bool, st
 
 
 def warnings(settings: Settings, machine: Machine | None = None) -> Iterator[tuple[str, str]]:
-    """Yield the name and message of each failed check that is not in `ignore-warnings`."""
+    """Check the host's settings, and yield (check name, message) for each problem found.
+
+    Checks that are listed in `ignore-warnings` are skipped.
+    """
     machine = machine or Machine()
     ignored = settings["ignore-warnings"].lower().split()
     for name, check in CHECKS.items():

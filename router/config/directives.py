@@ -56,7 +56,7 @@ BACKLOG_BYTES_MIN: Final = 16 * 1024
 
 
 class Mark(Flag):
-    """Directive flags."""
+    """The flags of a config directive, such as whether CONFIG SET may change it."""
 
     NONE = 0
     IMMUTABLE = auto()  # can be set only in the file or on the command line

@@ -27,9 +27,9 @@ def configured_groups(value: str) -> KeyGroups | None:
 
 
 def value_in(text: str) -> str:
-    """Return the `key-group` value that a config file's text sets. Raises ValueRefused.
+    """Return the value of the `key-group` directive in the config file contents `text`.
 
-    Included files are not read.
+    Return "" if it is unset or "auto". Included files are not read. Raises ValueRefused.
     """
     value = ""
     for line in text.split("\n"):

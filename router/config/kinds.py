@@ -63,9 +63,9 @@ class ValueRefused(Exception):
 class Rewritten:
     """The lines that CONFIG REWRITE produces for a directive.
 
-    They replace the directive's lines in the file, in order, and surplus old lines are removed. A
-    line with no old line to replace is appended only if its flag in `forced` is set, usually
-    because the value is not the default. An existing line is kept even if it sets the default.
+    They overwrite the directive's old lines in order, even if they set the default. Leftover old
+    lines are removed. A leftover new line, `lines[i]`, is appended only if `forced[i]` is true,
+    which usually means that its value is not the default.
     """
 
     lines: tuple[str, ...] = ()
@@ -99,8 +99,8 @@ class Kind(Protocol):
     def rewrite(self, name: str, value: Any, default: Any) -> Rewritten:
         """Return the config file lines that set the directive `name` to `value`.
 
-        If `value` equals `default`, the lines usually only replace existing ones, and are not
-        appended to a file that lacks the directive.
+        Most kinds do not add a directive to the file if `value` equals `default`. They still update
+        it if it is already there.
         """
 
 

@@ -193,7 +193,10 @@ class Host(Barriers):
             del self.slow_clients[next(iter(self.slow_clients))]
 
     def report_sample(self, keys: list[bytes]) -> None:
-        """Tell the router of keys that were used together, so that it may co-locate them."""
+        """Report keys that were used together, so that the router may move them to one shard.
+
+        Does nothing here; `Worker` overrides it.
+        """
 
     # Topology
 

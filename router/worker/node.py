@@ -1,6 +1,7 @@
-"""Applies changes of the cluster's state in a worker, and deletes the keys of lost slots.
+"""Applies cluster changes in a worker, and deletes the keys of slots this node no longer owns.
 
-This is used with `cluster-member server`, which makes the whole server one cluster node.
+This is used only with the setting `cluster-member server`, where the whole server is one node of a
+Redis Cluster.
 """
 
 from __future__ import annotations

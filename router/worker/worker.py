@@ -87,8 +87,9 @@ logger = logging.getLogger("shardis")
 def keep_freed_buffers() -> None:
     """Keep glibc from returning the buffers of large replies to the kernel after each burst.
 
-    Faulting them in again costs more than sending them. Freeing one large block raises the dynamic
-    mmap threshold to its size, and the trim threshold to twice that; see mallopt(3).
+    The page faults to get that memory back cost more than sending the replies. So allocate and free
+    one large block. That makes glibc raise its mmap threshold to the block's size, and its trim
+    threshold to twice that; see mallopt(3).
     """
     bytes(HEAP_BLOCK_BYTES_MAX)
 

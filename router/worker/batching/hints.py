@@ -74,10 +74,10 @@ class Hints:
         return count_down(self.backoff, name)
 
     def found_costly(self, script: bytes) -> None:
-        """Record that a batch with only this script copied too much data between shards.
+        """Record that `script` was alone in a batch, and copied too much data between shards.
 
-        For its next BACKOFF_RUNS calls without concurrent requests, it may run in the worker
-        instead.
+        The next BACKOFF_RUNS times that the script would be alone in a batch, it may run in the
+        worker instead. Concurrent calls are still batched, because they share the copies.
         """
         remember(self.costly, script, BACKOFF_RUNS)
 

@@ -46,9 +46,10 @@ class Sampler:
         self._requests: Counter[bytes] = Counter()  # the requests that those samples represent
 
     def note(self, commands: Iterable[list[bytes]]) -> None:
-        """Count the keys of one sampled request, and update `self.interval`.
+        """Record one sampled request, by incrementing the count of each key in its `commands`.
 
-        The caller samples one request in every `self.interval`.
+        The caller samples one request in every `self.interval`. This method raises that interval
+        while there are many samples per second, to limit the CPU cost.
         """
         keys = list(islice(self._keys_of(commands), KEYS_MAX))
         self.report(keys)

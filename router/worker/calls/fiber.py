@@ -38,7 +38,7 @@ def running_ns() -> int:
 
 
 def wait(awaitable: Awaitable[T]) -> T:
-    """Wait for an awaitable from inside a fiber."""
+    """Suspend the calling fiber (greenlet) until `awaitable` is done, and return its result."""
     return cast("T", getcurrent().parent.switch(awaitable))
 
 

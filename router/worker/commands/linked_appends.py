@@ -43,9 +43,9 @@ Group = list[Member]
 
 
 class LinkedAppends:
-    """Groups appends to linked keys (time series with compaction rules) into transactions.
+    """Batches commands such as TS.ADD on series that have compaction rules.
 
-    Each group collects new commands while the previous group runs.
+    Each batch runs as one transaction. While it runs, new commands collect in the next batch.
     """
 
     def __init__(self, services: Services) -> None:

@@ -1,4 +1,7 @@
-"""Runs one cross-shard command that is not batched: by itself, or inside an EXEC or a script."""
+"""Runs a single cross-shard command, without batching it with other clients' requests.
+
+The command either gets a transaction of its own, or is part of an EXEC or a script.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Runs a cross-shard command that computes one result from several keys, such as SUNIONSTORE.
 
-This is the unbatched form of the Compute strategy (protocol/strategies.py). The ordinary handler
-runs on one shard, called *home*, with copies of the other shards' keys. Where possible, those
-shards first combine or filter their source keys, so that less is copied (reduction.py).
+Such commands declare the Compute strategy (protocol/strategies.py). This module runs one by itself,
+rather than in a batch with other requests. The ordinary handler runs on one shard, called *home*,
+with copies of the other shards' keys. Where possible, those shards first combine or filter their
+source keys, so that less is copied (reduction.py).
 
 Home is normally the destination key's shard. But a command such as SINTER may read only part of a
 large source, so copying that source would cost more than the whole command does in Redis. In that
@@ -106,9 +107,9 @@ async def duplicate(
 ) -> bytes:
     """Run a cross-shard COPY of the large key `source` to `target`, and return the raw reply.
 
-    The value is transferred to the target's shard and stored as it is, firing the keyspace event
-    `event`. The command's own handler is bypassed, because it would copy the value a second time
-    and block the shard meanwhile.
+    The value is sent to the target's shard, which stores it directly and fires the keyspace event
+    `event`. COPY's usual handler is not used: it would duplicate the received value, and block the
+    shard while doing so.
     """
     home = shards.of(target)
     (lent,) = await shards.look([b"SHARDIS.LEND", source])

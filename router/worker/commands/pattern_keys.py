@@ -34,7 +34,10 @@ class PatternKeys:
         self._pages: list[tuple[int, list[bytes]]] = []  # the shard and keys of each page
 
     def requests(self) -> list[Step]:
-        """Return a request for the next page of keys from each shard that has keys left to copy."""
+        """Return the (shard, command) pairs that fetch the next page of keys for the SORT.
+
+        There is one pair for each shard that still has keys to send.
+        """
         pages = [(shard, self._groups[shard][window]) for shard, window in self._windows.items()]
         return [
             (shard, [b"SHARDIS.GIVE", b"%d" % len(keys), *keys, *self._fields])

@@ -132,7 +132,10 @@ async def validated(
 
 
 async def first_key(shards: Shards, keys: list[bytes], *, exists: bool) -> int:
-    """Return the index of the first key whose existence matches `exists`, or `len(keys)`."""
+    """Return the index of the first key that exists or, if `exists` is False, that is missing.
+
+    Return `len(keys)` if there is no such key.
+    """
     start = 0
     if len(keys) > SEARCHED_KEYS_MAX:  # first narrow the search to one chunk of keys
         runs = [

@@ -168,10 +168,11 @@ class Sources:
         return self.reduction.final(kept, self.folded) if self.reduction and self.dropped else args
 
     def settle(self, home: int, misses: int) -> None:
-        """Count hits and misses and delete expired keys, as if the original keys had been read.
+        """Apply the side effects of reading the source keys, after the command has run.
 
-        The command was rewritten to read partial results instead. Call this after it has run on
-        shard `home`. `misses` is the number of keyspace misses that it had there.
+        The command read partial results instead of some keys. So this corrects the keyspace hit and
+        miss counts, and deletes the source keys that have expired. `home` is the shard that ran the
+        command, and `misses` is the number of keyspace misses that it counted there.
         """
         spared = [self.keys[at] for at in sorted(self.dropped)]
         kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]

@@ -1,4 +1,7 @@
-"""Builds the INFO reply for one set of sections, from cached text and live counters."""
+"""Builds a worker's INFO replies from cached text and live counters.
+
+An `InfoView` serves one choice of sections, such as that of `INFO memory stats`.
+"""
 
 from __future__ import annotations
 
@@ -59,10 +62,11 @@ class InfoView:
         self._errors = self._health = self._other_calls = -1
 
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
-        """Return whether `text()` can answer a client's INFO without a `refresh`.
+        """Return whether `text()` can answer a client's INFO from cached data, with no `refresh`.
 
-        `may_lag` allows slightly outdated stats. Even then, they must include the client's own
-        commands, which all finished before `active_at`. Times are monotonic nanoseconds.
+        `may_lag` allows slightly outdated stats, but none from before `active_at`. The client's own
+        commands had all finished by then, so it always sees them counted. Times are monotonic
+        nanoseconds.
         """
         if not self._are_stats_ready(now, active_at, may_lag):
             return False

@@ -44,7 +44,11 @@ class KeyspaceView:
         return None if records is None else _section(records)
 
     async def section(self) -> bytes | None:
-        """Return INFO's keyspace section, or None if only the router can provide it."""
+        """Return INFO's Keyspace section, or None if the router must answer the INFO instead.
+
+        The result is None if the shards cannot be locked and queried in time, and there are too
+        many databases to keep their key counts in shared memory.
+        """
         if (text := self.section_now()) is not None:
             return text
         locks: dict[int, dict[bytes, bool]] = {

@@ -198,7 +198,10 @@ class PrimaryPort:
     # New connections
 
     def take(self, client: socket.socket, peer: Any) -> None:
-        """Take over an accepted, non-blocking socket. Raises OSError."""
+        """Serve a new client here or relay it to the primary, unless it must be refused.
+
+        `client` is an accepted, non-blocking socket, which this object then owns. Raises OSError.
+        """
         if refusal := self._admission.admit(client, is_main_port=False):
             _send_last(client, refusal)
             client.close()

@@ -1,6 +1,7 @@
-"""Runs a script in one transaction, guessing its calls' replies to save round trips.
+"""Runs a script in one transaction, without waiting for the shards at every redis.call.
 
-The script is rerun until every guessed reply that it has seen matches the real reply.
+To save round trips, a call may get a guessed reply, which is checked against the real one later.
+The script is rerun until it has seen no wrong guess.
 """
 
 from __future__ import annotations
@@ -32,10 +33,11 @@ FUNCTION: Final = 4
 
 
 def begin_script(shards: Shards, declared: int) -> CallLog:
-    """Prepare the transaction for a script outside EXEC, and return a new log for its calls.
+    """Prepare the transaction for a script outside EXEC, and return an empty `CallLog`.
 
-    A script that uses more than `declared` + UNDECLARED_KEYS_MAX keys has to lock the whole server.
-    No locks are taken yet: they are requested along with the script's first calls.
+    The log will record the commands that the script calls. `declared` is the number of keys that
+    the script is expected to use. If it exceeds that by more than UNDECLARED_KEYS_MAX, it has to
+    lock the whole server. No locks are taken yet: they are requested along with its first commands.
     """
     transaction = shards.transaction
     transaction.begin_block()
@@ -112,11 +114,11 @@ class Attempt:
         return replies
 
     def _run_once(self, guesser: Guesser, group: list[list[bytes]], how: int) -> list[bytes]:
-        """Evaluate the script once for each argument list in `group`, and return the replies.
+        """Evaluate the script once for each argument list in `group`, and return the raw replies.
 
-        `how` has the READ_ONLY and FUNCTION flags. To save round trips, `guesser` answers
-        redis.call with guessed replies. If a guess proves wrong, stop early, with b"" as the last
-        item.
+        `how` is a bitmask of READ_ONLY and FUNCTION. `guesser` answers each redis.call, and may
+        guess the reply instead of waiting for the shard. If a guess proves wrong, the remaining
+        evaluations are skipped and the returned list ends with b"".
         """
         session, accounts = self.shards.session, self.shards.dispatcher.accounts
         guesser.begin_run()

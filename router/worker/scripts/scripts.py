@@ -308,10 +308,10 @@ class ScriptHost:
 
 
 def note_conflict(shards: Shards, profile: Profile) -> None:
-    """After a lock conflict, save a script's keys in `profile`, for later runs to lock up front.
+    """Remember the keys of a script that hit a lock conflict, so later runs lock them up front.
 
-    The retry of this run also locks all keys saved so far, so that it does not restart once for
-    each of them.
+    They are added to `profile`, the record of the script's earlier runs. The current run's retry
+    also locks every remembered key, so that it does not have to restart once per key.
     """
     profile.contended.update(shards.needs.keys)
     if sum(map(len, profile.contended)) > CONTENDED_BYTES_MAX:

@@ -21,11 +21,13 @@ POLL_SECONDS: Final = 0.001
 
 
 def needs_announcement(needs: Needs) -> bool:
-    """Return whether a transaction must warn all workers (`announce`) before it takes locks.
+    """Return whether a transaction must call `announce` before it takes its locks.
 
-    It must if `needs.announced` names time series whose compaction state it will change. A
-    transaction that locks the whole server cannot be retried to add a key. So it announces all keys
-    up front, if any time series has a compaction rule.
+    Announcing a time series makes all workers run appends to it as transactions. That is needed if
+    this transaction will change the series' compaction state; `needs.announced` names such series.
+
+    A transaction that locks the whole server cannot be retried to announce one more key. So it
+    announces all keys up front, if any time series has a compaction rule.
     """
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 

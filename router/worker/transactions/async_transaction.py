@@ -340,7 +340,8 @@ class Transaction:
         """Take the locks, run some commands in the same round trip, and return their replies.
 
         The callback `send` queues those commands after the lock requests. Each shard runs them as
-        soon as it grants its locks, so they use that shard's own clock.
+        soon as it grants its locks. The transaction's common time (`time_ms`) is not known yet, so
+        they see that shard's own time.
         """
         return await self._round_trip((), send)
 
@@ -419,7 +420,7 @@ class Transaction:
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:
         """Make the `with` block fail if one of `shards` is or becomes unavailable.
 
-        Waiting for the shard instead would stall other transactions that need our locks.
+        Waiting for that shard would stall others that need this transaction's locks.
         """
         self.context.shard_client.require(shards)
         self.context.asking.add(self)
@@ -447,8 +448,8 @@ class Transaction:
         """Run (shard, command) steps atomically, and return their raw replies in order.
 
         This also commits the transaction, unless `begin_undo` was called: then the writes can be
-        rolled back until `commit`. If their keyspace events must stay in order, one shard
-        (`publisher`) publishes them all.
+        rolled back until `commit`. Keyspace events from different shards could arrive out of order.
+        Where that matters, they are collected and published by one shard, `self.publisher`.
         """
         is_ordered = self.flags & UNDO or len({shard for shard, _ in steps}) > 1
         if not (is_ordered and self.context.coordinator.orders_events):

@@ -1,11 +1,12 @@
 """Runs commands on time series that have compaction rules, whose keys may be on several shards.
 
-A series' *links* name its compaction source and destinations (see also protocol/links.pxd).
+A series' *links* are the names of its compaction source and destinations (protocol/links.pxd).
 
-Each command runs on its key's shard, which keeps an undo log for rollback. That shard may first ask
-for the links of other keys, and may return *outputs*: writes to other keys. In both cases, the
-transaction is retried with those keys locked too. The code that runs in the shards is in
-shards/modules/timeseries/peers.py.
+Each command runs on its key's shard, which keeps an undo log for rollback. The shard may reply that
+it first needs the links of other keys. It may also return *outputs*, which are writes to apply to
+other keys. If those other keys are not locked yet, the transaction is retried with them locked too.
+
+The code that runs in the shards is in shards/modules/timeseries/peers.py.
 """
 
 from __future__ import annotations
@@ -87,7 +88,8 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
     """Run commands that append to time series, such as TS.ADD, and return their raw replies.
 
     Normally the appends take one round trip. A second one writes the resulting samples to the
-    destinations of compaction rules. An append never needs to read another key's rules.
+    destinations of compaction rules. Unlike other time series commands, an append never makes its
+    shard ask for another key's compaction rules.
     """
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]
@@ -184,10 +186,11 @@ class _Steps:
         return len(self.all) - 1
 
     def merge(self, head: Args, arguments: Args) -> int:
-        """Add the command `head + arguments`, and return its index in the list of steps.
+        """Append `arguments` to the last command for their shard, and return that step's index.
 
-        `arguments[0]` is a key, which selects the shard. If the order of commands allows it,
-        `arguments` are appended to the previous command for that shard instead.
+        `arguments[0]` is the key that selects the shard. Add the new command `head + arguments`
+        instead if the shard's last step did not come from `merge`, or if extending it would break
+        the required order.
         """
         shard = self._shard_of(arguments[0])
         if (place := self._open.get(shard)) is None:

@@ -95,10 +95,11 @@ class Needs:
             raise NeedsMore(keys)
 
     def require_announced(self, keys: set[bytes]) -> None:
-        """Record that the transaction changes the compaction state of the time series `keys`.
+        """Record that the transaction changes the compaction rules or buckets of series `keys`.
 
-        Other workers must be told of such keys before they are locked (see announcements.py). If
-        that has not happened for one of them, raise NeedsMore, so that the transaction restarts.
+        Before it locks such keys, it must announce them to the other workers, so that their appends
+        do not race with it (announcements.py). If a key was not announced, raise NeedsMore to
+        restart the transaction.
         """
         is_missing = not keys <= self.announced
         self.announced |= keys

@@ -162,11 +162,11 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """Restart the transaction, by raising NeedsMore, if it waited too long for an extra lock.
+        """Restart the transaction if it waited too long for a lock that it requested midway.
 
-        `asked_at` is the event loop's time when the lock was requested, in mid-transaction. A
-        transaction's clock is frozen, so a long wait makes it stale. The retry takes that lock up
-        front. This happens at most once per client request.
+        A transaction uses one fixed timestamp, which is out of date after a long wait. `asked_at`
+        is the event loop's time when the lock was requested. Raises NeedsMore to restart, at most
+        once per client request. The retry takes that lock up front.
         """
         waited_ms = (self.host.loop.time() - asked_at) * 1000
         if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
@@ -174,10 +174,10 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def retry_on_oom(self) -> None:
-        """Make this EXEC or script restart if a copy between shards finds maxmemory exceeded.
+        """Make this EXEC or script restart, rather than fail halfway, if memory fills up.
 
-        Other clients' writes may fill the memory while it runs. That must not fail it halfway: as
-        in Redis, maxmemory can reject it only at its start.
+        As in Redis, maxmemory may reject it only at its start. But here other clients can write
+        while it runs. The limit is checked whenever it copies keys between shards.
         """
         if self.needs.mode != EXCLUSIVE:  # otherwise no other client can write
             self.transaction.oom_error = partial(NeedsMore, {})
@@ -261,9 +261,10 @@ class Shards(Caller):
         return await self.transaction.write(self._steps(commands))
 
     def touch(self, name: bytes, keys: Iterable[bytes]) -> None:
-        """Send the read command `name` for each key, only for its effects on stats, LRU and expiry.
+        """Send the read command `name`, such as TOUCH, for each key, and ignore the replies.
 
-        Use this for keys that were read with the `look` method, which skips those effects.
+        This counts hits and misses, updates LRU and deletes expired keys. Use it for keys that were
+        read with `Shards.look`, which does none of that.
         """
         self.transaction.tell([(self.of(key), [name, key]) for key in keys])
 

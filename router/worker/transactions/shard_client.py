@@ -105,7 +105,7 @@ class ShardClient:
             self.host.loop.call_soon(self.send_unwatch, session.id, shard)
 
     def send_unwatch(self, client_id: int, shard: int) -> None:
-        """Send a shard the UNWATCH that `unwatch` deferred for this client, if still pending."""
+        """Send `shard` a client's deferred UNWATCH (see `unwatch`), unless it was already sent."""
         if (client_id, shard) not in self.dispatcher.unwatches:
             return  # it was sent ahead of the client's next WATCH
         self.dispatcher.unwatches.remove((client_id, shard))

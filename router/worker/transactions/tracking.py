@@ -37,9 +37,9 @@ class TrackingSync:
                 await self._tell_anew(shard)
 
     async def hear_shards(self) -> None:
-        """Wait until the invalidations that the available shards have sent so far arrive.
+        """Wait for the CLIENT TRACKING invalidations in flight from all available shards.
 
-        This pings each of them: a shard's reply arrives after everything that it sent earlier.
+        This pings each shard: its reply arrives after everything that it sent earlier.
         """
         shards = range(len(self.shard_client.epochs))
         available = [shard for shard in shards if not self.dispatcher.absence_of([shard])]
@@ -51,7 +51,10 @@ class TrackingSync:
         return [b"SHARDIS.LISTEN", *self.dispatcher.trackers.wanted]
 
     def greet(self, shard: int) -> None:
-        """Send our clients' tracking state to a shard that has started serving."""
+        """Tell a newly started shard which invalidation messages this worker's clients need.
+
+        Their client-side caches are also flushed, since they may have missed invalidations.
+        """
         if self.dispatcher.trackers.by_id:
             self.host.spawn(self._tell_anew(shard))
 

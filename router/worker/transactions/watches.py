@@ -63,10 +63,10 @@ def follow_moved_keys(shards: ShardClient) -> None:
 
 
 async def leave_shard(shards: ShardClient, shard: int) -> None:
-    """Drop clients' leftover watches on a shard that has lost its slots and will be removed.
+    """Before an emptied shard is removed, drop the WATCHes that clients still have on it.
 
-    A client keeps those watches if one of its watched keys changed on that shard. Its EXEC then
-    fails once the shard is gone, as it should. Raises ShardLost.
+    The exception is a client whose watched key changed on that shard. It keeps its watches there,
+    so that its EXEC correctly fails once the shard is gone. Raises ShardLost.
     """
     sessions = [
         session
