@@ -34,10 +34,10 @@ class Result:
 
 
 def parse(log: str, tests: Sequence[Definition]) -> Result:
-    """Count the results in a unit's log.
+    """Count the passed, failed and skipped tests in the log of one Redis test file.
 
-    `tests` are the tests defined in the unit's source. Each one that the log never mentions counts
-    once, as skipped or as not reached.
+    `tests` are the tests that the file defines. Each one that the log never mentions counts once,
+    as skipped or as not reached.
     """
     result = Result(failed=HUNG.findall(log))
     reported = set(result.failed)
