@@ -19,10 +19,11 @@ EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
 def _adapted(command: Command) -> Callable[..., Any] | None:
-    """Return a server command's handler in a form that the sentinel can call, or None.
+    """Adapt the handler of a shardis-server command, so that a sentinel can call it.
 
-    None means that the command has no handler. An admin handler takes the router's components as
-    parameters, so it is wrapped to receive the sentinel's components instead.
+    An admin command normally runs in the server's router, and takes the router's objects as keyword
+    arguments. Its handler is wrapped to get `service.components` instead. Other handlers are
+    returned unchanged. Return None if the command has no handler.
     """
     if (handler := command.handler) is None or command.place is not Place.ADMIN:
         return handler

@@ -8,7 +8,10 @@ from sentinel.core.state import State
 
 
 def fields_of(state: State, group: Group, node: Node) -> dict[str, object]:
-    """Return the fields that describe a server or sentinel. Fields that do not apply are None."""
+    """Return a node's fields for the replies of SENTINEL MASTER, REPLICAS and SENTINELS.
+
+    Fields that do not apply to the node are None or absent.
+    """
     now, endpoint, policy = state.now, node.endpoint, group.policy
     is_primary = node is group.primary
 

@@ -23,10 +23,10 @@ Directives = Mapping[str, Sequence[str]]
 class ConfigWriter:
     """Saves the sentinel's state to its config file.
 
-    Some directives outside that state, such as `user`, can also change at run time. The
-    `directives` callback returns their current lines, by name. These lines are written only once
-    they have changed. Otherwise a needless `user default` line would override a `requirepass` that
-    is added or edited later.
+    Some other directives, such as `user`, can also change at run time. The `directives` callback
+    returns their current lines, by directive name. Such a directive is written only if it has
+    changed since startup or the last save. Writing it always would add a `user default` line, which
+    would override a `requirepass` that is added or edited later.
     """
 
     def __init__(self, path: str, directives: Callable[[], Directives]) -> None:

@@ -1,9 +1,9 @@
-"""Fails over under min-sync-replicas: stops (fences) a primary and its replicas, then picks one.
+"""Runs the election that picks the new primary in a failover when min-sync-replicas is set.
 
-The leading sentinel asks each server to promise the leader's epoch, that is, to take part in this
-election and in no earlier one. Once a server has stopped writing and acknowledging, it replies with
-a ballot, which describes its replication state. The leader compares the ballots. See
-replication/election for the rules.
+The leading sentinel first *fences* the primary and its replicas. It asks each of them to stop
+writing and acknowledging writes, and to promise to take part in no earlier election (epoch). Each
+then replies with a *ballot*, which describes its replication state. The leader compares the ballots
+to choose the new primary. See replication/election for the rules.
 """
 
 from __future__ import annotations
@@ -54,11 +54,12 @@ def can_succeed(state: State, group: Group) -> bool:
 
 
 def is_stuck(state: State, group: Group) -> bool:
-    """Return whether the group needs a new election, even though its primary is reachable.
+    """Return whether `group` needs a failover election even though its primary is reachable.
 
-    That happens if the primary has restarted or stepped down. It also happens if another server has
-    joined a later election, and so refuses to replicate from this primary. The condition must have
-    lasted for STUCK_MS_MAX; this function tracks its start in `group.stuck_since`.
+    It does if the primary has restarted or stepped down. It also does if another server has taken
+    part in a newer election than the one this primary won, and so refuses to replicate from it.
+    Either state must have lasted for STUCK_MS_MAX. This function records in `group.stuck_since`
+    when it began.
     """
     ballots = _shown(state, group)
     own = ballots.get(group.primary)
@@ -98,14 +99,14 @@ def check_permission(state: State, group: Group, server: Server) -> None:
 def collect(
     state: State, group: Group, failover: Failover, on_ballot: Callable[[], None]
 ) -> Server | None:
-    """Ask the servers to stop writing and report their state, and return the one to promote.
+    """Ask a primary and its replicas to stop writing and report; return the one to promote.
 
-    Return None while there is no winner yet. `on_ballot` is called for each report (ballot) that
-    arrives.
+    Return None while there is no winner yet. Each server's report (ballot) describes its
+    replication state, and `on_ballot` is called whenever one arrives.
 
-    A healthy primary is asked first, so that its replicas can get its last writes. A primary that
-    does not answer may keep serving reads for a limited time, its lease. No winner is returned
-    until that lease has ended.
+    A healthy primary is asked first, so that its replicas can get its last writes. If the primary
+    does not answer, it may still be serving reads until its lease expires. No winner is returned
+    before then.
     """
     ballots, primary = failover.ballots, group.primary
     is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
@@ -130,9 +131,9 @@ def collect(
 def promote(
     state: State, group: Group, failover: Failover, on_reply: Callable[[Value], None]
 ) -> bool:
-    """Tell `failover.chosen` to become primary, and return whether this call sent the command.
+    """Send `failover.chosen` the command to become primary. Return whether it was sent.
 
-    The command is sent at most once per connection.
+    It is not sent if that server is disconnected, or was already sent it on this connection.
     """
     chosen, ballots = failover.chosen, failover.ballots
     assert chosen is not None

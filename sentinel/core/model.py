@@ -22,8 +22,7 @@ class Vote(NamedTuple):
 class Endpoint:
     """The address, connection and PING history of a server or another sentinel.
 
-    If another sentinel monitors several of the same primaries, their groups share one endpoint for
-    it.
+    Each other sentinel has a single endpoint, even if it monitors several of our primaries.
     """
 
     def __init__(self, environment: Environment, address: Address, run_id: str = "") -> None:
@@ -206,5 +205,8 @@ class Group:
         return "master" if node is self.primary else "slave"
 
     def command(self, node: Node, name: str, *arguments: str) -> list[str]:
-        """Build a command for `node`, applying `sentinel rename-command` if `node` is a server."""
+        """Return the arguments to send to `node` in order to run the command `name`.
+
+        `sentinel rename-command` may replace the name, unless `node` is another sentinel.
+        """
         return [name if isinstance(node, Peer) else self.policy.renames.get(name, name), *arguments]

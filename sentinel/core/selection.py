@@ -23,8 +23,8 @@ def best_replica(state: State, group: Group) -> Server | None:
 
     The lowest priority number wins, then the highest offset, then the lowest run ID.
 
-    A primary's offset can go back when it restarts. So among replicas of equal priority, those that
-    have one of the primary's older replication IDs rank last, whatever their offset.
+    A primary that restarts may get a new replication ID and a lower offset. So among replicas of
+    equal priority, those still on one of its older IDs rank last, however high their offset.
     """
     candidates = [replica for replica in group.replicas if _is_eligible(state, group, replica)]
     # If a coordinated failover lost its leader, its target may already be taking writes. Keep it.
