@@ -95,9 +95,9 @@ class Denials:
         client: ClientInfo | int,
         command: str | None = None,
     ) -> None:
-        """Record a denial.
+        """Record that `user` was denied access to `subject`: a command, key or channel.
 
-        `reason` is a key of REASONS. `context` and `subject` are as in `Denial`. `client` is the
+        `reason` is a key of REASONS, and `context` is TOPLEVEL, MULTI or LUA. `client` is the
         session, or only its client ID if the connection is in another process. `command`, if given,
         is shown as the client's last command.
         """

@@ -54,12 +54,12 @@ class Node:
 class Cluster:
     """One process's view of the cluster's nodes, with their slots and their state.
 
-    Each shard is a node, and each item of `nodes` holds the arguments for one `Node`. `settings` is
-    the live configuration.
+    Each shard is a node. `nodes` lists them, each as a sequence of `Node` constructor arguments.
+    `settings` is the live configuration.
 
-    `is_node` is true if this process answers as a cluster node, as on a shard's own port. `myself`
-    is the index of the node that is reported as "myself". The main port belongs to no node, but
-    reports the first one, because clients expect to find "myself" in the list.
+    `is_node` is true if clients see this process as a cluster node, as on a shard's own port.
+    `myself` is the index of the node that is reported as "myself". The main port belongs to no
+    node, but reports the first one, because clients expect to find "myself" in the list.
     """
 
     def __init__(
@@ -95,9 +95,11 @@ class Cluster:
         self.by_id = {node.id.encode(): index for index, node in enumerate(self.nodes)}
 
     def set_open(self, states: Iterable[Sequence[int]]) -> None:
-        """Record this node's migrating and importing slots (router/control/topology/shard_ports).
+        """Record which slots this node is migrating or importing.
 
-        Each state is (node, slot, peer, is migrating). Those of other nodes are ignored.
+        Each of `states` is (node, slot, other node, flag). The flag is true for migrating, and
+        false for importing. Entries whose `node` is not this node are ignored. They come from
+        router/control/topology/shard_ports.
         """
         self.open = sorted(
             (slot, peer, bool(gives)) for node, slot, peer, gives in states if node == self.myself

@@ -72,7 +72,10 @@ class Request(NamedTuple):
 
 
 class Routes:
-    """The routing rules for one cluster view. Immutable, except for the live `settings`."""
+    """Decides whether to serve or redirect requests, given a snapshot of the cluster state.
+
+    `view` is that snapshot, and never changes. `settings` is the live configuration.
+    """
 
     def __init__(self, view: ClusterView, settings: Mapping[str, Any]) -> None:
         self.view = view
@@ -102,11 +105,11 @@ class Routes:
         return bytes(mask)
 
     def reassigned_since(self, before: ClusterView) -> bytes:
-        """Return one byte per slot: 1 if the slot had an owner in `before` that no longer owns it.
+        """Return one byte per slot: 1 if the slot has lost or changed its owner since `before`.
 
-        If this node is a replica and has switched to another primary, all slots that the new
-        primary does not own are 1 too. That applies only if the server presents itself as Redis 7.4
-        or later.
+        A slot that was unassigned in `before` does not count. There is one special case, if the
+        server presents itself as Redis 7.4 or later. When this node is a replica that has switched
+        primaries, every slot that the new primary does not own is also marked with 1.
         """
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)

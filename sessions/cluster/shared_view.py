@@ -31,9 +31,9 @@ VIEW_BYTES_MAX: Final = 16 << 20
 
 
 class SharedView:
-    """The cluster view in shared memory. Create it before the first fork.
+    """Shares the cluster routing state (a `ClusterView`) between processes, in shared memory.
 
-    `version[0]` changes whenever a view is published.
+    Create it before the first fork. `version[0]` changes whenever a new view is published.
     """
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class SharedView:
         self.deletions = shared_words(1)  # how many are running; only an assignment starts one
 
     def publish(self, view: ClusterView) -> None:
-        """Publish a view to all processes. O(slots + nodes)"""
+        """Write new cluster routing state to shared memory for all processes. O(slots + nodes)"""
         self._bulletin.publish(view.encode())
         self._cached = self.version[0], view
 

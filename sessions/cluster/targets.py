@@ -138,7 +138,10 @@ class Source(Protocol):
         """
 
     async def delete(self, keys: Sequence[bytes]) -> None:
-        """Delete the keys that the target has acknowledged, in one write that propagates as DEL."""
+        """Delete `keys` from this server, after MIGRATE's target has acknowledged them.
+
+        This is a single write, which is propagated as DEL.
+        """
 
 
 class Waits(Protocol):
@@ -344,7 +347,10 @@ class Targets:
         return Target((migration.host, migration.port), opened, self.waits, tls)
 
     async def node_of(self, migration: Migration) -> bytes:
-        """Return the target's cluster node ID, or b"" if it has none. Raises CommandError."""
+        """Return the cluster node ID of the server that a MIGRATE sends its keys to.
+
+        Return b"" if that server rejects CLUSTER MYID. Raises CommandError.
+        """
         while True:
             is_idle = self.find(migration) is not None
             target = await self.take(migration)

@@ -40,10 +40,11 @@ class Grant(TypedDict):
 async def isolated(
     router: ControlLink[ToRouter] | None, clients: ClientControl, session: Session
 ) -> AsyncIterator[None]:
-    """Pause other clients during the `with` block, if the session has queued admin commands.
+    """Pause other clients while an EXEC runs, if its transaction contains admin commands.
 
-    This wraps an EXEC. Raises CommandError if the router refuses. Raises Readmit if the EXEC must
-    repeat the checks that precede every command, such as the one for CLIENT PAUSE.
+    Run the EXEC inside the `with` block. Raises CommandError if the router refuses. Raises Readmit
+    if the EXEC must start over, and pass the checks that precede every command again, such as the
+    one for CLIENT PAUSE.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:

@@ -131,10 +131,10 @@ class Barriers:
         raise NotImplementedError
 
     async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        """Run a command on the shards that it needs, and return its raw reply.
+        """Run a command on the shards that it needs, and return its RESP-encoded reply.
 
-        This is for commands that the router does not handle. Raises CommandError, or Unanswerable
-        if the command's outcome is unknown.
+        Admin commands go to `ask_router` instead. Raises CommandError, or Unanswerable if the
+        command's outcome is unknown.
         """
         raise NotImplementedError
 
@@ -341,23 +341,26 @@ class Barriers:
             source.cancel()
 
     async def tell_wanted(self) -> None:
-        """Tell all shards whether any client here uses CLIENT TRACKING, and the BCAST prefixes."""
+        """Tell all shards which invalidation messages this process's clients need.
+
+        That is, whether any of them uses CLIENT TRACKING, and which BCAST prefixes they track.
+        """
         raise NotImplementedError
 
     def tracking_ended(self, gone: int, wanted: bool) -> None:
         """Update the shards after a client has stopped using CLIENT TRACKING.
 
-        `gone` is the client's ID if it has disconnected, else 0. `wanted` is true if this process
-        now needs different invalidations, so that the shards must be sent the new
-        `Trackers.wanted`.
+        `gone` is the client's ID if it has disconnected, else 0. `wanted` is true if the set of
+        invalidations that this process needs (`Trackers.wanted`) has changed, and must be resent to
+        the shards.
         """
         raise NotImplementedError
 
     async def route_to(self, client: int, origin: int) -> Send | None:
-        """Return a function that sends invalidations to the REDIRECT target with ID `client`.
+        """Return a function that sends invalidations to the client with ID `client`.
 
-        `origin` is the ID of the tracking client. Return None if the target does not exist or
-        cannot be reached.
+        `origin` is the ID of the client that asked for this with CLIENT TRACKING REDIRECT. Return
+        None if `client` does not exist or cannot be reached.
         """
         trackers = self.dispatcher.trackers
         for target in sessions_of(self.dispatcher):

@@ -42,9 +42,10 @@ FACTS: Final[dict[str, Callable[[Session], Any]]] = {
 
 
 class Readmit(Exception):
-    """A command has not started, and must repeat the admission checks that precede every command.
+    """Raised to resubmit a waiting command, so that it is checked again before it runs.
 
-    The conditions that it passed may have changed. For example, a client pause may have begun.
+    The command has not started, and the checks that it passed on arrival may no longer hold. For
+    example, a CLIENT PAUSE may have begun.
     """
 
 
@@ -344,10 +345,10 @@ class ClientControl:
             raise Readmit
 
     async def slots_released(self) -> bool:
-        """Wait while any slots are paused for a migration. Return whether the caller waited.
+        """Wait until no slots are paused for a migration. Return True if it had to wait.
 
-        A pause of writes alone does not count. An asyncio task that was already running a command
-        when the slots were paused does not wait either.
+        It returns at once if only writes are paused, or if the calling asyncio task was already
+        running a command when the pause began.
         """
         task = asyncio.current_task()
         while self.released is not None and task not in self.begun:
@@ -364,9 +365,8 @@ class ClientControl:
     async def settle(self, shard: int = -1, ignored: Container[Any] = ()) -> bool:
         """Wait until all running commands have finished, except those blocked on keys.
 
-        Do not wait for the tasks in `ignored`. If `shard` is not -1, do not wait for commands that
-        run only on other shards either. The result is always True, and serves as the
-        acknowledgement to the router.
+        Tasks in `ignored` are exempt too. If `shard` is given, so are commands that run only on
+        other shards. Always return True, as the acknowledgement to the router.
         """
         # A shard may hand a script or an EXEC back to this process, which continues it as a task.
         # So wait for the shards first, unless slots are paused: such a task then waits in `admit`.

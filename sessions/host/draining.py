@@ -47,11 +47,13 @@ async def drain(
     after that grace period. In the result, "since" is when accepting stopped (time.monotonic), and
     "late" counts the clients that did not finish in time.
 
-    `alone` means that no other process accepts connections. This one then keeps accepting for up to
-    `grace_seconds`, as long as it has blocked or subscribed clients.
+    `alone` means that no other process accepts connections. To shorten the outage, this process
+    then keeps accepting while it waits for blocked and subscribed clients, for up to
+    `grace_seconds`.
 
-    `pipelining()` returns the sessions with pipelined commands in a cross-shard batch. They count
-    as busy, because the batch may put those commands back in their input.
+    `pipelining()` returns the sessions that have pipelined commands in a cross-shard batch. They
+    count as busy, because the batch may hand those commands back to the session without running
+    them.
     """
     dispatcher = connections.dispatcher
     deadline = time.monotonic() + grace_seconds
@@ -122,7 +124,8 @@ def _is_between(session: Session) -> bool:
 def _is_new(session: Session) -> bool:
     """Whether the client has just connected and sent no command yet.
 
-    It may have reconnected in order to retry an unanswered request.
+    Draining should not close such a client yet, because it may have reconnected in order to retry
+    an unanswered request.
     """
     age_seconds = time.time() - session.created_ms / 1000
     return session.last_command_name == "NULL" and 0 <= age_seconds < QUIET_SECONDS

@@ -43,8 +43,9 @@ class Scripts(Protocol):
 def _needs_primary(session: Session) -> bool:
     """Whether a client is using the dataset, and so should reconnect to the new primary.
 
-    The client must be recently active or awaiting a reply, and its last command must have used the
-    dataset. Reads and WAIT count too, because a client may send them right after a refused write.
+    The client must be recently active or awaiting a reply, and its last command must be a write, a
+    read, EXEC, WAIT or WAITAOF. Checking only for writes would miss a client that sent one of the
+    others right after its write was refused.
     """
     name = session.last_command_name.upper()
     is_active = session.idle_seconds <= DISMISS_SECONDS or session.blocked or session.unanswered

@@ -77,7 +77,11 @@ class Holding:
         return int(self._settings["sync-replicas-timeout"]) * 1000
 
     def refresh(self) -> None:
-        """Apply the current min-sync-replicas and role, and release or expire held replies."""
+        """Start or stop holding back replies, according to min-sync-replicas and replicaof.
+
+        Also release the replies whose writes are now confirmed, and disconnect the clients that
+        have waited too long for a confirmation.
+        """
         replies, host, settings = self.replies, self._host, self._settings
         is_wanted, is_primary = bool(settings["min-sync-replicas"]), not settings["replicaof"]
         was_primary, self._was_primary = self._was_primary, is_primary

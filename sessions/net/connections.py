@@ -1,8 +1,8 @@
 """Manages the client connections of a worker, a sentinel, or a shard that has its own port.
 
-Each of these processes brings its own command dispatcher and reactor (socket event loop).
-`Connections` adds the common parts: listening sockets, TLS, client directives, idle timeouts and
-stats.
+Each of these processes supplies its own command dispatcher and reactor (socket event loop).
+`Connections` adds what they all need: listening sockets, TLS, configured limits such as
+client-query-buffer-limit, idle timeouts and stats.
 """
 
 from __future__ import annotations

@@ -60,12 +60,12 @@ class Reserve:
         self._unproven.pop(client, None)
 
     def intruders(self, sessions: Iterable[Session | None], *, has_room: bool) -> list[Session]:
-        """Return the sessions to close among those admitted beyond maxclients.
+        """Return the sessions that must be closed because they occupy a reserved connection.
 
-        Replicas and sentinels may stay. Any other such client must go once its grace period ends or
-        it runs a data command.
+        A few connections beyond maxclients are reserved for replicas and sentinels. Any other
+        client on one must go once its grace period ends or it runs a data command.
 
-        If `has_room`, the server is within maxclients again. The extra sessions then become
+        `has_room` means that the server is within maxclients again. Those sessions then become
         ordinary clients, and the result is empty.
         """
         if has_room:

@@ -28,8 +28,9 @@ logger = logging.getLogger("shardis")
 class Monitors:
     """The MONITOR state of one process: the commands it has recorded, and its monitor clients.
 
-    Of the constructor's arguments, `feed` records the commands, and `flush` is a callback that
-    sends the clients' queued output. `dispatcher` is None in a process without clients.
+    `feed` is the buffer of recorded commands. `dispatcher` parses and routes this process's client
+    requests, and is None if it serves no clients. `flush` is a callback that sends the clients'
+    queued output.
     """
 
     def __init__(

@@ -125,9 +125,9 @@ class Monitor:
 
     @property
     def least_us(self) -> int:
-        """The shortest command duration, in microseconds, that the slow log or LATENCY records.
+        """The lower of the slow log's and the latency monitor's thresholds, in microseconds.
 
-        Faster commands need not be passed to `note`.
+        Faster commands are recorded by neither, and need not be passed to `note`.
         """
         slow = self.slower_than_us if self.slower_than_us >= 0 else NEVER_US
         late = self.threshold_ms * 1000 if self.threshold_ms > 0 else NEVER_US
