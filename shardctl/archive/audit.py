@@ -44,10 +44,10 @@ class AuditedStore:
         self._store.delete(name)
 
     def listing(self) -> dict[str, str]:
-        """Map each object's name to its stamp: its size, and its mtime or ETag.
+        """Map each stored object's name to its stamp: its size, and its mtime or ETag.
 
-        If a stream segment is merged into a pack during the listing, the result includes at least
-        one of the two.
+        Segments of the replication stream may be merged into a larger object (a pack) meanwhile.
+        The result then includes the segment, the pack or both, so no data is missed.
         """
         known = list(self._intact)
         found = dict([*self.stamps(), *self.stamps(PACKS)])
@@ -57,10 +57,11 @@ class AuditedStore:
         return found
 
     def usable(self, listing: dict[str, str], replid: str) -> list[Entry]:
-        """Return the catalog entries for the objects in `listing` that are not known to be corrupt.
+        """Return the catalog entries of all stored objects, except those known to be corrupt.
 
-        First verify the checksums of the objects needed to restore the latest state of `replid`,
-        skipping those that are unchanged since they were last verified.
+        `listing` is a result of the `listing` method. The objects needed to restore the latest
+        state of the replication ID `replid` have their checksums verified first, unless they are
+        unchanged since their last check.
         """
         while True:
             entries = list(

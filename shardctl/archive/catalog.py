@@ -98,11 +98,12 @@ class Catalog:
         return self._latest
 
     def last_of(self, marks: Iterable[Mark]) -> Mark | None:
-        """Return the latest of `marks`, or None if there are none.
+        """Return the latest of `marks` (timestamped stream positions), or None if it is empty.
 
-        Marks are compared by stream position, since a clock can step back. Times are compared only
-        between replication IDs that have diverged or are unrelated. Even then, an ID with an
-        `Ended` record counts as older. O(marks + histories * depth)
+        They are compared by stream position, since a clock can step back. If their replication IDs
+        have diverged or are unrelated, their times are compared instead. The exception is an ID
+        that the backup records as superseded (`Ended`), which counts as older whatever its time.
+        O(marks + replication IDs * ancestors per ID)
         """
         tips: dict[str, Mark] = {}
         _advance_tips(tips, marks)
@@ -138,9 +139,10 @@ class Catalog:
         return is_named or any(one.replid == replid for one in self.snapshots)
 
     def lineage(self, replid: str, offset: int = sys.maxsize) -> dict[str, int]:
-        """Map `replid` and each ancestor ID to the last offset that it shares with `replid`.
+        """Return {replication ID: last offset} for the streams that lead to `replid` at `offset`.
 
-        No offset in the result exceeds `offset`. O(depth)
+        For example, if B branched from A at offset 100, `lineage(B, 150)` is {B: 150, A: 100}. No
+        offset in the result exceeds `offset`. O(ancestors)
         """
         limits = {replid: offset}
         while (branch := self.branches.get(replid)) and branch.parent not in limits:
@@ -184,10 +186,12 @@ class Catalog:
     ) -> int | None:
         """Return the offset from which to resume with PSYNC, or None if a full sync is needed.
 
-        The stream after each snapshot is followed up to its first gap. The result is the lowest
-        such end that is still in the server's backlog, which begins at `backlog_start`. `partial`
-        means that the catalog lacks older objects, so each stored range is assumed to have a
-        snapshot. O(snapshots * gaps)
+        After each snapshot, the stored stream continues without a gap up to some offset. Return the
+        lowest of those offsets that is still in the server's backlog, which begins at
+        `backlog_start`.
+
+        `partial` means that older objects are missing from the catalog. Each stored range of the
+        stream is then assumed to start at a snapshot. O(snapshots * gaps)
         """
         starts = [base.offset for base in self.bases(replid)]
         for history, limit in self.lineage(replid).items() if partial else ():

@@ -1,8 +1,10 @@
 """Merges a backup's small pieces of replication stream (segments) into larger objects (packs).
 
-Small packs from the same period, at most an hour long, are merged again. An object is deleted only
-after a pack with all its bytes and marks (pairs of time and offset) has been uploaded, verified and
-indexed. That makes it safe for two backup processes to compact at once.
+Small packs are merged again if they fall in the same time window. A window is at most an hour long.
+
+An object is deleted only after a pack that replaces it has been uploaded, verified and indexed.
+That pack has all the object's bytes and marks (pairs of time and offset). It is therefore safe for
+two backup processes to compact at once.
 """
 
 from __future__ import annotations

@@ -281,9 +281,10 @@ class Destination:
 
 
 def has_hole(catalog: Catalog, replid: str) -> bool:
-    """Return whether the latest state of `replid` cannot be restored from `catalog`.
+    """Return whether the backup is missing data needed to restore its latest writes.
 
-    Either there is no snapshot, or part of the stream after the newest snapshot is missing.
+    That is the case if `catalog` has no snapshot for the replication ID `replid`, or if the
+    replication stream has a gap after the newest snapshot.
     """
     tip, bases = catalog.tip(replid), catalog.bases(replid)
     return not bases or (tip is not None and catalog.reach(replid, bases[0].offset) < tip.offset)

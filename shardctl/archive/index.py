@@ -1,11 +1,13 @@
-"""Maintains a backup's index: an object that saves readers from listing the packs/ folder.
+"""Maintains a backup's index, which names its packs so that readers need not list packs/.
 
 A pack is an object merged from segments, which are pieces of the replication stream.
 
-An index is immutable. A writer lists the indexes, then the packs, and stores a new index. Only then
-does it delete the old indexes and the objects that the packs replace. Two writers may leave two
-indexes, so a reader takes their union. A reader must list the other objects before it reads the
-indexes, or it could miss a segment that is being merged.
+An index is never modified, only replaced. A writer lists the existing indexes, then lists the
+packs, and stores a new index. Only then does it delete the old indexes and the objects that were
+merged into packs. Two concurrent writers may leave two indexes, so a reader takes their union.
+
+A reader must list the objects outside packs/ before it reads the indexes. Otherwise it could miss a
+segment that is being merged into a pack.
 """
 
 from __future__ import annotations
@@ -24,7 +26,10 @@ INDEX: Final = "index-"
 
 
 def list_all(store: Store) -> list[str]:
-    """List all object names directly, without using the index. Raises StoreError."""
+    """Return the names of all objects in a backup's store. Raises StoreError.
+
+    The packs/ folder is listed too, instead of taking its names from the backup's index.
+    """
     return [*store.names(), *store.names(PACKS)]
 
 
@@ -52,11 +57,12 @@ def pack_summary(store: Store) -> list[Entry]:
 def write(
     store: Store, scratch: Path, added: Collection[str] = (), removed: Collection[str] = ()
 ) -> list[str]:
-    """Upload a new index of packs/, and return the names of the old indexes, to be deleted.
+    """Upload a new list of the backup's packs. Return the old lists' names, for deletion.
 
-    `added` and `removed` name packs that the caller has uploaded or is deleting, which a listing
-    may not reflect yet. `scratch` is a directory for temporary files. If there are no packs, no
-    index is written. Raises StoreError, OSError.
+    A pack is an object merged from stream segments, and such a list is called an index. `added` and
+    `removed` name packs that the caller has uploaded or is deleting, which the store's own listing
+    may not reflect yet. `scratch` is a directory for temporary files. If there are no packs,
+    nothing is uploaded. Raises StoreError, OSError.
     """
     old = list(store.names(INDEX))
     if packs := sorted({*store.names(PACKS), *added}.difference(removed)):

@@ -20,11 +20,12 @@ UNREACHABLE_REPLICAS: Final = "1000000"
 
 
 def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
-    """Return the same as `read_position`, and prompt the backup process to upload its data.
+    """Return the server's current position and INFO replication, and prompt a backup upload.
 
-    Use this before waiting for the backup to reach the returned position. It sends a WAIT that
-    blocks briefly, which puts a REPLCONF GETACK into the replication stream. An idle backup process
-    then uploads, even if it is connected to a replica.
+    The position is a time, a replication ID and an offset. Use this instead of `read_position`
+    before waiting for the backup to reach that position. It sends a WAIT that blocks briefly, which
+    puts a REPLCONF GETACK into the replication stream. An idle backup process then uploads, even if
+    it is connected to a replica.
     """
     mark, info = read_position(client)
     with contextlib.suppress(ServerError):
@@ -46,7 +47,10 @@ def read_position(client: Client) -> tuple[Mark, dict[str, str]]:
 
 
 class Link(ReplicationClient):
-    """A continuous backup's replication connection. Its handshake can also raise ServerError."""
+    """A continuous backup's replication connection to a server.
+
+    Besides the errors of ReplicationClient, the handshake raises ServerError on an error reply.
+    """
 
     replid = ""  # the replication ID from the server's +CONTINUE reply
 

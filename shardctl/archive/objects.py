@@ -78,9 +78,10 @@ class Segment(NamedTuple):
 
     @property
     def spans(self) -> list[tuple[Mark, Mark]]:
-        """The (first, last) marks of each period that this segment is known to cover fully.
+        """The time ranges that this segment is known to cover without gaps, as (first, last).
 
-        A pack covers one period. In a plain segment, each mark is a period of its own.
+        Both ends are marks: times with their replication offsets. A pack (see `is_pack`) covers one
+        range. Any other segment covers only the instant of each of its marks.
         """
         if self.is_pack and self.marks:
             return [(self.marks[0], self.marks[-1])]
@@ -161,11 +162,12 @@ def stream_order(mark: Mark) -> tuple[int, int]:
 def pack_head(
     replid: str, start: int, end: int, time_ms: int, marks: Collection[Mark]
 ) -> tuple[str, bytes]:
-    """Return the start of the name, and the first line, of a pack (a segment with many marks).
+    """Return (object name prefix, header line) for a pack, a segment with many marks.
 
-    The line lists all the `marks`; the name has only the first and last. The line also holds a
-    random ID, which changes the checksum in the name, so a deleted pack's name is never reused.
-    Otherwise two backup processes could each delete the other's copy of the same data.
+    A mark is a time with its replication offset. The header lists all `marks`; the name has only
+    the first and last. The header also holds a random ID, which changes the checksum in the name,
+    so a deleted pack's name is never reused. Otherwise two backup processes could each delete the
+    other's copy of the same data.
     """
     ordered = sorted(marks)
     ends = {*ordered[:1], *ordered[-1:]}

@@ -38,9 +38,10 @@ class Period:
 class Archive:
     """A read-only view of a continuous backup, as listed at one moment.
 
-    Opening it downloads only the index, which lists the merged segments. Without `use_index`, the
-    store is asked to list those too. The view keeps working while a running backup merges segments.
-    Every method raises ArchiveError.
+    The backup stores the replication stream in segments, and later merges them into packs. Opening
+    the view downloads only an index of the packs. With `use_index=False`, it lists the packs in the
+    store instead. The view keeps working while a running backup merges segments. Every method
+    raises ArchiveError.
     """
 
     def __init__(self, store: Store, *, use_index: bool = True) -> None:
@@ -80,7 +81,8 @@ class Archive:
     def first_mark_from(self, offset: int, until: Mark) -> Mark:
         """Return the first mark (recorded time and offset) at or after the stream offset `offset`.
 
-        Only the stream that leads to `until` is searched. Return `until` if it has no such mark.
+        Only marks in the replication history of `until`, up to its offset, are considered. Return
+        `until` itself if none qualifies.
         """
         limits = self.catalog.lineage(until.replid, until.offset)
         later = [until, *self.outline]
@@ -135,9 +137,10 @@ class Archive:
                 yield problem
 
     def lacks(self, other: Archive) -> bool:
-        """Return whether `other` can restore an unexpired point in time that this archive cannot.
+        """Return whether `other` can restore a point in time that this archive cannot.
 
-        `other` is the same store, listed at another moment.
+        `other` is the same store, listed at another moment. Points in time that the retention
+        policy has expired are ignored.
         """
         marks = (one for one in other.outline if not self._is_expired(one))
         return any(other.catalog.covers(one) and not self.catalog.covers(one) for one in marks)
@@ -229,7 +232,7 @@ class Archive:
                 self._relist()
 
     def _plan(self, offset: int, mark: Mark) -> list[tuple[Segment, int, int]]:
-        """Choose the segments to download for the stream from `offset` up to `mark`.
+        """Choose the segments that cover the replication stream from `offset` to `mark.offset`.
 
         Return (segment, start offset, end offset) for each piece, or [] if the stream has a gap.
         """

@@ -202,9 +202,9 @@ class Receiver:
         return 0
 
     def _extend_while_idle(self, segmenter: Segmenter) -> None:
-        """Advance the time up to which the backup counts as current, while no writes arrive.
+        """If no writes have arrived, record that the stored backup is still up to date.
 
-        Nothing needs uploading for that, because the stored data still matches the server's.
+        This only advances a timestamp. It needs no upload, as the server's data has not changed.
         """
         destination = self._destination
         if (time_ms := segmenter.idle_until_ms) is None or self._spool.stream:

@@ -1,8 +1,11 @@
 """Deletes the backup objects that are not needed to restore any time in the retention period.
 
-The period is measured backwards along the replication stream, and counts only time that the backup
-covers. So neither an outage nor a clock jump expires anything. The last state of every replication
-ID that has ended is kept as well, until `shardctl backup --forget-before` releases it.
+The period is not measured from the current time. Instead, the newest segments of the replication
+stream are kept until their durations add up to it. So neither an outage nor a clock jump expires
+anything.
+
+The final state of each former replication ID is kept too, even if it is older. Use `shardctl backup
+--forget-before` to let such states expire.
 """
 
 from __future__ import annotations

@@ -20,9 +20,10 @@ _log = logging.getLogger("shardctl.backup")
 
 
 class RetentionSetting:
-    """How long a backup keeps old states.
+    """A backup's retention period: how far back in time it can restore.
 
-    This is `given_seconds` if set, else the newest setting saved in the store, else the default.
+    The --retention option, passed in as `given_seconds`, takes precedence. Without it, the period
+    last saved in the backup applies, or else the default.
     """
 
     def __init__(self, given_seconds: float | None) -> None:
@@ -47,9 +48,11 @@ class RetentionSetting:
         return [one[0] for one in found]
 
     def sync(self, store: Store, scratch: Path) -> None:
-        """Read the setting from `store`, and save it there if it has changed or was lost.
+        """Read the saved retention period from `store`, and save ours there if necessary.
 
-        `scratch` is a directory for temporary files. Raises StoreError, OSError.
+        Saving is necessary on the first call if --retention differs from the saved period, and
+        whenever the saved period has disappeared. `scratch` is a directory for temporary files.
+        Raises StoreError, OSError.
         """
         names = list(store.names())
         if not any(name.startswith(GROUP) for name in names):  # perhaps an unmounted volume

@@ -1,7 +1,8 @@
 """Cuts the stream of one replication ID into segments for upload.
 
-Each mark (a time with its offset) is attached to a segment once the stream has reached that offset.
-While no writes arrive, a segment stays open longer, since the stored data is still current.
+A *mark* records the server's replication offset at a given time, so that a restore can stop at that
+time. It is added to the current segment once the stream has been received up to its offset. While
+no writes arrive, a segment stays open longer, since the stored data is still current.
 """
 
 from __future__ import annotations
@@ -99,8 +100,9 @@ class Segmenter:
     def finish(self, time_ms: int | None) -> None:
         """Write the last segment, after the stream has ended.
 
-        `time_ms` is when the last bytes arrived, by the server's clock. Pass None if the server is
-        known to have later writes, so that the final offset is not given a time.
+        `time_ms` is when the last bytes arrived, by the server's clock. The backup is recorded as
+        complete up to that time. Pass None if the server is known to have writes that did not
+        arrive.
         """
         if time_ms is not None and (self._written > self._marked or not self._has_marked):
             self._add(Mark(max(time_ms, self._time_ms), self.replid, self.offset))

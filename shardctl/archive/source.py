@@ -1,4 +1,7 @@
-"""Finds the server to back up, checks that it belongs to this backup, and samples its offset."""
+"""Finds the server to back up, and samples its replication offset.
+
+It also checks that the server is the one that this backup was made from, or its successor.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +40,10 @@ class Source:
         self._replicas: list[Target] = []
 
     def find(self) -> tuple[Target, Mark, dict[str, str]]:
-        """Connect to the server, and check that it belongs to this backup.
+        """Connect to the server, and check that it has the dataset that this backup is for.
 
-        Return the address that answered, the server's current position, and its INFO replication.
+        Return the address that answered, a `Mark` with the server's current time, replication ID
+        and offset, and its INFO replication fields.
         """
         with self._connect() as client:
             asked = time.monotonic()
@@ -123,9 +127,10 @@ class Source:
                     return  # a load balancer may have left this connection on an old primary
 
     def announce(self) -> None:
-        """Tell the primary that it has a continuous backup, if the store has never been reachable.
+        """Tell the primary that this backup exists, if the backup could not start streaming.
 
-        The primary's INFO can then show that the backup is not working.
+        This applies only while the backup's store has not been reached. The primary's INFO can then
+        show that the backup is not working.
         """
         self._destination.listing_tried.wait()
         if self.streaming or self._destination.groups is not None:

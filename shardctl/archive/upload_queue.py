@@ -78,9 +78,10 @@ class UploadQueue(Spool):
         os.close(self._descriptor)
 
     def set_group(self, name: str) -> None:
-        """Record which backup the queued files belong to, for a process that finds them later.
+        """Record on disk which server the queued files came from, for the next backup process.
 
-        `name` is the name of the backup's `group-*` object in the store, or "" to clear the record.
+        `name` is `group-` plus a hash that identifies the server or its Sentinel group, as in the
+        backup store. Pass "" to clear the record.
         """
         if name:
             (self.path / name).touch()

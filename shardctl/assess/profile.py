@@ -189,9 +189,10 @@ class Profile:
         return command
 
     def _request(self, line: Line, command: Command | None) -> Draft | None:
-        """Return the sampled request that a MONITOR line starts or continues.
+        """Return the request that a MONITOR line belongs to, or None if it is not sampled.
 
-        Return None if the request is not sampled, or for MULTI, EXEC, WATCH and related commands.
+        The commands between MULTI and EXEC form one request. The lines for MULTI, EXEC, DISCARD,
+        WATCH, UNWATCH and RESET only update the client's state, and return None.
         """
         client = self._client(line.client)
         if line.name == "MULTI":

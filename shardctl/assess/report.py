@@ -72,7 +72,7 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
 def _unsupported_calls(statistics: Statistics, table: CommandTable) -> dict[str, int]:
     """Return INFO's call count for each command that shardis does not support.
 
-    INFO also knows the rare commands, and the administrative ones that MONITOR omits.
+    Unlike a MONITOR sample, INFO covers rarely used commands and administrative ones.
     """
     return {
         name.replace("|", " "): calls

@@ -49,7 +49,12 @@ class Speed(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Spanning:
-    """Percentages of all requests that would use several shards, by kind."""
+    """The percentages of all requests that would use several shards, for three kinds of request.
+
+    In a `dependent` request, such as LMOVE or a script, one shard needs another's data. In an
+    `independent` one, such as MGET, each shard runs its part by itself. `transactions` are
+    MULTI/EXEC blocks of independent commands.
+    """
 
     dependent: float
     transactions: float

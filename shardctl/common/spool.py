@@ -39,11 +39,11 @@ class Spool:
 
 
 class SpoolFile:
-    """A new buffer file in the directory `spool`. Every method raises OSError.
+    """A new buffer file in the directory `spool`. Its methods may raise OSError.
 
-    Any thread may append, but only one may read. An append fails if it would fill the spool beyond
-    the fraction `share` of its size limit. Other unfinished files do not count, so a growing
-    snapshot cannot crowd out the stream.
+    Any thread may append, but only one may read. An append fails if this file plus the spool's
+    finished files would exceed the fraction `share` of the spool's size limit. Other files still
+    being written are not counted, so a growing snapshot cannot take the replication stream's space.
     """
 
     def __init__(self, spool: Spool, name: str, share: float = 1.0) -> None:

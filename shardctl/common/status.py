@@ -109,7 +109,10 @@ def parse_indexes(info: dict[str, str]) -> list[dict[str, Any]]:
 
 
 def parse_skipped_indexes(info: dict[str, str]) -> Iterator[tuple[str, str]]:
-    """Yield the printable name of each search index that could not be copied, with the reason."""
+    """Yield (name, reason) for each search index that INFO reports as not loaded.
+
+    Both strings are safe to print.
+    """
     for line in with_prefix(info, "search_skipped_index_").values():
         name, _, reason = line.removeprefix("name=").partition(",reason=")
         yield printable(unquote(name)), printable(unquote(reason))

@@ -25,8 +25,9 @@ class TypeFilter:
     """Removes keys of unsupported types from one server's snapshot and the commands after it.
 
     The data must be passed in order. `report(database, key, description)` is called for each key
-    removed from the snapshot, and for a command on a key name that was not removed before.
-    `module_commands` are the lower-case names of the source server's module commands.
+    removed from the snapshot. It is also called when a command's write is dropped, unless that key
+    name has been left out before. `module_commands` are the lower-case names of the source server's
+    module commands.
     """
 
     def __init__(

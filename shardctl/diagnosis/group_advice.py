@@ -38,7 +38,10 @@ DOMINANT_SHARE: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """Estimates for the keys that a rule would match: count, memory and number of hash tags."""
+    """The estimated size of the data that a suggested key group rule would match.
+
+    `groups` is the number of distinct hash tags that the rule would give those keys.
+    """
 
     keys: int
     bytes: int
@@ -108,8 +111,8 @@ def sampled_requests(info: Mapping[str, str]) -> list[Request]:
 def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tuple[int, Rule]]:
     """Return (count, rule) for the most useful key group rules, best first.
 
-    `count` is the number of requests that the rule helps to keep on one shard. `stored` is a sample
-    of the server's keys.
+    Such a rule gives the keys with a prefix an implied hash tag. `count` is the number of requests
+    that the rule helps to keep on one shard. `stored` is a sample of the server's keys.
     """
     groups, _ = recommend(Sample(requests, [(key, 1) for key in stored]), NO_GROUPS)
     covered: Counter[Rule] = Counter()

@@ -114,9 +114,10 @@ def _redacted(name: str, value: str) -> str:
 
 
 def _expected(file: str | None) -> dict[str, str]:
-    """Return each directive's value according to `file`, or its default if `file` is None.
+    """Return each directive's value in the config `file`, or its default if not set there.
 
-    `dir` is left out.
+    If `file` is None, all values are defaults. `dir` is left out, because loading it would change
+    this process's working directory.
     """
     from router.config import DIRECTIVES, Config, ConfigError
     from router.config.reader import read_text

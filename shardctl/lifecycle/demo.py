@@ -110,7 +110,10 @@ class Demo:
         self.script: Iterator[None] = iter(())  # the main loop advances it on every iteration
 
     def start(self, roles: Iterable[str], *lines: str) -> list[Member]:
-        """Start a process for each role, with `lines` in its config, and wait for its PONG."""
+        """Start one process per role, such as "replica", and wait until each answers PING.
+
+        `lines` are added to each process's config file.
+        """
         started = [self.spawn(role, lines) for role in roles]
         for member in started:
             self.wait_for_port(member)

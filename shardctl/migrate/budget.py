@@ -53,7 +53,10 @@ class Budget:
             self._batch_bytes = min(max(share, BATCH_BYTES_MIN), BATCH_BYTES_MAX)
 
     def fits(self, size: int | None) -> bool:
-        """Return False if a single reply of `size` bytes would make the server evict keys."""
+        """Return whether the server can send a reply of `size` bytes without evicting keys.
+
+        An unknown size (None) is assumed to fit.
+        """
         if size is None or self.free_bytes is None or not self._evicts:
             return True
         return size <= max(self.free_bytes / REPLY_OVERHEAD, BATCH_BYTES_MIN)

@@ -1,6 +1,7 @@
-"""Runs the extra checks that a migration needs when Sentinel monitors its target.
+"""Runs the extra checks needed to migrate into a server that Sentinel monitors.
 
-Such a target must stay the primary, so it can be filled only with --mode scan.
+Sentinel would fail over if that server became a replica of the source. The keys must therefore be
+copied with --mode scan instead of by replication.
 """
 
 from __future__ import annotations

@@ -47,9 +47,10 @@ SPOOL_BYTES_MAX: Final = 64 << 30
 
 @contextmanager
 def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> Iterator[Relay]:
-    """Start replicating every primary, and yield a Relay that listens on a free port of `host`.
+    """Start replicating every source primary, and yield a Relay for the target to replicate from.
 
-    With `skips_types`, keys of unsupported types are filtered out.
+    The Relay merges the primaries' data into one stream, and listens on a free port of `host`. With
+    `skips_types`, keys of unsupported types are filtered out.
     """
     with ExitStack() as stack:
         try:
@@ -106,7 +107,7 @@ class Relay(Link):
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
     def prepare(self, progress: Progress) -> None:
-        """Wait for every primary's snapshot, merge them, and start serving the target."""
+        """Receive and merge the source primaries' snapshots, then let the target sync from here."""
         while (done := sum(feed.has_snapshot for feed in self._feeds)) < len(self._feeds):
             self._require_feeds()
             size = human(sum(feed.snapshot_bytes for feed in self._feeds))
@@ -146,9 +147,10 @@ class Relay(Link):
         return catch_up(self, target)
 
     def finish(self, sources: Sequence[Server], target: Server) -> int:
-        """Deliver the source's last writes and its functions, and return the target's offset.
+        """Send the target the last writes and the function libraries of the `sources` primaries.
 
-        The source must already be rejecting writes.
+        Return the replication offset that the target has then reached. The sources must already be
+        rejecting writes.
         """
         self._topology.require_unchanged()
         for words in replacing_libraries(sources):

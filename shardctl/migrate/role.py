@@ -1,4 +1,7 @@
-"""Makes a migration's target a replica, and ensures that once promoted it restarts as a primary."""
+"""Switches the target server of a migration between the replica and primary roles.
+
+After the target is promoted, its config file must not make it a replica again on restart.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ def follow(target: Server, host: str, port: int) -> None:
 
 
 def stay_primary(target: Server) -> None:
-    """Make sure that the promoted target's config file names no primary."""
+    """Remove `replicaof` from `target`'s config file, so that it restarts as a primary."""
     error = target.refusal(*COMMAND, "NO", "ONE")
     if error.startswith(UNAVAILABLE):
         has_file = target.info("server").get("config_file")

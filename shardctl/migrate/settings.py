@@ -49,7 +49,10 @@ def findings(found: Differences, *, will_copy: bool) -> Iterator[Finding]:
 
 
 def copy(found: Differences, target: Server) -> dict[str, str]:
-    """Set the source's values on the target. Return the error for each refused directive."""
+    """CONFIG SET each differing setting on the target to the source's value.
+
+    Return {directive: error} for those that the target refused.
+    """
     errors = {name: target.refusal("CONFIG", "SET", name, one[0]) for name, one in found.items()}
     return {name: error for name, error in errors.items() if error}
 

@@ -52,16 +52,20 @@ class Link:
         return max(self.catch_up(source, target) for source in sources)
 
     def left_out(self, source: Server) -> list[str] | None:
-        """Return the names of the keys of `source` that may have been skipped as unsupported.
+        """Return the keys of `source` that may have been skipped for having an unsupported type.
 
-        Every skipped key is listed, but other keys may be too. Return None if this link skips no
-        keys.
+        Every skipped key is listed, but other keys may be too. Return None if the migration does
+        not filter keys, as with direct replication.
         """
         return None
 
 
 def follows(target: Server, source: Server) -> bool:
-    """Return whether the target is a replica of `source`, or of an earlier run's relay."""
+    """Return whether `target` is a replica of `source`, or of a `shardctl migrate` relay.
+
+    A relay merges several sources into one replication stream. The target may still be set to
+    replicate from the relay of an earlier run.
+    """
     link = target.replication().link
     return link is not None and (
         (link.host, link.port) == (source.address.host, source.address.port)

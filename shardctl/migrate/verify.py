@@ -281,10 +281,10 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
 
 
 def _set_digest(value: Value, reply: Any) -> None:
-    """Set `value.digest` to a hash of `reply`, the result of the key's command in READS.
+    """Set `value.digest` to a hash of `reply`, the key's contents as read from a server.
 
-    The hash ignores the order of sets and hashes, the format of scores, and the contents of a
-    HyperLogLog, whose encoding may differ between servers.
+    READS has the command that reads each type. The hash ignores the order of sets and hashes, the
+    format of scores, and the contents of a HyperLogLog, whose encoding may differ between servers.
     """
     match value.type, reply:
         case "set", list():

@@ -93,10 +93,11 @@ def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
 
 
 def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | None) -> KeyGroups:
-    """Return `stored`, the rules for the next start, with the rule for `prefix` added or removed.
+    """Return a copy of `stored` with the key group rule for `prefix` added or removed.
 
-    `form` is the rule to add, such as `2` or `{jobs}`, or None to remove it. Removal exits with an
-    error if neither `stored` nor the `active` rules have the prefix.
+    `stored` has the rules for the server's next start, and `active` those in use now. `form` is the
+    rule to add, such as `2` or `{jobs}`, or None to remove the rule. Exits with an error if the
+    rule to remove is in neither `stored` nor `active`.
     """
     if form is None:
         if all(rule.prefix != prefix for rule in active.rules + stored.rules):
@@ -109,9 +110,10 @@ def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | No
 
 
 def _regroup(client: Client, prefix: str, form: str | None) -> dict[str, Any]:
-    """Add the rule `form` for `prefix` on the running server, or remove it if `form` is None.
+    """Set the running server's key group rule for `prefix`, or remove it if `form` is None.
 
-    Wait for any earlier change and then for this one. Return the new SHARDIS KEY-GROUPS status.
+    `form` is the text of the rule, such as `2` or `{jobs}` (see protocol/key_groups.py). Wait for
+    any earlier change to finish, and then for this one. Return the new SHARDIS KEY-GROUPS status.
     """
     _await_regrouping(client)
     client.call("SHARDIS", "REGROUP", prefix, *([] if form is None else [form]))

@@ -1,8 +1,8 @@
-"""Recovers the dataset as it was before the last flush command in a shardis server's AOF.
+"""Recovers from a shardis server's AOFs the dataset before the last FLUSHALL or FLUSHDB.
 
-Each shard's AOF is replayed up to that shard's part of the flush, so no timestamps are needed.
-Slots may have moved before or since, so each shard keeps only the keys that it owned at the time.
-The AOF files are only read.
+Each shard's AOF is replayed up to where it logged that flush, so no timestamps are needed. An AOF
+may also hold keys of slots that have moved, so each shard keeps only the keys that it owned at the
+time of the flush. The AOF files are not modified.
 """
 
 from __future__ import annotations

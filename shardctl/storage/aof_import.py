@@ -77,7 +77,10 @@ def _listed(path: Path) -> list[Path]:
 
 
 def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
-    """Yield a warning for each AOF file that ends with zero bytes. Raises BackupError, OSError."""
+    """Yield a warning for each AOF file that ends in NUL bytes, as after a power failure.
+
+    Raises BackupError, OSError.
+    """
     for files in map(aof_files, sources):
         for path, size in zip(files, replayable_sizes(files), strict=True):
             if (zeros := path.stat().st_size - size) > (CHECKSUM_BYTES if is_rdb(path) else 0):
@@ -90,8 +93,9 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
 def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Context]:
     """Replay AOF files into a new keyspace, and return it with its command context.
 
-    Set `is_import` to interpret JSON paths as Redis does if Redis wrote the AOF's base; see
-    shards/durability/aof_origin.py. Raises BackupError if any command fails.
+    `is_import` matters only if Redis wrote the AOF's base file. It then selects Redis's rules for
+    JSON paths instead of shardis's (see shards/durability/aof_origin.py). Raises BackupError if any
+    command fails.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
@@ -134,10 +138,12 @@ def convert(
 
 
 def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
-    """Load an AOF's RDB preamble into `keyspace`. Return (0, [], 0) if there is none.
+    """Load an AOF's RDB preamble into `keyspace`, and return (offset, definitions, JSON rules).
 
-    Otherwise return the offset where the commands begin, the preamble's function libraries and
-    search indexes, and the protocol/json_rules flags to replay the commands with.
+    The AOF's commands begin at `offset`. The definitions are the preamble's function libraries and
+    search indexes. The rules are the protocol/json_rules flags for replaying the commands; they can
+    follow Redis's JSON path semantics only with `is_import`. Return (0, [], 0) if there is no
+    preamble.
     """
     with mapped(path) as data:
         if not has_signature(data):
@@ -155,9 +161,11 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
 def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: int) -> int:
     """Replay an AOF file's commands from the offset `start` up to the offset `written`.
 
-    `json_rules` are the protocol/json_rules flags to start with, which say how JSON paths are read.
-    Return the flags in effect at the end. A truncated last command raises BackupError unless zero
-    bytes follow it; `zero_tail_warnings` reports that case.
+    `json_rules` are the initial flags for how JSON paths are read (protocol/json_rules). Return the
+    flags in effect at the end.
+
+    Raise BackupError if the last command is truncated. The exception is a file that ends in a run
+    of zeros after `written`, which `zero_tail_warnings` reports instead.
     """
     with mapped(path) as data, memoryview(data)[: max(start, written)] as commands:
         has_zero_tail = len(commands) < len(data)

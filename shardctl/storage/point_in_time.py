@@ -70,9 +70,10 @@ def recent_archive(source: Path | str, second: int | None) -> Archive:
 
 
 def mention_earlier_history(archive: Archive) -> None:
-    """Print an --at time to try if the backup has an earlier, unrelated replication history.
+    """Warn if the backup also holds an earlier, unrelated replication stream.
 
-    The server may have restarted without its data, so the latest state may not be the one wanted.
+    That may mean that the server restarted without its data, so the latest state may not be the one
+    wanted. The warning gives the --at time that restores the earlier data.
     """
     if unrelated := [one for one in archive.ended() if not archive.catalog.is_abandoned(one)]:
         when = format_time(unrelated[-1].second)
@@ -86,12 +87,13 @@ def mention_earlier_history(archive: Archive) -> None:
 class Dataset:
     """A backup's dataset at one point in time, loaded into memory.
 
-    `second` is a Unix time, an exact stream position, or None for the latest state. With
-    `before_flush`, the dataset is from just before the last FLUSHALL or FLUSHDB up to that point.
-    If `source` is a path or URL instead of an `Archive`, it holds AOF files, and only the state
-    before their last flush can be loaded.
+    `second` selects the point: a Unix time, an exact stream position (`Mark`), or None for the
+    latest. `before_flush` goes further back, to just before the preceding FLUSHALL or FLUSHDB.
 
-    Creating it writes an AOF below `directory`. Raises ArchiveError, BackupError, OSError.
+    `source` is a continuous backup (`Archive`), or the path or URL of AOF files. AOF files are
+    always loaded up to just before their last flush, and `second` must be None.
+
+    The constructor writes an AOF under `directory`. Raises ArchiveError, BackupError, OSError.
     """
 
     def __init__(

@@ -81,9 +81,10 @@ def check_backup(directory: Path, torn: Container[Path] = ()) -> None:
 
 
 def import_warnings(files: Sequence[Path]) -> Iterator[str]:
-    """Yield a warning for each shard's RDB file that is imported without the other shards' files.
+    """Yield a warning for each of `files` that belongs to an incomplete snapshot.
 
-    Raises OSError.
+    A sharded snapshot has one RDB file per shard, and is incomplete unless all of them are in
+    `files`. Raises OSError.
     """
     stamps = {
         path: stamp

@@ -67,9 +67,10 @@ def mark_after(archive: Archive, id: str) -> Mark:
 
 
 def _scan(archive: Archive, base: Snapshot, end: Mark) -> Iterator[tuple[int, int | None]]:
-    """Yield (end offset, database) for each flush in the stream from `base` to `end`.
+    """Yield (offset, database) for each FLUSHALL or FLUSHDB between `base` and `end`.
 
-    A flush inside MULTI ends at the EXEC. The database is None if more than one was flushed.
+    The offset is the replication offset just after the flush, or after its EXEC if it is inside
+    MULTI. The database is None for FLUSHALL, and for a transaction that flushes several databases.
     """
     stream = archive.stream(base, end)
     try:

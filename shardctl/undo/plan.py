@@ -93,10 +93,11 @@ def scan(client: Client) -> Iterator[list[bytes]]:
 def read_counters(
     client: Client, values: Values, target: int, policy: Policy, *, advance: bool
 ) -> list[Renumbering]:
-    """Return a `Renumbering` for each ID counter that --renumber names and the backup contains.
+    """Return a `Renumbering` for each key that --renumber names and the backup contains.
 
-    With `advance`, also increase each counter in the server's database `target`, to reserve new IDs
-    for the backup's keys. Advancing a counter twice is harmless.
+    Each such key is a counter that generates IDs, such as `jobs:id`. With `advance`, also increase
+    each counter in the server's database `target`, to reserve new IDs for the backup's keys. Doing
+    that twice is harmless: it only leaves some IDs unused.
     """
     client.call("SELECT", str(target))
     found = []

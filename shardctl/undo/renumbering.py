@@ -37,11 +37,12 @@ def prefix_of(counter: bytes) -> bytes:
 
 
 class Renumbering:
-    """Assigns new IDs to the backup's keys that were numbered by the key `counter`.
+    """Gives new IDs to restored keys, such as `jobs:7`, whose IDs the server has issued again.
 
-    `issued` is the counter's value on the server, and `self.count` its value in the backup. IDs 1
-    to `self.last` were issued by both, so `self.offset` is added to them. The caller must increase
-    the server's counter by `self.count` to reserve the new IDs.
+    `counter` is the key that generates the IDs, such as `jobs:id`. `issued` is its value on the
+    server, and `self.count` its value in the backup. IDs 1 to `self.last` were issued in both, so
+    `self.offset` is added to them. The caller must increase the server's counter by `self.count` to
+    reserve the new IDs.
     """
 
     def __init__(self, values: Values, counter: bytes, issued: int) -> None:

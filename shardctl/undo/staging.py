@@ -1,13 +1,13 @@
-"""Stages the keys that `shardctl undo` restores in unused databases, then commits them by script.
+"""Stages the keys that `shardctl undo` restores in unused databases, and then commits them.
 
-The commit moves the keys into their real databases. Each staging database holds a marker key, a
-hash with these fields:
+The commit is a Lua script that moves the keys into their real databases. Each staging database
+holds a marker key, a hash with these fields:
 
-    owner   the undo's client name. Once it disconnects, another undo may clear the database.
-    token   the same name, present for as long as the keys may be committed
-    done    after the commit: which undo request was committed
+    owner   the undo's client name. Once that client disconnects, another undo may clear the keys.
+    token   the same name. Deleting this field makes a commit that is still in flight fail.
+    done    after the commit: identifies the undo request that was committed
     left    after the commit: how many keys of the backup were not restored
-    keys:N  until the commit: fingerprints of the staged key names, in chunks numbered from 0
+    keys:N  until the commit: hashes of the staged key names, in chunks numbered from 0
 
 An application may start to use a staging database at any time, so only staged keys are moved or
 deleted.
@@ -111,9 +111,10 @@ def read_fingerprints(client: Client, database: int) -> set[bytes]:
 
 
 def staged_keys(values: Values) -> list[bytes]:
-    """Return the temporary keys that a running undo had written to this database of a backup.
+    """Return the temporary keys of any `shardctl undo` that was running when a backup was made.
 
-    They include the undo's MARKER key. Return [] if the database has no such key.
+    `values` is one database of that backup. The result includes the undo's MARKER key, and is empty
+    if the database has no such key.
     """
     marker, staged = MARKER.encode(), set[bytes]()
     if values.type(marker) != b"hash":
@@ -151,10 +152,11 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
 
 
 def revoke(client: Client, database: int) -> dict[str, str]:
-    """Delete the token from the MARKER hash in `database`, so that an in-flight commit fails.
+    """Make sure that the keys staged in `database` can no longer be committed.
 
-    Return the hash's `owner`, `done` and `left` fields, which show whether the commit had already
-    run.
+    This deletes the `token` field of the database's MARKER hash, so even a commit that is in flight
+    fails. Return the hash's `owner`, `done` and `left` fields (see the module docstring), which
+    show whether the commit had already run.
     """
     client.call("SELECT", str(database))
     client.call("HDEL", MARKER, "token")
@@ -213,15 +215,19 @@ class Staging:
                 self._client.call("HSET", MARKER, f"keys:{at}", b"".join(chunk))
 
     def yield_to_application(self, database: int, names: list[bytes]) -> NoReturn:
-        """Raise UndoError because an application wrote the keys `names` in a staging database.
+        """Raise UndoError because an application wrote to a database that is used for staging.
 
-        The keys are first dropped from the staged set, so that cleanup does not delete them.
+        `names` are the keys that it wrote. They no longer count as staged by this undo, so cleanup
+        does not delete them.
         """
         self._staged[database].difference_update(map(fingerprint, names))
         raise _in_use(database)
 
     def check(self) -> None:
-        """Raise UndoError if the staged keys are gone. A staging database must be selected."""
+        """Raise UndoError if the keys that this undo has staged for its commit were deleted.
+
+        The connection must have selected one of the spare databases that hold those keys.
+        """
         if self._client.call("HGET", MARKER, "token") != self._token:
             raise UndoError(f"{DELETED}, perhaps by another flush")
 
@@ -261,7 +267,10 @@ class Staging:
                     yield batch
 
     def _checked_size(self, database: int) -> int:
-        """Return a staging database's key count. Raises UndoError if it has application keys."""
+        """Return the key count of a database in which restored keys are being staged.
+
+        Raises UndoError if it has any key that this undo did not write.
+        """
         self._client.call("SELECT", str(database))
         size: int = self._client.call("DBSIZE")
         staged, marker = self._staged[database], MARKER.encode()
@@ -290,9 +299,10 @@ class Staging:
                 clear(self._client, database, self._staged[database])
 
     def abandon(self) -> None:
-        """Delete the staged keys after a failure, using a new connection.
+        """After a failed undo, delete its temporary copies of keys, using a new connection.
 
-        If the commit has already run, the MARKER hash is kept as a record for the next undo.
+        If the keys were already moved into their real databases, the marker key that records this
+        is kept, so that the next undo can tell.
         """
         with Client(self._client.target, exact=True) as client:
             for database in self._claimed:

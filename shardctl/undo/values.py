@@ -120,7 +120,10 @@ class Values:
 
 
 def _split(verb: bytes, name: bytes, items: list[bytes]) -> Iterator[Command]:
-    """Yield the command `verb name items`, split into one command per element if it is large."""
+    """Yield the command `verb name *items`, or several commands if `items` is large.
+
+    Each of those adds one element, such as a list item or a hash field with its value.
+    """
     if verb == b"HPEXPIREAT" or sum(map(len, items)) <= PIECE_BYTES:
         yield verb, name, *items
     else:
