@@ -82,4 +82,7 @@ def hgetex() -> None:
 @writing("HSETEX", arity=-6, flags=F.WRITE | F.DENYOOM | F.FAST)
 @native_only
 def hsetex() -> None:
-    """Set fields together with their TTL, optionally under a condition. O(log N) for each."""
+    """Set hash fields and their TTL, optionally only if all or none of them exist.
+
+    O(log N) per field, for N fields.
+    """

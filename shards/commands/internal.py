@@ -111,10 +111,10 @@ def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PRELOG", arity=2, flags=READS)
 def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Make SHARDIS.BORROW write each chunk of this key's value to the AOF as it arrives. O(1)
+    """Prepare to receive a key from another shard, logging each chunk as it arrives. O(1)
 
-    BORROW receives a value from another shard. SHARDIS.STORE, which later stores that value, then
-    need not log it all at once. Does nothing if the AOF is off.
+    The argument is the key. SHARDIS.BORROW then writes the chunks to the AOF, so that the final
+    SHARDIS.STORE need not log the whole value at once. Does nothing if the AOF is off.
     """
     if ctx.settings.aof_file is not None:
         ctx.transaction.borrowed[args[1]] = StagedParcel(ctx)
@@ -140,8 +140,8 @@ def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Buffer copies of other shards' keys for this transaction's next SHARDIS.WITH. O(bytes)
 
-    SHARDIS.WITH runs a command with such copies. Each argument here is a batch of serialized keys,
-    as SHARDIS.GIVE returns it. The buffered batches go before those passed to SHARDIS.WITH itself.
+    Each argument is a batch of serialized keys from SHARDIS.GIVE. SHARDIS.WITH then runs a command
+    on these copies, as if they had been passed to it ahead of its own batches.
     """
     ctx.transaction.given.extend(args[1:])
     reply.ok()
@@ -284,14 +284,15 @@ def run_lent(
 
 @command("SHARDIS.COPIES", arity=-5, flags=WRITES, keys=Keys(4, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a byte of flags per key (protocol/probes), then copies of the small keys. O(N)
+    """Reply with a flag byte per key (protocol/probes), then copies of the small keys. O(N)
 
-    Another shard runs a batch of cross-shard requests on the copies (SHARDIS.SPECULATE). Arguments:
+    The copies go to another shard, which runs a batch of cross-shard commands on them
+    (SHARDIS.SPECULATE). The arguments are:
 
-    1. The number of bytes after which to stop copying.
-    2. A count N. The batch does not read the values of the first N keys.
-    3. A byte per key, or "". It marks groups of keys that the batch uses only in combination, such
-       as the sources of a PFCOUNT. This shard may then combine them and send a single copy.
+    1. A size in bytes. Copying stops once that much has been copied.
+    2. The number of keys, at the start of the list, whose values those commands do not read.
+    3. "", or a byte per key that assigns keys to groups. The keys of a group are only used
+       together, as in a PFCOUNT, so this shard may combine them and send a single copy.
     4. The keys.
     """
     reply.bulk(ctx.scripts.lock_queries.copy(args[4:], int(args[1]), int(args[2]), args[3]))

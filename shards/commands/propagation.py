@@ -77,9 +77,10 @@ def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -
 def propagate_libraries(ctx: Context) -> None:
     """Replicate a FUNCTION write, such as FUNCTION LOAD, as a FUNCTION RESTORE of all libraries.
 
-    Cluster clients send the same write to every shard's own port, so what replicas get must be
-    idempotent. The AOF gets the original command. Does nothing if the write came through a worker
-    instead, or if the shard is not replicating.
+    A cluster client sends the same write to each shard's own port, so replicas receive it once per
+    shard. FUNCTION RESTORE FLUSH is safe to repeat. The AOF gets the original command.
+
+    Does nothing if the write came through the main port, or if the shard is not replicating.
     """
     if ctx.effects.replicates and ctx.transaction is None and ctx.cluster:
         with ctx.effects.only(TO_AOF):

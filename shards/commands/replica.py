@@ -32,11 +32,11 @@ def reply_outcome(reply: Reply, exported: bytes, *lists: list[bytes]) -> None:
 
 @command("SHARDIS.APPLY", arity=-2, flags=WRITES)
 def apply(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run this shard's part of a batch of replicated commands. O(N)
+    """On a replica, run this shard's share of a batch of commands from the primary. O(N)
 
-    Arguments: the encoded commands, and optionally ORDERED. With ORDERED, keyspace events and
-    pub/sub messages are returned instead of published. replication/replica/parts describes the
-    reply.
+    Arguments: the encoded commands, and optionally the word ORDERED. With that word, keyspace
+    events and pub/sub messages are returned in the reply instead of being published. The reply's
+    format is described in replication/replica/parts.
     """
     reply_outcome(reply, *ctx.replica.apply(args[1], is_ordered=len(args) > 2))
 
@@ -85,9 +85,10 @@ def pack_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKSMALL", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a key in serialized form, or with the integer 0 if the key is large. O(1)
+    """Like SHARDIS.PACK, but reply with the integer 0 instead of serializing a large key.
 
-    The format is that of SHARDIS.PACK: a missing key gives an empty string.
+    Otherwise the reply is the key's serialized value, or an empty string if the key is missing.
+    O(1), because only small keys are serialized.
     """
     if ctx.replica.operands.is_large(args[1]):
         reply.integer(0)
@@ -99,11 +100,11 @@ def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Serialize a key that a replicated SORT on another shard reads through BY or GET.
 
-    If the key is large, leave out whatever the patterns cannot read, such as other hash fields.
-    SHARDIS.USING takes the result. O(bytes returned)
+    If the key is large, leave out whatever the patterns cannot read, such as other hash fields. The
+    result is passed to SHARDIS.USING, which runs the SORT. O(bytes returned)
 
-    Arguments: the key; a name for a temporary key, which must belong to another shard; the BY and
-    GET patterns.
+    Arguments: the key; a scratch key; the BY and GET patterns. A reduced copy of a hash is built
+    under the scratch key's name, which must therefore belong to another shard.
     """
     _, key, scratch, *patterns = args
     if not ctx.replica.operands.is_large(key):
@@ -127,12 +128,14 @@ def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a replicated command with temporary copies of other shards' keys. O(N)
 
-    Arguments: the index of the command's destination key if another shard owns it, else 0; the
-    command's argument count; the command; the copied keys; their serialized values.
+    Arguments: destination argc command... copied-key... serialized-value...
 
-    If the command needs more keys, the reply is an array of their names. If it succeeds and its
-    destination is on another shard, the reply is the result to pass to SHARDIS.RESULT there.
-    Otherwise it is the command's own reply.
+    `destination` is the position in the command of the key that it writes, or 0 if this shard owns
+    that key. The reply is normally the command's own, with two exceptions:
+
+    - If the command needs more keys, the reply is an array of their names.
+    - If it succeeds and another shard owns the destination, the reply is the argument for a
+      SHARDIS.RESULT on that shard.
     """
     ctx.replica.operands.run(args, reply)
 
@@ -141,9 +144,9 @@ def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Store the result of a replicated cross-shard command in its destination key. O(N)
 
-    The command has run on another shard, through SHARDIS.USING. Arguments: the key, and the reply
-    to SHARDIS.USING. That reply holds the keyspace event, the number of changes and the serialized
-    value. An empty value deletes the key.
+    Another shard has run the command, such as SUNIONSTORE, through SHARDIS.USING. Arguments: the
+    destination key, and that shard's reply. The reply holds the keyspace event, the number of
+    changes and the serialized value. An empty value deletes the key.
     """
     event, changes, parcel = args[2].split(b" ", 2)
     if parcel:
@@ -176,7 +179,7 @@ def stats(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def rename_from(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete the source key of a cross-shard RENAME, and reply with its serialized value. O(N)
 
-    Arguments: the key, and 1 to publish its `rename_from` event.
+    Arguments: the key, and a flag. If the flag is 1, publish the `rename_from` keyspace event.
     """
     parcel = pack(ctx, args[1])
     if not ctx.delete(args[1]):
@@ -188,10 +191,10 @@ def rename_from(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RENAMETO", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def rename_to(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store the value from SHARDIS.RENAMEFROM under the target key of a cross-shard RENAME. O(N)
+    """Finish a cross-shard RENAME, by storing the moved value under the target key. O(N)
 
-    Arguments: `target [source] value`. If the source key is given, this shard also publishes its
-    `rename_from` event.
+    Arguments: `target [source] value`. `value` is what SHARDIS.RENAMEFROM returned on the source
+    key's shard. If `source` is given, this shard also publishes that key's `rename_from` event.
     """
     _, target, *sources, parcel = args
     ctx.clear(target)

@@ -94,11 +94,11 @@ class Producers:
         self._insert(record)
 
     def deduplicate(self, producer: bytes, token: bytes) -> StreamId | None:
-        """If an XADD is a duplicate, count it and return the original entry's ID, else None.
+        """Return the original entry's ID if this XADD IDMP is a duplicate, else None. O(log n)
 
-        `token` is the XADD's idempotent ID. The updated duplicate count is propagated like any
-        write. A WAIT or WAITAOF after a retried XADD therefore waits for the original entry too.
-        O(log n)
+        `producer` and `token` are the two IDs after IDMP. A duplicate increments the stream's
+        duplicate counter, and that is propagated as a write. This makes a WAIT or WAITAOF after a
+        retried XADD wait for the original entry too.
         """
         original = self.find(producer, token)
         # Redis 8 propagates a new entry with its ID, and a duplicate with "*". An XADD that gets

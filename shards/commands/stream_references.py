@@ -45,15 +45,15 @@ class References:
         return True
 
     def trim(self, length: int, below: StreamId | None, limit: int) -> tuple[int, StreamId]:
-        """Delete the oldest entries that the DELREF or ACKED policy allows, down to `length`.
+        """Trim the stream to `length` entries, deleting the oldest that the policy allows.
 
-        If `below` is given, delete only entries with lower IDs. Return the number of entries
-        deleted, and the ID of the last one (LOWEST if there is none).
+        The policy is DELREF or ACKED. If `below` is given, delete only entries with lower IDs.
+        Return the number deleted, and the last deleted ID (LOWEST if there is none).
 
-        As in Redis, trimming goes one listpack node at a time. With a nonzero `limit`, it stops
-        before a node that could take the number deleted above `limit`. It also stops after a node
-        with more entries than were left to delete. If the policy kept some of those, more than
-        `length` entries may remain.
+        As in Redis, trimming goes one listpack node at a time. A nonzero `limit` caps the number
+        deleted: trimming stops before a node that could exceed it. Trimming also ends with the
+        first node that holds more entries than the stream has in excess. If the policy protects
+        some of that node's entries, the stream may stay longer than `length`.
         """
         view = self.view
         max_deleted = view.max_deleted_id

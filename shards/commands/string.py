@@ -356,9 +356,9 @@ def parse_msetex(args: list[bytes], now_ms: int) -> tuple[int, bool | None, int]
 
 
 def unconditional_msetex(args: list[bytes], part: list[bytes]) -> list[bytes]:
-    """Return an MSETEX for the keys and values in `part`, with the expiry of the MSETEX `args`.
+    """Return a copy of the MSETEX command `args` that sets only `part`, and has no NX or XX.
 
-    NX and XX are left out.
+    `part` is a flat list of keys and values. The expiry option is kept.
     """
     options = [arg for arg in args[2 + 2 * int(args[1]) :] if arg.upper() not in (b"NX", b"XX")]
     return [b"MSETEX", b"%d" % (len(part) // 2), *part, *options]

@@ -60,7 +60,10 @@ def add_integer(
 
 @command("INCREX", arity=-2, flags=F.WRITE | F.DENYOOM | F.FAST, keys=UPDATE, group="string")
 def increx(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Add to a number within bounds, and set its TTL. Propagated as a SET. O(1)"""
+    """Increment a number, with optional bounds on the result and an optional TTL. O(1)
+
+    Propagated as a SET.
+    """
     key, options = args[1], OPTIONS.parse(args, 2)
     is_float, saturate = b"BYFLOAT" in options, b"SATURATE" in options
     if is_float:

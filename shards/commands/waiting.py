@@ -67,7 +67,7 @@ def xblock() -> None:
 @command("SHARDIS.XBLOCKGROUP", arity=-9, flags=F.WRITE | F.INTERNAL | F.NOSCRIPT, keys=STREAMS)
 @native_only
 def xblockgroup() -> None:
-    """Add a client to the wait queues of its streams if its XREADGROUP would block. O(keys)
+    """If a client's XREADGROUP would block, add the client to each stream's wait queue. O(keys)
 
     It works like SHARDIS.XBLOCK, but is a write command, because the read may create the consumer.
     The group and the consumer are at the same argument positions as in XCLAIM, which is where slot
@@ -77,11 +77,13 @@ def xblockgroup() -> None:
 
 @command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
 def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Let a blocked BLMOVE's source shard send its element straight to this shard. O(1)
+    """Prepare to receive a blocked BLMOVE's element directly from the source shard. O(1)
+
+    This runs on the shard that owns the target key. The key is not locked, so the element is
+    accepted only as long as the key is a list or does not exist.
 
     Arguments: the move's transaction ID; a packed `Terms` struct that describes the client and its
-    command (actors/ipc/delegations); the target key. The target is not locked. This shard accepts
-    the element only as long as the target is a list or does not exist.
+    command (actors/ipc/delegations); the target key.
     """
     _, id, terms, key = args
     ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
@@ -115,9 +117,10 @@ def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.WAKING", arity=2, flags=FLAGS)
 def waking(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply 1 if a blocked client is being served from a key in slot `args[1]`, otherwise 0.
+    """Reply 1 if a blocked client is about to get data from slot `args[1]`, otherwise 0.
 
-    That is the case if the key has data for the client, but is still locked. O(locked keys)
+    That is the case if the key that it waits on has data for it, but is still locked. O(locked
+    keys)
     """
     reply.integer(bool(ctx.serving.locked_awaited_keys(int(args[1]))))
 
@@ -134,9 +137,10 @@ def wait(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
-    """Parse SHARDIS.WAIT's arguments into (type code, consumer group or None, keys).
+    """Parse SHARDIS.WAIT's arguments into (key type, consumer group or None, keys).
 
-    The code, from WANTED, says whether the client waits for a list, a sorted set or a stream.
+    The key type is what the blocked client waits for: 1 for a list, 2 for a sorted set, 3 for a
+    stream.
     """
     wants = WANTED[args[0]]
     return (wants, args[2], args[4:]) if args[1] == b"GROUP" else (wants, None, args[2:])

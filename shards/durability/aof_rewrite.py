@@ -129,11 +129,11 @@ class AofRewrite:
             release_preallocated(self._next[0])
 
     def cut(self, generation: Generation | None, second: int) -> None:
-        """At the rewrite's snapshot point, switch logging to the new incr file.
+        """Switch logging to the new incr file, at the moment when the rewrite takes its snapshot.
 
-        Do nothing if `prepare` did not create one. The file starts with a timestamp annotation for
-        `second`, and the header that all shards log for `generation`. `second` is a Unix time that
-        is later than everything logged so far, and the same for all shards.
+        Do nothing if `prepare` did not create that file. The file starts with the timestamp
+        `second`, a Unix time later than everything logged so far. The header for `generation`
+        follows, which lets recovery align the shards' AOFs. All shards get the same two arguments.
         """
         if self._next is None:
             return
@@ -205,7 +205,10 @@ class AofRewrite:
                 path.unlink()
 
     async def commit_base(self) -> None:
-        """Install the manifest from `finish_base`, and delete obsolete files. Raises OSError."""
+        """Switch to the rewritten AOF, and delete the files that it replaces.
+
+        This installs the pending manifest that `finish_base` wrote. Raises OSError.
+        """
         files = self._files
         manifest, self._finished = self._finished, None
         assert manifest is not None, "another process has finished it"

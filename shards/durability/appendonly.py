@@ -93,9 +93,9 @@ class AppendOnly:
     async def record_groups(self, groups: KeyGroups) -> None:
         """Record new key groups in the AOF manifest of a one-shard server. Raises OSError.
 
-        Key groups are rules that give keys an implied hash tag by prefix. They matter even with one
-        shard, because a server that has shrunk to one keeps the multi-shard AOF layout. If it adds
-        shards again, this manifest must have the same key groups as theirs.
+        Key groups are rules that give keys an implied hash tag by prefix. A server that has shrunk
+        to one shard keeps the multi-shard AOF layout, in which all manifests must list the same key
+        groups. So this manifest must stay up to date, in case shards are added again.
         """
         files = self.files
         manifest = files.manifest.copy()

@@ -61,11 +61,11 @@ class LogHistory:
         )
 
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
-        """Log a generation header: a point that all shards mark in their AOFs together.
+        """Log the header of `generation`, which marks a point common to all shards' AOFs.
 
-        If `generation` is None, instead log an annotation that the AOF is independent of other
-        shards from here on. That is done only if the AOF has an earlier header: either this process
-        logged one, or the loaded files had one (`was_sharded`).
+        If `generation` is None, this AOF is independent of other shards from now on. An annotation
+        says so, but only if the AOF has an earlier header. `was_sharded` means that the files
+        loaded at startup had one.
         """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
@@ -82,20 +82,20 @@ class LogHistory:
         self._header_end = self._log.logged
 
     def guard_format(self) -> None:
-        """Log a marker that makes older shardis versions refuse to load this AOF.
+        """Append a line that makes shardis versions too old for this AOF's format refuse it.
 
-        Does nothing if the AOF is off, if there is only one shard, if the marker is already logged,
-        or while a live upgrade may still roll back.
+        Does nothing if the AOF is off, if there is only one shard, if the line is already there, or
+        while a live upgrade may still roll back.
         """
         if self.generation and not self._is_guarded and not self._board.may_roll_back:
             self._is_guarded = True
             self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
-        """Log the writes that crashed shards missed, so that they can redo them on restart.
+        """Log redo records for any shards that crashed before applying a committed transaction.
 
-        The writes belong to a committed transaction, and `release` is the SHARDIS.RELEASE command
-        that carries them. Call this before the transaction's writes become visible.
+        Those shards apply the missed writes when they restart. `release` is the SHARDIS.RELEASE
+        command that carries the writes. Call this before the transaction's writes become visible.
         """
         for debt in debts_in(release) if self.generation else ():
             for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):

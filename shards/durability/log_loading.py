@@ -309,8 +309,8 @@ class LogLoading:
     def _truncate(self, part: Part, valid: int, in_multi: bool, is_last: bool) -> None:
         """Truncate a file to `valid` bytes, to remove an incomplete command or trailing zeros.
 
-        `in_multi` means that the file ends inside a transaction. Raises LoadError instead unless
-        `aof-load-truncated` is on and this is the last file with data (`is_last`).
+        This is allowed only if `aof-load-truncated` is on and no later file has data (`is_last`).
+        Otherwise it raises LoadError. `in_multi` means that the file ends inside a transaction.
         """
         if in_multi:
             logger.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", part.name)

@@ -1,7 +1,7 @@
 """Lets a shard fsync the AOF of another shard that is busy, stopped or dead.
 
-Recovery keeps a write only if the earlier writes of all other shards have survived too. With one
-unsynced AOF, a power failure would therefore discard the later writes of all shards.
+After a power failure, recovery keeps a write only if all earlier writes on the other shards reached
+the disk too. So if one shard stopped fsyncing, every shard could lose the writes made since then.
 """
 
 from __future__ import annotations

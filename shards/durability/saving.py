@@ -1,13 +1,15 @@
 """Saves and loads one shard's snapshot, as directed by the router (the control process).
 
 The router pauses all shards before any starts its snapshot. So all files reflect one point in time,
-at which each transaction has been applied everywhere or nowhere
-(router/control/durability/snapshots/saving).
+at which each transaction has been applied everywhere or nowhere.
 
-A thread compresses and writes the data that the shard serializes
-(persistence/snapshot/snapshot_file). While clients are active, the shard spends a twentieth of its
-time walking the keyspace (shards/durability/pace), and the thread runs a quarter of the time. A key
-that a client changes before the walk reaches it is copied first, which takes extra time.
+The shard walks its keyspace and serializes the keys, and a background thread compresses and writes
+them. While clients are active, both are throttled: the walk gets 5% of the shard's time, and the
+thread runs 25% of the time. If a client changes a key before the walk reaches it, the key is copied
+first, which takes extra time.
+
+See router/control/durability/snapshots/saving for the pause, shards/durability/pace for the walk's
+speed, and persistence/snapshot/snapshot_file for the thread.
 """
 
 from __future__ import annotations
@@ -131,8 +133,9 @@ class Saving:
     def hold(self, alone: bool, position: int = 0) -> asyncio.Future[None]:
         """Pause the shard for a snapshot, and return a future that resolves once it is paused.
 
-        If `alone` is true, all commands are paused; otherwise only writes are. A nonzero `position`
-        delays the pause until that point in the request order that all shards share.
+        If `alone` is true, all commands are paused; otherwise only writes are. All shards run
+        cross-shard batches in the same order. A nonzero `position` delays the pause until that
+        point in the order, so that every shard pauses between the same two batches.
 
         This is not a coroutine, because the very next control message may call `release`, before a
         task would have started.
@@ -193,9 +196,11 @@ class Saving:
     ) -> dict[str, Any]:
         """Start writing a snapshot to `path` in the background. Await `saved` for the outcome.
 
-        If `hold` has paused the shard, it resumes now, unless `keep` is true. `is_base` (the file
-        is an AOF base), the replication `position` and the extra fields in `stamp` are stored as
-        RDB aux fields. Return the change counter, key count and slot ranges as of the snapshot.
+        Return the change counter, key count and slot ranges as of the snapshot. A shard that was
+        paused for the snapshot (by `hold`) now resumes, unless `keep` asks it to stay paused.
+
+        The other arguments are stored as RDB aux fields: whether the file is an AOF base
+        (`is_base`), the replication `position`, and any extra fields (`stamp`).
         """
         assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
         changes = self.keyspace.changes

@@ -21,7 +21,7 @@ NAMES = (b"main hash table", b"rehashing target")
 
 
 def add(first: Figures, second: Figures) -> Figures:
-    """Combine the statistics of two tables."""
+    """Combine two hash tables' statistics: sum the counts, and keep the longest chain."""
     return (
         first[0] + second[0],
         first[1] + second[1],

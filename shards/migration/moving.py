@@ -125,7 +125,7 @@ def without(slots: bytes, others: bytes) -> bytes:
 
 
 def named(slots: bytes) -> list[int]:
-    """Return the slot numbers that are set in a mask."""
+    """Return the numbers of the slots that are set in `slots`, a mask with one byte per slot."""
     found = []
     at = slots.find(1)
     while at >= 0:
@@ -200,9 +200,10 @@ class Leaving:
         return self.listed and (self.unfinished is None or self.is_again)
 
     def left_bytes(self) -> int:
-        """Estimate the bytes left to send for changed keys and for keys in flight. O(1)
+        """Estimate how many bytes the source shard still has to send to the target. O(1)
 
-        Keys that the initial copy has not reached yet are not counted.
+        This covers keys that have changed during the migration, and data that is partly sent. It
+        omits the keys that the first pass over the slots has not reached yet.
         """
         weighed = sum(
             self.keyspace.memory_usage(database, key) or len(key)
@@ -228,9 +229,10 @@ class Leaving:
         return sorted({key_slot(key) for key in keys})
 
     def load(self, bytes_max: int, *, all_there_are: bool) -> None:
-        """Serialize the next keys into `parts`, until about `bytes_max` bytes are ready. O(keys)
+        """Serialize about `bytes_max` bytes of the next keys to send, into `self.parts`. O(keys)
 
-        Unless `all_there_are` is set, also stop after one time slice or `keys_at_once` keys.
+        Normally this also stops after STEP_SECONDS or `self.keys_at_once` keys. `all_there_are`
+        lifts those two limits, for the last keys before the slots change owner.
         """
         until = time.perf_counter() + STEP_SECONDS
         cargo = self.cargo
@@ -433,7 +435,7 @@ class Moving:
 
     @property
     def _sealed(self) -> list[int]:
-        """The outgoing slots that this shard no longer serves, but still owns until the cutover."""
+        """The slots that this shard has stopped serving for a migration, but still owns."""
         return self._leaving.slots if self._leaving is not None and self._leaving.sealed else []
 
     def open(self, slots: Mapping[int, bool]) -> None:
@@ -445,7 +447,10 @@ class Moving:
         self._tell_runner()
 
     async def free(self, slots: Iterable[int]) -> None:
-        """Wait until the background deletion of these slots' old keys has finished."""
+        """Wait until none of `slots` has keys that are still being deleted in the background.
+
+        Such keys are left over from a slot that this shard lost, or from an aborted import.
+        """
         wanted = {*slots}
         while not wanted.isdisjoint(self._doomed):
             if self._freed is None:
@@ -835,8 +840,8 @@ class Moving:
     async def forget_others(self, ask_router: Callable[[ToRouter], Awaitable[Any]]) -> None:
         """After a restart from a snapshot, delete the loaded keys that another shard now holds.
 
-        A slot that is migrating key by key may have moved some keys since the snapshot. The router
-        says which ones. O(keys in the migrating and importing slots)
+        In a slot that is migrating key by key (CLUSTER SETSLOT), keys may have moved since the
+        snapshot. This asks the router which keys have. O(keys in migrating and importing slots)
         """
         for slot, gives in list(self._open.items()):
             for database in self._keyspace.slot_databases(slot):

@@ -1,4 +1,7 @@
-"""Saves and restores a shard's function libraries and search indexes together."""
+"""Saves and restores a shard's *definitions*: its function libraries and search indexes.
+
+Only the commands that create an index are saved, not its contents.
+"""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ class Hearing:
     # For Subscriptions
 
     def hearing_shards(self) -> list[int]:
-        """Return the connected shards, which must all be told when subscriptions change."""
+        """Return the shards that this port is connected to, and must send its subscriptions to."""
         return list(self.links)
 
     def send_subscriptions(

@@ -137,7 +137,7 @@ class ShardPort(Barriers):
         self.owned = bytes(SLOTS)  # one byte per slot, 1 if this node owns it
 
     def install(self, topology: Topology) -> None:
-        """Update the port's cluster view and MOVED redirections from a new topology.
+        """Apply a new topology to the CLUSTER replies and MOVED errors of this shard's own port.
 
         Slots that this node has removed with CLUSTER DELSLOTS stay unassigned.
         """

@@ -77,9 +77,10 @@ class Indexing:
         catalog.has_all_keys = lambda: self._has_all_keys
 
     def _wake(self) -> None:
-        """Schedule some indexing work, and tell the I/O workers which indexes are being built.
+        """Schedule background indexing, and tell the I/O workers which indexes are being built.
 
-        The workers are told immediately, so that even the next query waits for those indexes.
+        The workers make queries wait for those indexes. They are told immediately, so that this
+        already applies to the next query.
         """
         assert self._catalog is not None
         self._page.set_index_builds(self._shard, self._catalog.build_mask())

@@ -120,10 +120,11 @@ class ShardLinks:
         hearing.install(self.boot.topology)
 
     def _connect_port(self, shard: int, epoch: int) -> SocketLink:
-        """Open and return a link that brings pub/sub messages from `shard` to this shard's clients.
+        """Open and return a link on which this shard receives pub/sub messages from `shard`.
 
-        Those are the clients of this shard's own port in cluster mode. `epoch` identifies the
-        current run of `shard`. Unlike a worker, the port needs no second link for bulk data.
+        The messages are for clients connected to this shard's own port, in cluster mode. `epoch`
+        identifies the current run of `shard`. Unlike a worker's link, this one needs no second
+        connection for large values.
         """
         index, own_epoch = PORTS + self.boot.index, self.boot.epoch
         link = ZmtpLink(link_path(self.boot.directory, shard, epoch, index, own_epoch), False)
@@ -136,11 +137,11 @@ class ShardLinks:
         link.close()
 
     def _link(self, worker: int, epoch: int, turn: int = 0) -> None:
-        """Listen for connections from a worker, replacing any earlier links to it.
+        """Listen for connections from a worker, replacing any existing connections to it.
 
-        `epoch` identifies the worker's current process. `turn` counts that process's reconnections.
-        If `turn` is 0 and the process is already linked, do nothing. Replacing links discards the
-        messages in flight.
+        `epoch` identifies the worker's current process, and `turn` counts that process's
+        reconnections. If `turn` is 0 and that process is already connected, do nothing. Messages in
+        flight on the old connections are lost.
         """
         if known := self._epoch_of(worker):
             if known == epoch and not turn:
@@ -211,8 +212,8 @@ class ShardLinks:
         Each is (ID, commit number, time in ms), with a commit number of 0 if it has not committed.
         `epoch` says which run of the worker died.
 
-        `parts` are requests that the worker recorded in its intent log but may not have delivered.
-        This shard takes them over first.
+        `parts` are commits and writes that the worker logged before sending, and that may never
+        have arrived. Before it disconnects the worker, this shard accepts them as if they had.
         """
         self.executor.catch_up()
         self.executor.adopt(parts)

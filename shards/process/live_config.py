@@ -23,7 +23,8 @@ NEVER_MS = 10**9
 class LiveConfig:
     """Applies CONFIG SET to a running shard.
 
-    `values` holds all directives by name, and `settings` those that command handlers read.
+    It updates two copies of the configuration. `values` is a dict of all directives. `settings` has
+    only the directives that command handlers read.
     """
 
     def __init__(

@@ -101,7 +101,8 @@ class Loader:
     def expire_loaded(self) -> None:
         """Delete the loaded keys that had already expired, and propagate the DELs to replicas.
 
-        Applies only when the server starts from a snapshot and resumes its replication stream.
+        This runs only if the server starts from a snapshot and continues that snapshot's
+        replication stream. Replicas that reconnect with a partial resync still have those keys.
         """
         resumes = self.boot.epoch == 1 and stream_path(self.boot.directory).exists()
         if resumes and not self.values["appendonly"]:
@@ -111,10 +112,11 @@ class Loader:
                 self.saving.expired += count
 
     async def join(self) -> bool:
-        """Prepare a newly added shard: copy the functions and search indexes, and start its AOF.
+        """Prepare this shard to join a running server. Return False if creating its AOF fails.
 
-        Runs before the other shards learn of the new one. Return False if the AOF cannot be
-        created.
+        It copies the function libraries and search index definitions from the other shards, and
+        starts its AOF if `appendonly` is on. This runs before the other shards learn of the new
+        one.
         """
         await self._fetch_libraries()
         if self.values["appendonly"]:

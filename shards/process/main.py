@@ -329,8 +329,9 @@ class ShardProcess:
     def _answer_outside(self, message: messages.ToChild) -> Any:
         """Handle a control message that arrives while no script is running, and return the reply.
 
-        First add the list elements that blocked commands such as BLMOVE have sent here from other
-        shards, since clients may already have seen those commands complete.
+        A blocked command such as BLMOVE may have sent this shard a list element from another shard.
+        Such elements are pushed onto their lists first, because clients may already have seen those
+        commands complete.
         """
         self.executor.receive_deliveries()
         return self._on_control(message)
@@ -520,9 +521,9 @@ class ShardProcess:
     def _set_open_slots(self, states: Sequence[Sequence[int]], closing: int) -> None:
         """Apply CLUSTER SETSLOT: set which slots are migrating or importing.
 
-        Each of `states` is (node, slot, other node, flag). The flag is true if the node is
-        migrating the slot, and false if it is importing it. `closing` is a slot whose keys are
-        moving back to its owner, or -1.
+        Each of `states` is (shard, slot, peer, is_migrating). If `is_migrating`, the shard is
+        migrating the slot to the node `peer`; otherwise it is importing the slot from there.
+        `closing` is a slot whose keys are moving back to the slot's owner, or -1.
         """
         self.moving.open(
             {slot: bool(gives) for node, slot, _, gives in states if node == self.boot.index}

@@ -30,7 +30,10 @@ class Index(NamedTuple):
 
 
 class MemoryStats:
-    """Computes a shard's memory statistics. Create it before the first key is loaded."""
+    """Computes a shard's memory statistics.
+
+    Create it before loading any keys, because it measures the empty shard as a baseline.
+    """
 
     def __init__(self, keyspace: Keyspace, databases: int) -> None:
         self._keyspace = keyspace

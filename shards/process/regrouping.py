@@ -1,7 +1,7 @@
-"""Moves the keys of a running one-shard server to their new slots when the key groups change.
+"""Reassigns keys to slots when the key group rules change on a running one-shard server.
 
-Key groups are rules that give keys an implied hash tag by prefix.
-router/control/topology/key_groups directs the change.
+A key group rule keeps keys with a given prefix together, as if they had a hash tag. The router
+coordinates the change (router/control/topology/key_groups).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Regrouping:
         """Reassign keys and indexed documents to slots, after the key group rules have changed.
 
         This works in short steps. It yields None after each step, and finally the number of keys
-        moved. The first step runs after all commands that were routed with the old rules.
+        moved. No key is moved until all commands that were routed with the old rules have run.
         """
         replica = self._context.replica
         # Locks and the staged keys of a full sync may have the old slots.

@@ -51,9 +51,9 @@ class RouterClient:
         told.add_done_callback(lambda _: note(None))
 
     def resend_aof_gap(self) -> None:
-        """Tell the router again that writes are missing from the AOF, if a crash intervened.
+        """Repeat a `report_aof_gap` that was interrupted by a crash of this shard, if any.
 
-        Does nothing unless this shard's previous process died during `report_aof_gap`.
+        That report tells the router that writes are missing from the AOF.
         """
         if self.boot.notes.read(ROOM_FOR_WORKERS + self.boot.index) == LOG_LOST:
             self.report_aof_gap()

@@ -31,7 +31,10 @@ class Options:
         return not self.nonscaling and self.expansion > 0
 
     def as_arguments(self) -> list[bytes]:
-        """Return explicit BF.INSERT arguments, which do not depend on the configuration."""
+        """Return these options as BF.INSERT arguments, for replicas and the AOF.
+
+        Defaults are spelled out too, because a replica may be configured with different ones.
+        """
         words = f"CAPACITY {self.capacity} ERROR {self.error!r} EXPANSION {self.expansion}"
         return words.encode().split() + [b"NONSCALING"] * self.nonscaling
 

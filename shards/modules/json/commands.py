@@ -64,7 +64,7 @@ SET_OPTIONS = Options(
 @command("JSON.SET", arity=-4, **GROWS)
 @native_only
 def set_() -> None:
-    """Replace the values at a path, or add a member. O(path + values)"""
+    """Replace the values at a path, or add a member to an object. O(path + values)"""
 
 
 def validate_triplets(

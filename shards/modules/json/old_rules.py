@@ -3,9 +3,9 @@
 This applies to writes from a primary or an AOF. Versions of Redis and shardis interpret some paths
 differently; protocol/json_rules lists how.
 
-Our own AOFs do not say which version logged a command, so they are always loaded with the rules of
-shardis 0.2.0. If a write depends on other rules, we log its result instead, as a JSON.SET or
-JSON.DEL that means the same to every version.
+Our own AOFs do not say which version logged a command, so they are always loaded with the semantics
+of shardis 0.2.0. If that would change a write's effect, we log its result instead of the command,
+as a JSON.SET or JSON.DEL that means the same to every version.
 """
 
 from __future__ import annotations
@@ -78,9 +78,10 @@ def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = Fal
 
 
 def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, ...]) -> bool:
-    """Whether `steps`, an alternative parse of `path`, would select different values.
+    """Whether `path` would select different values in `key` if it were parsed as `steps`.
 
-    Return False if `steps` matches nothing, and True if the comparison is too expensive.
+    `steps` is how another server version parses the same path. Return False if `steps` matches
+    nothing, and True if the comparison is too expensive.
     """
     if steps == path.steps:
         return False
@@ -93,7 +94,8 @@ def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, 
 def keeps_empty_root(ctx: Context) -> bool:
     """Whether a JSON.DEL that leaves the document empty keeps the key, instead of deleting it.
 
-    Older Redis versions keep it, so the answer depends on whose writes are being replayed.
+    Older Redis versions keep it. So when writes from a primary or an AOF are replayed, the answer
+    depends on the server version that first ran them.
     """
     rules = ctx.settings.old_json_rules
     keeps, uncertain = bool(rules & KEEPS_EMPTY_ROOT), rules >> UNCERTAIN_SHIFT

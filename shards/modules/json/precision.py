@@ -20,7 +20,10 @@ BFLOAT16_OVERFLOW: Final = 0x7F80
 
 
 def shortest_float32(number: float) -> float:
-    """Return the shortest decimal that rounds to the same float32. Raises OverflowError."""
+    """Round `number` to float32, and return the shortest decimal with that float32 value.
+
+    For example, 1.100000023841858 becomes 1.1. Raises OverflowError.
+    """
     packed = FLOAT32.pack(number)
     (number,) = FLOAT32.unpack(packed)
     for digits in (6, 7, 8):

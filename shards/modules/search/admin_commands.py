@@ -114,7 +114,10 @@ def authorize_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.CHANGE", arity=-3, flags=F.WRITE | F.INTERNAL, place=Place.FANOUT)
 def change_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the index-changing command in `args[1:]`, which the first shard has authorized."""
+    """Run the command in `args[1:]`, such as FT.CREATE, on this shard's search indexes.
+
+    SHARDIS.FT.AUTHORIZE has already checked the user's permissions, on the first shard.
+    """
     apply_change(ctx, args[1:])
     reply.ok()
 

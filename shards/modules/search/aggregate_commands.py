@@ -25,8 +25,9 @@ ROUND_KEYWORDS: Final = frozenset({b"WITHCURSOR", b"ADDSCORES", b"LIMIT"})
 def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
     """Run one aggregation operation on this shard, and return its serialized result.
 
-    `name` selects a function in aggregate/operations, which also receives `arguments`. `subject` is
-    the query's full argument list or, for an operation on a cursor, the index name.
+    `name` selects a function in aggregate/operations, and `arguments` are its extra arguments.
+    `subject` says what to run it on: a query, given as the command's full argument list, or an
+    index's cursors, given as the index name.
     """
     is_query = not isinstance(subject, bytes)
     # Look up the index first, so that a shard without it never imports the aggregation modules.
@@ -55,11 +56,11 @@ def results(replies: list[bytes]) -> list[Any]:
 
 
 def on_shards(steps: Steps[bytes]) -> Exchange:
-    """Yield a shard command for each request of `steps`, and return the client's reply.
+    """Drive an aggregation from an I/O worker, and return the client's reply.
 
-    This runs in a worker. `steps` is a generator from aggregate/rounds, and gets the shards'
-    results back. Each command goes to all shards, except that those in CURSOR_OPERATIONS go only to
-    the first shard.
+    `steps` is a generator from aggregate/rounds. For each operation that it yields, this yields a
+    command for the shards, and then sends their results back into `steps`. Operations in
+    CURSOR_OPERATIONS go only to the first shard, and the others go to all shards.
     """
     try:
         request = next(steps)

@@ -70,8 +70,10 @@ def authorize(ctx: Context, args: list[bytes]) -> None:
 def _authorize_creation(ctx: Context, args: list[bytes]) -> None:
     """Raise CommandError unless the user may create the index that `args` defines.
 
-    Only a TEMPORARY index, or one restored with aliases or synonyms, requires key permissions.
-    Other indexes need none, since a query returns only the documents that its user may read.
+    Most indexes need no key permissions, since a query returns only the documents that its user may
+    read. A TEMPORARY index deletes its keys on expiry, so it needs permission to delete them. An
+    FT._RESTOREIFNX that includes aliases or synonyms needs read and write access to the indexed
+    keys.
     """
     from shards.modules.search.schema.serialized import restore_commands
 

@@ -157,10 +157,11 @@ def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's ranking data for an FT.SEARCH, ahead of the search itself.
+    """Return this shard's ranking data, as a preliminary step of an FT.SEARCH.
 
-    That is its scoring statistics or, with SORTBY, the sort values of its top matches. Given this
-    data from all shards, SHARDIS.FT.RANK can return fewer candidates.
+    The data is its scoring statistics or, with SORTBY, the sort values of its top matches. The next
+    step, SHARDIS.FT.RANK, receives the data of all shards, which lets each shard return fewer
+    candidate matches.
     """
     from shards.modules.search.query.search import survey
 

@@ -36,7 +36,7 @@ def open_query(ctx: Context, args: list[bytes]) -> View:
 
 
 def as_query(args: list[bytes]) -> list[bytes]:
-    """Convert a command to an FT.SEARCH or FT.AGGREGATE that needs the same fields to be indexed.
+    """Convert a search command to an FT.SEARCH or FT.AGGREGATE that reads the same fields.
 
     For FT.PROFILE, return the profiled query. For FT.TAGVALS and FT.CURSOR READ, return a stand-in
     query. Any other command is returned unchanged. Raises CommandError.

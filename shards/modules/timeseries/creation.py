@@ -114,7 +114,10 @@ def spelled_out(options: Options, labels: list[bytes]) -> list[bytes]:
 
 
 def create(ctx: Context, key: bytes, options: Options, labels: list[bytes]) -> SeriesView:
-    """Create an empty series at `key`, and log a TS.CREATE to the AOF, but not to replicas."""
+    """Create an empty series at `key`, and write a matching TS.CREATE to the AOF.
+
+    The TS.CREATE is not replicated, because replicas get the client's original command instead.
+    """
     from shards.modules.timeseries.view import SeriesView
 
     series = SeriesView.create(ctx, key, options, labels)

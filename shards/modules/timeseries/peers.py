@@ -52,11 +52,12 @@ _plans: list[Plan] = []  # holds the running command's Plan while inside SHARDIS
 
 
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
-    """Handle SHARDIS.LINKED: run a command on a series whose peers may be on other shards.
+    """Handle SHARDIS.LINKED: run a TS.* command whose compaction rules may span shards.
 
-    A series' peers are its compaction source and destinations. The worker supplies each peer's own
-    compaction links in `args`. Writes to peers are not run here, but returned in the reply for the
-    worker to send.
+    The command may need to know the rules of the series' source or destinations, so the worker
+    passes those in `args`. If some are missing, the reply asks for them. Writes to those other
+    series are not run here. They are returned in the reply, and the worker sends them to their
+    shards.
     """
     end = 3 + 2 * int(args[2])
     command, inner = args[end:], Reply(reply.resp)

@@ -218,9 +218,10 @@ mrevrange, mrevrange_part = _declare("TS.MREVRANGE", -4, "TS.REVRANGE for each. 
 
 @command("SHARDIS.TS.SOURCES", arity=-3, **INTERNAL)
 def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with the source keys of the compacted series that a query selects. O(matches)
+    """Reply with the compaction source of each selected series that has one. O(matches)
 
-    `args[1:]` is the query, such as a TS.MRANGE command. The reply is a marshalled set.
+    `args[1:]` is the command that selects the series, such as TS.MRANGE. The reply is a set of key
+    names, serialized with `marshal`.
     """
     keys = _select(ctx, args[1], selection.parse_request(args[1], args[2:]))
     found = {peers.parsed(peers.local_links(ctx, key)).source for key in keys}

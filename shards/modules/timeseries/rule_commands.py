@@ -61,8 +61,9 @@ def _parse_rule(args: list[bytes]) -> Rule:
 def _relink(ctx: Context, args: list[bytes], ours: Links, theirs: Links, event: bytes) -> None:
     """Update both series after a compaction rule is created or deleted, and replicate `args`.
 
-    `ours` is the new rule state (links) of the source `args[1]`, and `theirs` is that of the
-    destination `args[2]`. Each publishes the keyspace `event`, with the suffix `:src` or `:dest`.
+    The source series, `args[1]`, gets the links `ours`. The destination, `args[2]`, gets `theirs`.
+    A series' links are the name of its source, and its own rules. Each series publishes the
+    keyspace `event`, with the suffix `:src` or `:dest`.
     """
     peers.replicate(ctx, args)
     creation.set_links(ctx, args[1], _open(ctx, args[1]), ours.pack())
@@ -163,9 +164,9 @@ def windows() -> None:
 
 @command("SHARDIS.DETACH", arity=2, flags=WRITES, keys=CHANGED)
 def detach(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Remove a series' compaction links before it is renamed, and return them packed. O(rules)
+    """Unlink a series from its compaction source and destinations before a rename. O(rules)
 
-    The reply is an empty string if the key has no links.
+    Reply with the removed links, serialized for SHARDIS.ATTACH, or an empty string if it had none.
     """
     series = _find(ctx, args[1])
     packed = b"" if series is None else series.links
@@ -252,9 +253,10 @@ def link(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.RENAMED", arity=4, flags=WRITES, keys=CHANGED)
 def renamed(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Update a series' compaction links after its source or a destination was renamed. O(rules)
+    """Update a series after another one, linked to it by a compaction rule, was renamed.
 
-    The arguments are the series' key, and the other series' old and new names.
+    Arguments: the key of the series to update, then the old and new names of the renamed one.
+    O(rules)
     """
     _, key, old, new = args
     series = _find(ctx, key)

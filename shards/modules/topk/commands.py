@@ -14,7 +14,7 @@ def topk_reserve() -> None:
 @command("TOPK.ADD", arity=-3, **GROWS)
 @native_only
 def topk_add() -> None:
-    """Count items, and return those that leave the list. O(depth + K) per item"""
+    """Add items, and return the items that they push out of the top K. O(depth + K) per item"""
 
 
 @command("TOPK.INCRBY", arity=-4, **GROWS)

@@ -231,9 +231,9 @@ class Cursors:
 
         `is_reading` skips the idle timeout, for a read that is already in progress.
 
-        Any user may read a cursor if their key permissions equal those it was opened with. Its
-        owner may also read it after a change of permissions, unless its rows are GROUPBY results,
-        which cannot be filtered by key.
+        The reader needs the same key permissions as the cursor's owner had when opening it. The
+        owner may also keep reading after their permissions change. That does not apply to GROUPBY
+        results, which cannot be filtered by key.
         """
         cursor = self._open.get(cursor_id)
         if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):

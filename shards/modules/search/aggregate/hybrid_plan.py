@@ -206,7 +206,10 @@ class HybridPlan(Plan):
 
 
 def _pairs(words: Arguments, *known: bytes) -> dict[bytes, bytes]:
-    """Parse a clause's name-value pairs and validate the values. Only `known` names may occur."""
+    """Parse the rest of `words` as name-value pairs, such as `WINDOW 20`, into a dict.
+
+    Raises CommandError for an invalid value, or for a name that is repeated or not in `known`.
+    """
     clause, given = words.option, dict[bytes, bytes]()
     while words:
         if (name := words.next_option()) not in known:

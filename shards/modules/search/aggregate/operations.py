@@ -72,9 +72,10 @@ def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
 def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ...]:
     """Run the text and vector queries of an FT.HYBRID on this shard.
 
+    Return (text Part, vector Part, distance metric, Layout). A Part is this shard's partial result,
+    and the Layout lists the columns that the pipeline loads and returns.
+
     `statistics` holds every shard's scoring statistics, or is None if they were not gathered first.
-    Return this shard's partial result (Part) for the text query and for the vector query, the
-    vector field's distance metric, and the columns that the pipeline loads and returns (Layout).
     """
     definition = view.index.definition
     for name in plan.aliases():
@@ -203,10 +204,13 @@ def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: An
 
     Return False if the cursor is gone, or another reader has already moved it.
 
-    `outcome` holds, in order:
-    - the new position (None at the end), and the number of rows returned
-    - each shard's version stamp, which changes whenever its rows may have changed
-    - whether to keep prefetching, the average row size, and the prefetched rows (`Batch.rest`)
+    `outcome` describes the page that was just read. Its six values are:
+    1. The cursor's new position, or None after the last page.
+    2. The number of rows returned.
+    3. Each shard's index version, which shows later whether prefetched rows are stale.
+    4. False to reset prefetching, for example because the index has changed.
+    5. The average row size in bytes.
+    6. The rows prefetched for later pages (`Batch.rest`).
     """
     index, _, cursor = _find(ctx, name, cursor_id, is_reading=True)
     if cursor is None or cursor.mark != start:

@@ -271,7 +271,10 @@ class Plan:
                 return
 
     def _limit_sorts(self) -> None:
-        """Limit a final SORTBY without MAX or LIMIT to SORTED_ROWS_DEFAULT, as in RediSearch."""
+        """Cap a final SORTBY at SORTED_ROWS_DEFAULT rows if it has no MAX or LIMIT.
+
+        RediSearch does the same.
+        """
         for step in reversed(self.steps):
             if isinstance(step, Arrange) and step.end is None:
                 step.end = SORTED_ROWS_DEFAULT

@@ -47,9 +47,9 @@ State: TypeAlias = Sequence[Any]
 class Reducer(NamedTuple):
     """The functions that compute one REDUCE clause, such as SUM, for all groups at once.
 
-    `start` turns rows into a partial result (a state). `condense` shrinks a state without changing
-    its result, and `result` computes the final column. These two take the number of groups,
-    followed by the state's columns.
+    `start` turns rows into a state: a partial result, stored as parallel columns. `condense`
+    shrinks a state without changing its result, and `result` computes the final column. Both
+    `condense` and `result` are called as `f(group_count, *state)`.
     """
 
     properties: Sequence[bytes]
@@ -132,10 +132,11 @@ def _select(rows: Rows, *state: Any) -> State:
 
 
 def _first_column(count: int, groups: Rows, values: Column, *others: Column) -> Column:
-    """Finish a reducer such as COUNT or MIN, whose state already holds the final `values`.
+    """Return `values` as a reducer's final result, with null in place of missing values.
 
-    Return them with null in place of missing values. There must be exactly one per group, in group
-    order. The other parameters are unused; all finishing functions share this signature.
+    This is the last step of reducers such as COUNT and MIN, which have nothing left to compute.
+    `values` must hold one value per group, in group order. The other parameters are unused; the
+    last steps of all reducers share this signature.
     """
     return with_nulls(values)
 
@@ -229,9 +230,10 @@ def _quantiles(fraction: float, count: int, groups: Rows, numbers: Numbers) -> C
 
 
 def _elements(source: bytes, table: Table, groups: Rows) -> State:
-    """Return the group numbers and values of the column `source`, with one row per list element.
+    """Flatten the column `source`, and return two parallel columns: (group numbers, values).
 
-    `groups` holds the group number of each row in `table`. Missing values are left out.
+    `groups` holds the group number of each row in `table`. A list value becomes one row per
+    element, and missing values are left out.
     """
     groups, column = _select(where(presence(table[source]), True), groups, table[source])
     if not has_lists(column):

@@ -68,9 +68,9 @@ def needs_survey(plan: Plan) -> bool:
 
 
 def is_deep(plan: Plan) -> bool:
-    """Whether a query's LIMIT offset is so large that it should load fields only after paging.
+    """Whether a query's LIMIT offset is so large that LOAD should be deferred until after it.
 
-    Otherwise the shards would load many documents that the offset then skips.
+    Otherwise the shards would load the fields of many documents that the offset then skips.
     """
     if not (plan.loads or plan.loads_all) or any(isinstance(s, Group) for s in plan.steps):
         return False
@@ -112,9 +112,9 @@ def keep(
 ) -> Steps[int]:
     """Open a cursor for the query in `args`, and return its ID.
 
-    If `after` is None, the cursor stores the rows of `result` from index `start` on. Otherwise it
-    stores no rows, and later reads rerun the query for the keys that sort after `after`. They use
-    `shards`, the shard count, to estimate how many rows to request from each shard.
+    If `after` is None, the cursor stores the rows of `result` from index `start` on. Otherwise
+    `after` is a key name, and no rows are stored: each read reruns the query to get the next keys.
+    Those reads use the shard count, `shards`, to estimate how many rows to request from each shard.
     """
     total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]

@@ -1,4 +1,7 @@
-"""Runs the first steps of an FT.AGGREGATE on one shard's matching documents, a chunk at a time."""
+"""Runs one shard's part of an FT.AGGREGATE on its matching documents, a chunk at a time.
+
+That part ends at the first pipeline step that needs the results of other shards.
+"""
 
 from __future__ import annotations
 
@@ -55,8 +58,9 @@ def survey(view: View, plan: Plan) -> Any:
 def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
     """Run this shard's part of an FT.AGGREGATE, and return rows or groups for the worker to merge.
 
-    The part is the query and the first pipeline steps, as far as they need no other shard's
-    results. `request` holds the fields of a `merge.Request`. Raises CommandError.
+    The shard runs the query, and then the pipeline up to the first step that needs results from
+    other shards. `request` is the worker's `merge.Request`, unpacked into separate arguments.
+    Raises CommandError.
     """
     return _Source(view, plan, Request(*request)).part(resp)
 
@@ -148,9 +152,9 @@ class _Source:
         return self._walk(self.request.page_rows)
 
     def _walk(self, count: int) -> Table:
-        """Return the first `count` rows in key order, without visiting the later ones.
+        """Return the first `count` result rows by key name, without visiting later documents.
 
-        If the request has an `after` key, start after it.
+        If `self.request.after` is set, start after that key.
         """
         step, after, batch = Arrange(end=count), self.request.after, count
         tables: list[Table] = []

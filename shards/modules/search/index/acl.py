@@ -47,7 +47,11 @@ class KeyPatterns:
         )
 
     def overlaps(self, prefixes: Iterable[bytes]) -> bool:
-        """Whether the patterns may permit some key that starts with one of `prefixes`."""
+        """Whether the user might be allowed to access a key that starts with one of `prefixes`.
+
+        Only the text before each pattern's first wildcard is compared, so True may be a false
+        positive.
+        """
         if self.patterns is None:
             return True
         starts = [WILDCARD.split(pattern, maxsplit=1) for pattern in self.patterns]

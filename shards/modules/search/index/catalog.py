@@ -364,8 +364,9 @@ class Catalog:
     def build_mask(self) -> int:
         """Return a Bloom filter, as an integer, of the indexes and fields that are not ready yet.
 
-        Workers test it to delay the queries that need such an index or field. The filter holds an
-        index's aliases as well as its name.
+        These are still being built, or have a backlog of expired hash fields. Workers check each
+        query against the filter, and delay it on a match. An index is listed under its name and all
+        its aliases.
         """
         version = self.follower.builds_version, self.follower.is_replaced
         if version != self._mask_version:

@@ -205,7 +205,7 @@ class Follower:
         self.imported.clear()
 
     def add_imported(self, keys: Iterable[bytes]) -> None:
-        """Queue keys for indexing that an incoming slot migration has changed on this shard.
+        """Queue `keys` for indexing, after an incoming slot migration has changed them.
 
         This shard does not serve their slots yet.
         """
@@ -244,9 +244,10 @@ class Follower:
             self.builds_version += 1
 
     def _hide_foreign(self, served: bytes | None) -> None:
-        """Hide from queries the documents outside the slot mask `served` (None means all slots).
+        """Make queries skip the documents in slots that this shard does not serve.
 
-        Also schedule their removal from the index, unless their slots are being migrated.
+        `served` is a mask with one byte per slot, or None for all slots. The skipped documents are
+        also scheduled for removal from the index, unless their slots are being migrated.
         """
         kept = (slot_bits(served) | slot_bits(self._migrating)).to_bytes(SLOTS)
         for index in self._indexes:
@@ -466,10 +467,10 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Reindex the keys that were indexed as expired, but may be live for the current command.
+        """Reindex keys whose data was left out as expired, but may be live for this command.
 
         Commands can run out of timestamp order. A key or hash field that had expired for a command
-        with a later timestamp may therefore still exist for this one.
+        with a later timestamp may therefore still exist for the current one.
         """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
@@ -586,8 +587,9 @@ class Follower:
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
         """Reindex a key in one index. `deadline_ms` is the key's expiry time, or NEVER.
 
-        Return False if the key is missing, or is not of the type that the index covers. Otherwise
-        return True: the expiry of one of the key's hash fields could then affect the index.
+        Return whether the key must be reindexed when one of its hash fields expires. It must even
+        if the index's FILTER excludes it or indexing fails. The result is False only if the key is
+        missing, or is not of the type that the index covers.
         """
         if not passes_filter(self._keyspace, index.definition, key):
             index.delete(key)

@@ -1,8 +1,8 @@
-"""Caches, for each set of ACL key patterns, the documents of an index that it allows reading.
+"""Caches which documents of an index may be read under each set of ACL key patterns.
 
-Adding a document only appends its ID to a list of recent additions (the log). A cached set catches
-up with that log when it is next read, so the cost of a write does not depend on the number of
-cached sets.
+Adding a document only appends its ID to a list of recent additions (the log). A cached result
+catches up with that log when it is next read, so the cost of a write does not depend on the number
+of cached results.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ class Arguments:
         return found
 
     def value(self) -> bytes:
-        """Consume one argument."""
+        """Consume and return the next argument. Raises CommandError if none is left."""
         if not self:
             raise self.error("a value is missing")
         self.at += 1

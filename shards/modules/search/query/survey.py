@@ -1,8 +1,10 @@
 """Decides whether an FT.SEARCH is cheaper with several round trips to the shards than with one.
 
-The worker that has the client's connection decides. An extra first round trip (the survey) can
-collect term statistics from all shards. Without these, a shard must return every match that could
-rank highest: tens for one term, but thousands for a union of ten.
+This runs in the I/O worker that holds the client's connection.
+
+An extra first round trip (the survey) can collect term statistics from all shards. Without them, a
+shard cannot compute final scores, and must return every match that could rank highest. That means
+tens of matches for a one-term query, but thousands for a union of ten terms.
 
 An extra last round trip can load only the documents of the requested page. Without it, a query with
 a large offset also loads the documents of all earlier pages.

@@ -87,9 +87,9 @@ class Graph:
                 self.lookups_due = min(self.lookups_due + LOOKUPS_PER_REUSE, 2 * count)
 
     def remove(self, document: int) -> None:
-        """Remove a document's vectors from the graph, and mark their rows dead.
+        """Remove a document's vectors from the graph, and make their storage reusable.
 
-        Amortized O(the document's rows).
+        Amortized O(the document's vectors).
         """
         for row in self.rows.documents[document]:
             if row in self.unlinked:
@@ -107,8 +107,8 @@ class Graph:
     def repair_next(self) -> None:
         """Queue the next stored vector (row) for reinsertion, to repair its links. O(1).
 
-        Successive calls cycle through all rows. A row that was overwritten since its last turn is
-        skipped.
+        Successive calls cycle through all rows. A row that was overwritten since the previous cycle
+        is skipped, because the write already gives it new links.
         """
         self.repairs_due -= 1
         row = self._hand = (self._hand + 1) % self.rows.count

@@ -47,10 +47,10 @@ class Hnsw:
         self._current.add(document, blobs)
 
     def remove(self, document: int) -> None:
-        """Remove a document. If the graph is being rebuilt, also move a few others to the new one.
+        """Remove a document, and advance the rebuild of the graph if one is in progress.
 
-        The cost is O(vectors removed or moved). It moves about MOVES_PER_REMOVAL vectors for each
-        one removed, in whole documents.
+        For each vector removed, about MOVES_PER_REMOVAL vectors move from the old graph to the new
+        one, in whole documents. O(vectors removed or moved)
         """
         graph = self._current
         if self._retired and document in self._retired.rows.documents:
