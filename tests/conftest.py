@@ -74,7 +74,10 @@ class NativeBlocks:
 
 
 class Notes:
-    """Prints the problems in tests/support/notes.py, from all xdist workers, after the run."""
+    """A plugin that prints leaks, sanitizer reports and redis-server crashes after the run.
+
+    It gathers them from the lists in tests/support/notes.py of all xdist workers.
+    """
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         sent = getattr(session.config, "workeroutput", None)
@@ -130,7 +133,10 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
-    """Let one process rewrite a new module's assertions. The others then load its bytecode."""
+    """Lock each test module while it is collected, so parallel pytest processes take turns.
+
+    Only the first then has to rewrite its assertions. The others load the cached bytecode.
+    """
     if not isinstance(collector, pytest.Module):
         return (yield)
     with collector.path.open("rb") as source:
@@ -191,7 +197,7 @@ def newer_oracle() -> Iterator[Callable[[str], Oracle]]:
 
 @pytest.fixture
 def redis8(newer_oracle: Callable[[str], Oracle]) -> Oracle:
-    """The running Redis 8.8, empty."""
+    """A running Redis 8.8 server with no data."""
     return newer_oracle("redis8")
 
 

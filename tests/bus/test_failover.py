@@ -35,7 +35,7 @@ def replicate(fleet: Fleet, *pairs: tuple[Member, Member]) -> None:
 
 
 def await_promotion(fleet: Fleet, replica: Member) -> None:
-    """Wait for `replica` to be promoted, with failover disabled on all other replicas.
+    """Disable failover on all replicas except `replica`, and wait for it to be promoted.
 
     Otherwise a slow machine could cause other failovers.
     """

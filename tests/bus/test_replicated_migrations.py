@@ -19,7 +19,11 @@ def fleet() -> Iterator[Fleet]:
 
 
 def launch(fleet: Fleet, release: str, *options: str) -> tuple[Member, ...]:
-    """Start and return a source (with the lower slots), a target, and a shardis node."""
+    """Start and return a slot migration's source and target, and a shardis node.
+
+    The source and target are primaries that run `release` of Redis or Valkey. The source owns the
+    lower slots and has a few keys. `options` are for the shardis node.
+    """
     source, target, ours = fleet.launch(Member(release), Member(release), Member(OURS, *options))
     fleet.join(source, target)
     for line in ("SET b 1", "HSET {b}h f v", "XADD {b}s * f v", "SET c 1", "SET {c}2 1"):

@@ -98,7 +98,7 @@ class Side:
             assert reply == b"+OK\r\n", reply
 
     def leave(self) -> dict[str, str]:
-        """Close the program's connections, then return INFO's stats about blocked clients."""
+        """Close all test clients' connections, then return INFO's stats about blocked clients."""
         for client in self.clients.values():
             client.connection.close()
         self._until(lambda: len(self.listing()) <= 1)

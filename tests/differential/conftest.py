@@ -13,7 +13,10 @@ Replay = Callable[..., None]
 
 
 def is_72(server: Server) -> bool:
-    """Return whether the oracle is Redis 7.2, in which case 7.0's behavior is not tolerated."""
+    """Return whether `server` is Redis 7.2.
+
+    If it is, tests need not allow for the ways in which Redis 7.0 behaves differently.
+    """
     return "redis_version:7.2" in server.info("server")
 
 

@@ -31,7 +31,7 @@ Idea = Callable[["Maker"], list[Args]]
 
 
 class Maker:
-    """Draws args for commands. Keeps a counter for stream IDs, which must increase."""
+    """Generates random keys, elements and options for commands, and increasing stream IDs."""
 
     def __init__(self, draw: Draw, *, is_72: bool) -> None:
         self.draw = draw

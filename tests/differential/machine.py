@@ -105,8 +105,9 @@ class Step:
     """A pipeline sent on one connection.
 
     `cuts` is the seed for splitting the bytes into writes, or 0 for a single write. After the
-    replies, the machine sleeps for `pause_ms` to let keys expire. If `iterate` is set, the only
-    command is a SCAN without a cursor, which is run as a full iteration.
+    replies, the test sleeps for `pause_ms` to let keys expire. If `iterate` is set, the only
+    command is a SCAN with its cursor left out. The test supplies the cursors, and repeats it until
+    the scan is complete.
     """
 
     connection: int
@@ -306,7 +307,10 @@ def _sets_limits(command: Command) -> bool:
 
 
 def _expire_some(draw: Draw, mostly: Family | None) -> Step:
-    """Return a step that gives some commonly used keys a short TTL and waits for it to pass."""
+    """Return a step that gives some commonly used keys a short TTL and waits for it to pass.
+
+    `mostly` is the command family whose keys to favor, or None for all families.
+    """
     families = FAMILIES if mostly is None else [mostly, STRINGS]
     keys = {
         args[1]
@@ -460,9 +464,10 @@ class Machine:
     def _change(
         self, server: Server, probed: Sequence[bytes], command: Command | None = None
     ) -> bytes:
-        """Format the changes in a server's counters since the last probe.
+        """Return, as text, how `server`'s counters have changed since the previous call.
 
-        `probed` holds the replies to `PROBE`, and `command` is the command that preceded it.
+        `probed` holds the replies to the INFO and DBSIZE in `PROBE`. `command` is the command that
+        ran just before them.
         """
         account = Account.of(*probed)
         change = account.since(self._last.get(server, account))
@@ -628,7 +633,11 @@ def _full_scan(client: RespClient, options: Sequence[bytes]) -> bytes:
 
 
 def cut_points(length: int, seed: int) -> list[int]:
-    """Return the offsets at which to split `length` bytes into writes: a few, or sometimes all."""
+    """Return the offsets at which to split `length` bytes into separate writes.
+
+    There are usually a few, but short input is sometimes split after every byte. Seed 0 means no
+    split.
+    """
     if not seed or length < 2:
         return []
     draw = random.Random(seed)
@@ -642,10 +651,11 @@ def cut_points(length: int, seed: int) -> list[int]:
 
 
 def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[Step]:
-    """Shrink a case while it still shows a difference in the same command.
+    """Shrink `case` while it still shows a difference in the same command as `found`.
 
-    The oracle's reply must also keep its RESP type. Otherwise shrinking could drop a workaround,
-    such as the HSCAN before SORT, and end up with a known difference instead.
+    The oracle's reply must also keep its RESP type, so that the case does not turn into one of a
+    known Redis bug. For example, SORT can fail in Redis if shrinking drops the HSCAN that precedes
+    it to clear errno.
     """
     machine.reply_seconds = SHRINK_REPLY_SECONDS
 

@@ -1,6 +1,7 @@
-"""Generate calls from valid templates, and drop, repeat or replace args to reach parser errors.
+"""Generate commands that reach parser errors, by dropping, repeating or replacing arguments.
 
-The replies and events of these templates do not depend on the clock, randomness or hash order.
+Each starts from a template of a valid command. The templates avoid commands whose replies or
+keyspace events depend on the clock, randomness or hash order.
 """
 
 from __future__ import annotations

@@ -19,7 +19,10 @@ CHANGES = {
 
 
 def outcome(port, user, change, a, b):
-    """Run transactions that include `change`. Return their later replies and the keys' values."""
+    """As `user`, run transactions in which the command `change` alters the client's permissions.
+
+    For each one, return the replies that follow `change`, and the final values of keys `a` and `b`.
+    """
     script = "return redis.pcall('SET', ARGV[1], 'script')"
     later = [("SET", a, 1), ("SET", b, 2), ("INCR", a), ("MGET", a, b), ("PUBLISH", "c", "m")]
     with RespClient(port) as admin, RespClient(port) as client:

@@ -1,4 +1,6 @@
-"""Compare concurrent programs of transactions and blocking commands with Redis.
+"""Concurrent clients get the same replies as from Redis, in transactions and blocking commands.
+
+Each test case is a random "program": a fixed interleaving of several clients' commands.
 
 Environment:
   SHARDIS_PROGRAMS       number of programs per configuration
@@ -27,7 +29,10 @@ SHAPES = [Configuration(shards=shards, workers=workers) for shards in (1, 3) for
 
 
 class Renewed:
-    """A callable that kills the previous server and starts a new one. Exiting kills the last."""
+    """A context manager that starts a new server each time it is called, killing the previous one.
+
+    Leaving the `with` block kills the last server.
+    """
 
     def __init__(self, configuration: Configuration) -> None:
         self.configuration = configuration

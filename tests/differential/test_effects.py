@@ -114,7 +114,11 @@ class Shard:
 
 
 def is_for_a_shard(args: Sequence[bytes]) -> bool:
-    """Return whether to test this call: a SELECT, or one that a worker would pass to a shard."""
+    """Return whether a lone shard can run this call, so that it can be compared with Redis.
+
+    That is true of commands that a worker passes to shards, except those in LEFT_OUT or with the
+    wrong arity. It is also true of SELECT for a few databases.
+    """
     name = args[0].upper()
     if name in LEFT_OUT:
         return False
@@ -138,9 +142,10 @@ Difference = Callable[[Sequence[bytes], Told, Told], Pair | None]
 
 @dataclass(frozen=True, slots=True)
 class Named:
-    """An allowed difference from Redis.
+    """An allowed difference between a command's side effects here and in Redis.
 
-    `reduce` returns the parts that must be equal, or None if it does not apply to the command.
+    `reduce(args, ours, theirs)` returns both sets of effects with this difference removed. It
+    returns None if the difference does not apply to the command.
     """
 
     reason: str

@@ -2,11 +2,11 @@
 
 Both sides get the same random commands, in RESP2 and RESP3. Args come from small pools, so that
 keys collide, types are wrong and options conflict. Expiry times are either long past or far in the
-future, so no key expires by itself during a test. Two relative times are never close, so GT and LT
-have only one right answer.
+future, so no key expires by itself during a test. TTLs are far apart from each other, so the result
+of EXPIRE with GT or LT does not depend on timing.
 
-`normal` defines all allowed differences. SHARDIS_ORACLE selects the redis-server. Failure messages
-include the seed.
+The function `normal` defines all allowed differences. SHARDIS_ORACLE selects the redis-server.
+Failure messages include the seed.
 """
 
 from __future__ import annotations
@@ -478,7 +478,10 @@ NULLS = (b"$-1\r\n", b"_\r\n")
 
 
 def described(line: bytes) -> list[bytes] | None:
-    """Return the encoding and serialized length from a DEBUG OBJECT reply, or None."""
+    """Return [encoding, serialized length] from a DEBUG OBJECT reply, or None for any other reply.
+
+    The encoding `int` is reported as `embstr`.
+    """
     found = re.fullmatch(
         rb"\+Value at:0x[0-9a-f]+ refcount:[0-9]+ encoding:([a-z]+) serializedlength:([0-9]+)"
         rb" lru:[0-9]+ lru_seconds_idle:[0-9]+\r\n",

@@ -86,7 +86,10 @@ def plain(node):
 
 
 def comparable(reply):
-    """Drop error texts and ".0", since valkey-json turns whole arithmetic results into integers."""
+    """Normalize a reply for comparison: reduce errors to "-", and write 2.0 as 2 and -0 as 0.
+
+    This is needed because valkey-json turns whole-number results of arithmetic into integers.
+    """
     if isinstance(reply, list):
         return [comparable(element) for element in reply]
     if isinstance(reply, str):

@@ -1,4 +1,7 @@
-"""Replies match Redis's with shrunk internal thresholds. SHARDIS_DIFF_SEED varies the values."""
+"""Replies still match Redis's when the thresholds that select code paths are set very low.
+
+SHARDIS_DIFF_SEED varies the thresholds and the commands.
+"""
 
 from contextlib import ExitStack, closing
 from random import Random

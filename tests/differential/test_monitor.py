@@ -101,7 +101,10 @@ def lines_until(viewer: RespClient, end: bytes = END) -> Iterator[bytes]:
 
 
 def watch(server: Server, script: Script, resp: int) -> list[bytes]:
-    """Flush the server, run a script, and return the lines that a MONITOR client receives."""
+    """Flush the server, send the commands in `script`, and return the lines that MONITOR shows.
+
+    `script` lists (client number, command). `resp` is the MONITOR client's protocol version.
+    """
     with server.client() as upkeep:
         upkeep.call("FLUSHALL")
         upkeep.call("CONFIG", "RESETSTAT")

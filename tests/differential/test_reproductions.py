@@ -57,7 +57,7 @@ def test_a_swapped_database_shows_in_both_connections(replay: Replay) -> None:
 
 
 def test_a_list_keeps_its_encoding_on_the_way_to_another_shard(replay: Replay) -> None:
-    """Lowering the listpack limit affects later pushes, but not COPY or RENAME."""
+    """COPY and RENAME keep a list's encoding, even if list-max-listpack-size has been lowered."""
     replay(
         2,
         Step(0, (command(b"RPUSH", b"m5", b"1", b"2", b"3", b"4", b"10"),)),
@@ -134,7 +134,10 @@ def test_a_list_keeps_its_limits_on_the_way_to_another_shard(server_pool: Server
 def test_an_error_comes_after_the_same_lookups(
     shards: int, machine_for: Callable[..., Machine]
 ) -> None:
-    """A lookup removes an expired key, even if the command then rejects its arguments."""
+    """A command with bad arguments looks up the same keys as in Redis before it fails.
+
+    This is visible because a lookup removes an expired key.
+    """
     keys = (b"a", b"b", b"c", b"d")
     case = [
         *(command(b"XADD", key, b"1-1", b"f", b"v") for key in keys),
@@ -192,7 +195,11 @@ def test_a_large_geo_set_is_stored_into_the_last_of_two_keys(targets, oracle, se
 def test_scan_with_a_type_counts_each_key_as_one_hit(
     shards: int, machine_for: Callable[..., Machine]
 ) -> None:
-    """Shards scan past the end of the merged reply, and the next call scans those keys again."""
+    """A key must count as one keyspace hit, even if its shard scans it twice.
+
+    That happens when a shard scans more keys than fit into the merged reply. The next call scans
+    them again.
+    """
     pairs = [word for number in range(60) for word in (b"key%d" % number, b"v")]
     case = (
         Step(0, (command(b"MSET", *pairs),)),

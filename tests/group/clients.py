@@ -89,7 +89,10 @@ class Clients(contextlib.ExitStack):
                 return
 
     def _read(self, client, machine):
-        """Wait for a reply until the machine is lost or the test ends, as with TCP keepalive."""
+        """Return the next reply. Raise ConnectionError if `machine` is lost or the test ends first.
+
+        This imitates TCP keepalive, which lets a real client notice a dead peer.
+        """
         while not (machine.is_lost or self._stop.is_set()):
             with contextlib.suppress(TimeoutError):
                 return client.read_reply(0.2)
@@ -138,7 +141,10 @@ class Clients(contextlib.ExitStack):
         until(all_have_written, what="a client cannot write", ignoring=())
 
     def probe(self, primary):
-        """Push probe items, and check that each one reaches a live consumer."""
+        """Push ten items to the list `probes`, and check that a live consumer pops each one.
+
+        An item would be lost if the primary gave it to a blocked client that is no longer there.
+        """
         probes = {str(next(self._ids)) for _ in range(10)}
         for one in probes:
             assert primary.ask("RPUSH", "probes", one).isdigit()

@@ -108,7 +108,10 @@ def freeze(run):
 
 @fault
 def stalled_shard(run):
-    """Freeze a shard of the primary. If the sentinels do not notice, writes resume on SIGCONT."""
+    """Freeze one shard of the primary until a failover happens or ELECTION_SECONDS have passed.
+
+    If there is no failover, writes resume on the same primary once the shard gets SIGCONT.
+    """
     server = run.primary.server
     with frozen(server, [run.random.choice(server.named(SHARDS))]):
         allow(lambda: primaries(*run.replicas))
@@ -123,7 +126,7 @@ def crashed_shard(run):
 
 
 def await_event(run, event):
-    """Wait until any sentinel logs `event` again."""
+    """Wait until any sentinel logs `event`, ignoring occurrences from before this call."""
 
     def count():
         return sum(one.sentinel.log.read_text().count(event) for one in run.group.machines)
@@ -134,9 +137,9 @@ def await_event(run, event):
 
 @contextlib.contextmanager
 def during_election(run):
-    """Run the body mid-election, after B and C have reported but before A has noticed.
+    """Run the `with` block in the middle of an election that primary A has not noticed.
 
-    C will win once A's lease has expired.
+    Replicas B and C have already sent their ballots. C will win once A's lease has expired.
     """
     a, (b, c) = run.primary, run.replicas
     with contextlib.ExitStack() as to_c, a.muted(b, FROM_SERVER), a.muted(c, FROM_SERVER):
@@ -151,7 +154,10 @@ def during_election(run):
 
 @schedule
 def fence(run):
-    """B confirms A's writes after it has reported."""
+    """Let replica B keep receiving old primary A's writes after B has sent its ballot.
+
+    B must not acknowledge them, because replica C wins the election without them.
+    """
     with during_election(run):
         await_successor(run.replicas[1])
         run.clients.await_writes()
@@ -159,7 +165,10 @@ def fence(run):
 
 @schedule
 def quorum(run):
-    """C, which lacks writes, is the only member that can report."""
+    """Check that replica C, which lacks writes, is not elected when only it can send a ballot.
+
+    The primary A is dead, and the up-to-date replica B is frozen.
+    """
     a, (b, c) = run.primary, run.replicas
     with a.muted(c, FROM_SERVER):
         run.clients.await_writes(20)
@@ -172,7 +181,11 @@ def quorum(run):
 
 @schedule
 def epoch_order(run):
-    """A has a long tail of unconfirmed writes, and competes with C after B briefly leads."""
+    """Check that an election prefers a newer epoch to a longer history.
+
+    The primary A is cut off and takes a large unconfirmed write. Replica B is promoted, takes
+    writes and dies. Replica C, which has B's writes, must then win against A.
+    """
     a = run.primary
     with a.cut_from(*run.replicas):
         with connect(a.host) as client, contextlib.suppress(OSError):

@@ -109,15 +109,19 @@ class Histories(contextlib.ExitStack):
             self._pop(client, random, id)
 
     def _pop(self, client, random, id):
-        """Pop an item into a new list, which shows the result later if the reply is lost."""
+        """Move an item from the queue to a new list named after `id`, and record the pop.
+
+        If the reply is lost, that list still shows which item was popped.
+        """
         keys = "queue", f"taken:{id}"
         call = random.choice([lambda: client.lmove(*keys), lambda: client.blmove(*keys, 1)])
         self._record("queue", call, "pop", None, keys[1])
 
     def _lock(self, client, random, id):
-        """Try to acquire the lock, or release it if this thread turns out to hold it already.
+        """Try to set the key "lock" to `id`, or release it if this thread already holds it.
 
-        Releasing on a later call also covers an acquisition whose reply was lost.
+        `id` is unique, and starts with the thread's ID. So a later call also releases a lock that
+        was acquired by a request whose reply was lost.
         """
         holder = self._record("lock", lambda: client.set("lock", id, nx=True, get=True), "cas", id)
         if holder is None or not holder.startswith(f"{threading.get_native_id()}:"):

@@ -1,4 +1,8 @@
-"""Run one seed's steps on a group with data, clients and a backup, checking after each step."""
+"""Apply a sequence of operations and failures to a group of servers and sentinels.
+
+The group has test data, active clients and a continuous backup. The data is checked after each
+step, and a seed determines the random choices.
+"""
 
 from __future__ import annotations
 

@@ -284,7 +284,7 @@ def lose_primary_machine(run):
 
 @failure
 def crash_all(run):
-    """All servers die at once, and the primary's volume is gone when they return."""
+    """Kill all servers at once, erase the primary's disk, and restart them in random order."""
     for machine in run.group.machines:
         machine.server.send(signal.SIGSTOP)
     for machine in run.group.machines:

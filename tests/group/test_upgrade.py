@@ -1,6 +1,7 @@
-"""A group on release 0.3.0 is upgraded and enables min-sync-replicas while its clients write.
+"""Tests upgrading a Sentinel group from release 0.3.0 while clients write to it.
 
-That release is built from the git history, unless SHARDIS_GROUP_RELEASE names a built source tree.
+After the upgrade, min-sync-replicas is turned on. Release 0.3.0 is built from the git history,
+unless SHARDIS_GROUP_RELEASE names a built source tree.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Starting under `ulimit -v`."""
+"""Tests that the server starts under a `ulimit -v`, or explains that the limit is too low."""
 
 import subprocess
 import sys

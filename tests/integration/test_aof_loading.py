@@ -77,7 +77,10 @@ def test_a_command_that_fails_stops_the_conversion(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("before", "after"), [(1, 1), (2, 2), (1, 2), (2, 1)])
 def test_a_tail_of_zeros_loads(tmp_path: Path, before: int, after: int) -> None:
-    """The zeros begin inside a value, and reach past the end of its command."""
+    """The AOF's last command is cut off inside a value, and many zero bytes follow.
+
+    The AOF is written with `before` shards, and loaded with `after` shards.
+    """
     with started(ours(tmp_path, *LOGGED, shards=before)) as server:
         call(server, "MSET", *(word for key in "abcd" for word in (key, b"ends with\0\0")))
         expected = digest(server)

@@ -40,9 +40,10 @@ def values(server, *keys):
 
 
 def commit_without_redo(client, data):
-    """Start a cross-shard transaction, and return once its writes are in the AOF of shard A.
+    """Start a cross-shard transaction, and return once key `a`'s shard has its writes in the AOF.
 
-    SPOP is random, so recovery cannot redo that shard's part of the transaction.
+    `data` is the server's data directory. The transaction includes SPOP, which is random, so
+    recovery cannot redo that shard's part.
     """
     writes = "SET b committed", "SADD {a}set x y", "SPOP {a}set", "SET a committed"
     commands = "MULTI", *writes, "CONFIG GET port", "DBSIZE"  # these rule out the fast paths

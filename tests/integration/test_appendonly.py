@@ -391,10 +391,11 @@ def test_slots_go_back_with_the_logs_to_an_earlier_moment(tmp_path: Path) -> Non
 
 
 def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
-    """Regression: after CONFIG SET dir, a restarted shard looked for its AOF in the new directory.
+    """After CONFIG SET dir, the AOF is still found, both before and after a rewrite moves it.
 
-    It lost all its data. So did a server that started in the new directory before the next rewrite,
-    or in the old directory after it.
+    Regression: a restarted shard looked for its AOF in the new directory, and lost all its data. A
+    whole server also lost its data if it started in the new directory before the rewrite, or in the
+    old directory after it.
     """
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
@@ -431,7 +432,11 @@ def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("begins", [False, True])
 def test_slots_that_moved_without_the_log_lose_nothing_of_it(tmp_path: Path, begins: bool) -> None:
-    """Regression: moved keys were dropped on load, because they were in the old owner's AOF."""
+    """Regression: keys whose slots had moved while the AOF was off were lost on restart.
+
+    They were still in the old shard's AOF, and were dropped when it was loaded. With `begins`, the
+    AOF is switched on again, but its first rewrite never finishes.
+    """
     with started(ours(tmp_path, *LOGGED, shards=2)) as server, server.client() as client:
         write_something(client, 1)
         before = digest(server)
@@ -505,7 +510,10 @@ def test_a_full_disk_refuses_writes_until_there_is_room(
 def test_a_disk_that_fills_up_costs_nothing_that_was_answered(
     tmp_path: Path, faults: Path, policy: str
 ) -> None:
-    """New writes are refused while the AOF still has room for the ones that already ran."""
+    """The server starts refusing writes before the disk is completely full.
+
+    That leaves room in the AOF for the writes that have already run.
+    """
     options = (*LOGGED, "--appendfsync", policy)
     value = "v" * 100_000
     with started(ours(tmp_path, *options)) as server:

@@ -1,4 +1,8 @@
-"""Continuous backup across restarts and storage failures, and which servers it accepts."""
+"""Continuous backup survives restarts and storage failures, and refuses the wrong server.
+
+For example, it continues from a promoted replica, but not from a server started on a copy of the
+data.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Scripts of clients that share a restricted user run in one batch, and denials name the client."""
+"""Batching of scripts from several clients that share one restricted ACL user.
+
+Their scripts run in one batch, but ACL LOG attributes each denial to the right client.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,10 @@ SCRIPT = (
 
 
 def run_together(server, keys_read):
-    """Send one script per client, so that all reach the worker at once.
+    """Send one script per key in `keys_read`, and return the replies and the ACL LOG.
 
-    Each client's script reads its key in `keys_read`. Return the replies and the ACL LOG.
+    Each script reads its key, and comes from a separate client. The worker is stopped while they
+    are sent, so that they all reach it at once.
     """
     (worker,) = server.worker_pids().values()
     with ExitStack() as stack:

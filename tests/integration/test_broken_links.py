@@ -77,7 +77,10 @@ def test_the_shard_answers_again_and_neither_process_was_replaced(server: Leavin
 
 
 def test_it_ends_where_the_fault_does_not(server: Leaving) -> None:
-    """After LINKS_ANEW_MAX failures the router stops reconnecting the pair, and logs an error."""
+    """If a worker's link to a shard keeps failing, the router stops reconnecting them.
+
+    It logs an error and gives up after LINKS_ANEW_MAX failures.
+    """
     from router.control.supervisor.relinking import LINKS_ANEW_MAX
 
     with server.client() as client:

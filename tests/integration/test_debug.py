@@ -1,4 +1,4 @@
-"""The DEBUG command: who may use it, its sample replies, and which processes it affects."""
+"""The DEBUG command: who may use it, what its subcommands reply, and which processes it affects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Only one server or tool can use a data directory at a time. Also covers returning to Redis."""
+"""Only one server or tool can use a data directory at a time.
+
+Also, redis-server must not silently start empty in a directory whose AOF shardis has converted.
+"""
 
 from __future__ import annotations
 

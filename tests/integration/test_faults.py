@@ -90,7 +90,10 @@ class Bystander(threading.Thread):
 
 @contextmanager
 def bystanders(server: Shardis, keys: list[bytes]) -> Iterator[None]:
-    """Run a Bystander for each of `keys` during the block, and assert that none is affected."""
+    """Run one client per key during the `with` block, and assert that no reply is wrong.
+
+    Each client keeps incrementing its key, which must be on a healthy shard.
+    """
     threads = [Bystander(server, key) for key in keys]
     for thread in threads:
         thread.start()

@@ -1,4 +1,4 @@
-"""Workers and shards are added and removed while clients are served, and processes die."""
+"""Adding and removing workers and shards under client load, even if processes crash meanwhile."""
 
 from __future__ import annotations
 

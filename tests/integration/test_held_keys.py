@@ -44,7 +44,10 @@ def items(reply: bytes) -> list[bytes]:
 
 
 class Clients:
-    """Client threads that run for SECONDS, each on its own connection. finish() raises errors."""
+    """Client threads that run for SECONDS, each on its own connection.
+
+    `finish` waits for them, and re-raises the first exception that any of them raised.
+    """
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -333,7 +336,11 @@ MADE: list[Call] = [
 
 
 def figures(client: RespClient, key: bytes) -> list[bytes]:
-    """Return a key's encoding, expiry time and layout, without its address and memory size."""
+    """Return what shows how `key` is stored: its encoding, expiry time and quicklist stats.
+
+    For a listpack or quicklist, the DUMP payload is included too. The address and memory size are
+    left out.
+    """
     shown = client.call("DEBUG", "OBJECT", key).split()
     return [
         client.call("OBJECT", "ENCODING", key),
@@ -351,7 +358,10 @@ def figures(client: RespClient, key: bytes) -> list[bytes]:
 def test_a_key_looks_the_same_after_it_was_lent(
     made: Call, before: int, shards: int, server: Server
 ) -> None:
-    """The encoding limits change between creating the key and copying it to another shard."""
+    """A key keeps its encoding and TTL when it is copied or moved to another shard.
+
+    This holds even if the encoding limits have changed since the key was created.
+    """
     key, target, absent = keys_of(shards, 3)
     with server.client() as client:
         try:

@@ -144,7 +144,10 @@ class History:
             self.data, self.logged = dict(data), True
 
     def downgrade(self) -> None:
-        """The previous release either refuses to start or finds every key."""
+        """Check that the previous release either loads every key or refuses to start.
+
+        Half the time, key groups are removed first, and then it must not refuse.
+        """
         if self.random.random() < 0.5:
             with started(self.server("none")) as server:
                 check(server, self.data)

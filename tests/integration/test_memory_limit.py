@@ -35,7 +35,10 @@ def counted(client: RespClient) -> int:
 
 
 def limit(client: RespClient, policy: str, room: int) -> int:
-    """Set the eviction policy, and set maxmemory to `room` bytes above current usage. Return it."""
+    """Set the eviction policy, and a maxmemory of `room` bytes above current usage.
+
+    Return the new maxmemory.
+    """
     client.call("CONFIG", "SET", "maxmemory-policy", policy)
     maximum = counted(client) + room
     assert client.call("CONFIG", "SET", "maxmemory", maximum) == b"+OK\r\n"
@@ -52,7 +55,10 @@ def server(request: pytest.FixtureRequest, server_pool: ServerPool) -> Iterator[
 
 
 def at_the_limit(client: RespClient) -> list[bytes]:
-    """Return the replies to a range of commands when memory is full and eviction is off."""
+    """Run a fixed list of commands with memory full and eviction off, and return their replies.
+
+    The last reply is to a SET after maxmemory has been lifted again.
+    """
     client.call("SET", "held", "x")
     client.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 1)
     answers = [
@@ -160,7 +166,10 @@ def test_keys_without_an_expiry_stay_under_a_volatile_policy(server: Server) -> 
 
 
 def test_a_shard_without_keys_to_evict_waits_for_one_that_has_some(server_pool: ServerPool) -> None:
-    """Shard 0 has no volatile keys. Shard 1 has only volatile keys, but is below its share."""
+    """Writes to shard 0, which has no volatile keys, succeed because shard 1 evicts.
+
+    Shard 1 has only volatile keys, but uses less than its share of maxmemory.
+    """
     with server_pool.get(Configuration(shards=2)).client() as client:
         try:
             client.pipeline([("SET", f"{{b}}stay:{n}", VALUE) for n in range(10000)])

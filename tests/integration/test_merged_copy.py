@@ -52,7 +52,10 @@ def call(server: Server, *words: str | bytes | int) -> bytes:
 
 
 def sharded(directory: Path, *options: str, shards: int = 3) -> Shardis:
-    """Return a server on `directory`. With three shards, keys b, c and a are on 0, 1 and 2."""
+    """Return a server, not yet started, that keeps its data in `directory`.
+
+    With three shards, key "b" is on shard 0, "c" on shard 1 and "a" on shard 2.
+    """
     return ours(directory, *options, shards=shards, workers=1)
 
 

@@ -355,7 +355,10 @@ ARGUMENTS = {
 
 
 def calls_in_multi() -> list[list[str]]:
-    """Return a call of every command that MULTI queues, except for container commands."""
+    """Return one sample call for each command that MULTI queues.
+
+    Container commands such as CONFIG are left out, but their subcommands are included.
+    """
     calls = []
     for command in TABLE.table.by_id:
         words = command.name.split("|")
@@ -372,7 +375,11 @@ def calls_in_multi() -> list[list[str]]:
 
 @pytest.mark.usefixtures("ours_only")
 def test_no_command_waits_for_the_exec_that_it_is_in(own_server: Callable[..., Shardis]) -> None:
-    """FLUSHALL locks all shards, so a request that EXEC sends outside the transaction deadlocks."""
+    """One MULTI block runs FLUSHALL, which locks all shards, and then each queueable command.
+
+    A command that sent a shard a request outside the transaction would wait for those locks
+    forever.
+    """
     calls = calls_in_multi()
     with own_server(shards=2).client(timeout=30) as client:
         assert client.call("MULTI") == b"+OK\r\n"

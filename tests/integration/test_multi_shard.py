@@ -99,7 +99,10 @@ def subsequences() -> Iterable[Call]:
 
 
 def sorts() -> Iterable[Call]:
-    """Yield SORT calls with BY and GET patterns. Some values are too large to copy in a batch."""
+    """Yield SORT calls with BY and GET patterns, and the commands that set up their keys.
+
+    Some values are too large to be copied between shards in a batched transaction.
+    """
     yield "RPUSH", "ids", *range(12)
     for number in range(10):
         yield "SET", f"weight{number}", 7 * number % 10, "PXAT", 4000000000000
@@ -222,7 +225,7 @@ def test_an_error_of_a_command_on_all_shards_counts_once(server_pool: ServerPool
 
 
 def test_large_values_are_freed_by_the_helper_thread(shardis: Shardis) -> None:
-    """Large values are overwritten, unlinked and flushed, and their keys are gone at once."""
+    """Overwrites, UNLINK and FLUSHALL ASYNC take effect at once, though values are freed later."""
     value = b"x" * (3 << 20)
     with shardis.client() as client:
         for number in range(8):

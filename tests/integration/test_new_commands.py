@@ -1,4 +1,7 @@
-"""A command that is declared in one file works across shards, wherever it is called."""
+"""Tests that declaring a new multi-key command is enough to make it work across shards.
+
+The commands in tests/support/new_commands.py are run alone, in MULTI and in scripts.
+"""
 
 import itertools
 

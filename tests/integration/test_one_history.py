@@ -1,4 +1,8 @@
-"""On startup, the server loads a prefix of the acknowledged writes, or names the bad files."""
+"""Tests that the shards' AOFs load as one consistent history, with no gaps.
+
+If a write is loaded, so are all writes that were acknowledged before it. If the files do not allow
+that, the server refuses to start and names the files at fault.
+"""
 
 import os
 import re

@@ -1,8 +1,9 @@
-"""A client that does not read its replies is closed at the hard output limit, on any port.
+"""A client that does not read its replies is disconnected at the hard output buffer limit.
 
-Very large values are sent straight from where they are stored, so their replies use no memory in a
-shard. Smaller values are copied, and a shard may execute a whole pipeline before it learns that the
-client was closed.
+This holds on the main port and on a shard's own port. The tests check memory growth for two kinds
+of value. Very large values are sent without a copy, so their replies use no memory in a shard.
+Smaller values are copied, and a shard may execute a whole pipeline before it learns that the client
+was disconnected.
 """
 
 from __future__ import annotations
@@ -106,7 +107,10 @@ def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
 def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """A stopped worker simulates a slow one. It loses no reply, and other clients are served."""
+    """A stopped worker simulates a slow one, and the shard's memory must stay bounded.
+
+    No reply is lost, and the shard keeps serving other clients.
+    """
     server = own_server(shards=1, workers=1, extra=("--cluster-enabled", "yes"))
     shard, worker = server.shard_pids()[0], server.worker_pids()[0]
     gets = 2000

@@ -38,7 +38,10 @@ WRITERS = 3
 
 
 class Marking(Writer):
-    """A client that records its acknowledged writes in the disk trace."""
+    """A writer that adds a marker to the trace of file operations after each acknowledged write.
+
+    The marker says what had been acknowledged at that point in the trace.
+    """
 
     trace: Path
 
@@ -139,10 +142,10 @@ class Unlucky(random.Random):
 def test_keys_of_a_slot_that_was_open_are_where_it_is(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: the end of a slot migration reached the disk before its last key moves did.
+    """The keys that MIGRATE moved are on disk before CLUSTER SETSLOT ends the slot's migration.
 
-    After a power failure, such a key was back on a shard that did not own its slot, and that shard
-    deleted it.
+    Regression: the end of the migration reached the disk first. After a power failure, a moved key
+    was back on a shard that did not own its slot, and that shard deleted it.
     """
     trace, data = tmp_path / "trace", tmp_path / "data"
     trace.mkdir()

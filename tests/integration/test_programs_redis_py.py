@@ -266,7 +266,10 @@ def test_pubsub_in_asyncio(server: Server, protocol: int) -> None:
 
 
 def test_locks_are_released_extended_and_lost(client: Any) -> None:
-    """Releasing, extending and reacquiring are single-key scripts. Each shard gets one lock."""
+    """Tests one lock on each shard.
+
+    redis-py releases, extends and reacquires a lock with single-key Lua scripts.
+    """
     for key in spread(SHARDS):
         lock = client.lock(key, timeout=10)
         assert lock.acquire(blocking=False)

@@ -386,10 +386,10 @@ def test_a_client_does_not_hear_what_it_said_before_it_subscribed(
 def test_each_of_several_subscriptions_counts_from_its_own_time(
     own_server: Callable[..., Shardis], transport: str
 ) -> None:
-    """Each SUBSCRIBE takes effect from the time at which it arrived.
+    """Each SUBSCRIBE takes effect from its arrival, even if the worker reads it later.
 
-    The kernel keeps separate arrival times only for about 40 ms, so slower attempts prove nothing
-    and are retried.
+    The kernel keeps the arrival times of a socket's unread data apart only for about 40 ms. An
+    attempt that takes longer proves nothing, and is retried.
     """
     ours = own_server(shards=2, workers=2, transport=transport)
     with contextlib.ExitStack() as stack:

@@ -1,4 +1,7 @@
-"""Exercise both sides of the thresholds (protocol/knobs.py) that random tests tend to miss."""
+"""Cover the code paths below and above thresholds that random tests rarely cross.
+
+The thresholds are "knobs" (protocol/knobs.py), which these tests set very low.
+"""
 
 import json
 

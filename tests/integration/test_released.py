@@ -2,11 +2,13 @@
 
 Each tar archive in tests/data/released holds data directories, and an ./index.json with these keys:
 
-    directories, nodes  For each server or cluster node, its `options`, and its replies to DEBUG
-                        DIGEST and `FCALL greet 0` in `digest_and_fcall_greet`. `backup` and
-                        `followed` are restored first.
-    search              The total of `FT.SEARCH kept shoe` in each directory.
-    info, names         The INFO fields, and names such as `command get`, that must still exist.
+    directories, nodes  An entry for the directory of each standalone server or cluster node.
+                        `options` is its command line, and `digest_and_fcall_greet` its expected
+                        replies to DEBUG DIGEST and `FCALL greet 0`. The directories named `backup`
+                        and `followed` are backups, which `shardctl restore` must unpack first.
+    search              The number of matches for `FT.SEARCH kept shoe` on a standalone server.
+    info                The INFO fields that must still exist.
+    names               The commands, directives and flags that must still exist: `command get`.
 """
 
 from __future__ import annotations

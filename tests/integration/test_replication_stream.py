@@ -1,4 +1,4 @@
-"""The stream that a Redis replica gets when shards are written to through their own ports."""
+"""Tests that a Redis replica correctly receives writes made on the shards' own ports."""
 
 from __future__ import annotations
 

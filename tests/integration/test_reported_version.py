@@ -168,7 +168,10 @@ def test_field_ttls_with_a_replica_are_logged(
 def test_field_ttls_are_not_logged_for_a_backlog_without_replicas(
     own_server: Callable[..., Shardis], redis8: Oracle
 ) -> None:
-    """A migration leaves such a backlog. The warning is logged once, so it waits for a replica."""
+    """The warning about replicating field TTLs is not logged until a replica is connected.
+
+    It is logged only once, so a mere backlog, such as a migration leaves, must not trigger it.
+    """
     server = own_server(extra=("--repl-diskless-sync-delay", "0"))
     with server.client(60) as client, redis8.client(60) as replica:
         try:

@@ -387,7 +387,10 @@ def test_a_save_ends_in_the_directory_where_it_began(
 
 
 def test_a_save_fails_if_a_file_of_it_is_deleted(machine: Machine) -> None:
-    """Otherwise the snapshot would mix new files of some shards with older files of others."""
+    """A save must fail if one shard's temporary file is deleted while it runs.
+
+    If it succeeded, the snapshot would mix new files of some shards with older files of others.
+    """
     with machine.start(3, save="") as client:
         digest = fill(client)
         assert client.call("SAVE") == b"+OK\r\n"

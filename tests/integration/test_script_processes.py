@@ -57,7 +57,10 @@ def lone() -> Iterator[Shardis]:
 def test_what_a_script_has_done_is_undone_when_its_worker_dies(
     lone: Shardis, declared: bool
 ) -> None:
-    """The script has changed a key on every shard when the worker is killed."""
+    """The worker is killed while a script that writes to every shard is still running.
+
+    `declared` says whether the script gets its keys in KEYS or in ARGV.
+    """
     keys = [key_in(shard) for shard in range(SHARDS)]
     workers = lone.worker_pids()
     with lone.client() as client:
@@ -315,7 +318,10 @@ def test_a_client_waits_for_its_own_slow_script(own_server, shards: int) -> None
 
 
 def test_a_function_that_runs_for_long_is_shown(server: Shardis) -> None:
-    """PING and transactions are refused meanwhile, as in redis-server."""
+    """FUNCTION STATS shows a long-running function.
+
+    While it runs, PING and EXEC are refused, as in redis-server.
+    """
     code = (
         "#!lua name=endless\nredis.register_function('endless', function() while true do end end)"
     )

@@ -77,7 +77,10 @@ Answers = dict[str, bytes]
 
 
 def play_scripts(server: Server, group: str, resp: int) -> Answers:
-    """Run every script of `group` with EVAL and EVAL_RO, and return the replies by call."""
+    """Run each script in tests/data/scripts/<group>.txt with both EVAL and EVAL_RO.
+
+    Return a dict from the text of each command to its raw reply.
+    """
     answers = {}
     with server.client(resp=resp) as client:
         client.call("FLUSHALL")
@@ -410,7 +413,7 @@ def test_a_transaction_can_ask_all_shards_for_a_script_and_a_digest(shardis: Ser
 
 
 def record() -> None:
-    """Write the replies in which Redis 7.2 differs from 7.0 to RECORD."""
+    """Run all test calls on Redis 7.2 and 7.0. Where they differ, save 7.2's reply to RECORD."""
     newer = Oracle()
     older = Oracle()
     older.binary = "redis-server"

@@ -1,4 +1,7 @@
-"""shardctl and a TLS cluster behind a name that resolves to a different node each time."""
+"""Tests shardctl against a TLS cluster whose nodes share one hostname.
+
+The hostname resolves to a different node on each connection.
+"""
 
 from __future__ import annotations
 

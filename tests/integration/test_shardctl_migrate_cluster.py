@@ -104,7 +104,10 @@ def cluster(release: str) -> Iterator[Cluster]:
 
 @contextmanager
 def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
-    """Write to all primaries until they refuse. After the block, the target must have it all."""
+    """Write to every primary of `cluster` in the background, until it replies NOREPLICAS.
+
+    After the block, assert that `target` has exactly the writes that were acknowledged.
+    """
     failed = threading.Event()
 
     def write(node: Oracle, tag: str) -> int:

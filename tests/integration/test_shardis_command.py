@@ -1,4 +1,7 @@
-"""The SHARDIS command's ACL permissions, which also cover its BGSAVE and SHUTDOWN aliases."""
+"""Tests the ACL permissions of the SHARDIS command.
+
+They also apply to its aliases, such as BGSAVE MOVES and SHUTDOWN UPGRADE.
+"""
 
 import pytest
 

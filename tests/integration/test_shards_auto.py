@@ -1,4 +1,7 @@
-"""`shards auto`: when it is enabled, what disables it, and that the mode survives a restart."""
+"""Tests `shards auto`, the mode in which the server chooses its own shard count.
+
+It covers when the mode is on, what turns it off, and that it survives a restart.
+"""
 
 import os
 import signal

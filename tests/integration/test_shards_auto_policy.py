@@ -1,4 +1,7 @@
-"""The policy of `shards auto` drives a real server, with only its thresholds lowered."""
+"""Tests the decisions of `shards auto` on a real server under load.
+
+The policy is the real one, except that its thresholds are lowered.
+"""
 
 from itertools import count
 

@@ -44,9 +44,10 @@ TRAFFIC = {"reads": [READS] * 8, "mixed": [READS, WRITES, SCRIPTS, BLOCKING] * 2
 
 @contextlib.contextmanager
 def traffic(server: Server, pipelines: Sequence[Sequence[tuple]], *errors: bytes) -> Iterator[None]:
-    """Run one client for each of `pipelines` during the block. `errors` are allowed prefixes.
+    """During the block, run one client for each of `pipelines`, which sends it over and over.
 
-    Each client keeps two copies of its pipeline in flight, so the server is never idle.
+    An error reply fails the test unless it starts with one of `errors`. Each client keeps two
+    copies of its pipeline in flight, so the server is never idle.
     """
     ends = threading.Event()
     begun = threading.Barrier(len(pipelines) + 1)
@@ -105,7 +106,11 @@ def test_every_kind_of_snapshot_succeeds_under_traffic(kind: str) -> None:
 
 
 def test_a_snapshot_has_a_prefix_of_each_pipeline(tmp_path: Path) -> None:
-    """Neither plain writes nor lock-free cross-shard writes hold a lock that a save waits for."""
+    """A snapshot taken under load has each client's writes up to some point, and none after it.
+
+    Locks do not ensure this: plain writes and lock-free cross-shard writes hold none that a save
+    waits for.
+    """
     options = "--save", "", "--auto-unite", "no"
     counters = "{a}n", "{b}n", "{c}n"
     pipelines = [

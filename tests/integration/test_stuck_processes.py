@@ -60,7 +60,7 @@ def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -
 def test_nobody_waits_for_a_stopped_shard_who_does_not_need_it(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """Regression: a command for all shards kept the others locked while one was stopped."""
+    """Regression: while one shard was stopped, FLUSHALL kept the other shards locked."""
     server = own_server(shards=2, workers=1)
     keys = {slot(key.encode()) * 2 // SLOTS: key for key in map(str, range(10))}
     patient = server.client(timeout=PATIENCE_SECONDS)

@@ -94,7 +94,7 @@ def test_limits_of_clients_do_not_hold_for_the_server_itself(
 
 
 def test_many_large_keys_are_lent_at_once(server_pool: ServerPool) -> None:
-    """Together, the keys copied between shards exceed client-query-buffer-limit."""
+    """client-query-buffer-limit does not restrict the data that a command copies between shards."""
     extra = ("--client-query-buffer-limit", "1mb", "--proto-max-bulk-len", "1mb")
     server = server_pool.get(Configuration(shards=2, workers=2, extra=extra))
     keys = keys_of(2, 41)
@@ -114,7 +114,10 @@ CROWD = 120
 
 
 async def crowd_beside_renames(server: Server, seconds: float) -> float:
-    """Run RENAMEs for `seconds` while CROWD clients flood one shard. Return the longest wait."""
+    """Run cross-shard RENAMEs for `seconds` while CROWD other clients flood one of the shards.
+
+    Return the latency of the slowest RENAME, in seconds.
+    """
     source, target, *others = keys_of(2, 402)
     others = others[1::2]  # in the target's shard
     busy = b"".join(
@@ -340,7 +343,10 @@ def test_an_ordered_end_waits_for_transactions_under_way(own_server: StartServer
 def test_an_exec_that_is_cut_off_between_its_commands_has_not_happened(
     own_server: StartServer, victim: str
 ) -> None:
-    """DEBUG makes the commands run one by one. The kill comes after two of the four writes."""
+    """The `victim` process is killed after two of the transaction's four writes.
+
+    A DEBUG SLEEP in the middle leaves time for that, and makes the commands run one by one.
+    """
     server = own_server(shards=2, workers=1)
     pids = {"worker": server.worker_pids()[0], "shard": server.shard_pids()[1]}
     first, second, third, fourth = keys_of(2, 4)

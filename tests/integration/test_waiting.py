@@ -1,6 +1,7 @@
-"""Blocking commands on a shard's own port, over every transport, and during crashes and pauses.
+"""Tests blocking commands on shard ports, over TCP, TLS and unix sockets, and in crashes.
 
-tests/differential compares their replies and wake-up order with redis-server.
+It also covers CLIENT PAUSE and shutdown while clients are blocked. tests/differential compares the
+replies and the wake-up order with redis-server.
 """
 
 from __future__ import annotations

@@ -124,7 +124,10 @@ def test_each_directive_and_command_has_its_page(tmp_path: Path) -> None:
 
 
 def test_a_directives_values_are_described_in_words() -> None:
-    """A dataclass without a docstring gets its signature as one."""
+    """The docs describe each directive's values in prose, not with a Python signature.
+
+    A signature would appear if a dataclass had no docstring, because Python then generates one.
+    """
     described = {directive.name: site.values(directive) for directive in DIRECTIVES}
     assert not [name for name, text in described.items() if not text or re.match(r"\w+\(", text)]
     assert "OOM score" in described["oom-score-adj-values"]

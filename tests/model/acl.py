@@ -19,7 +19,8 @@ CHANNELS_OF = {"SUBSCRIBE", "SSUBSCRIBE", "PSUBSCRIBE", "PUBLISH", "SPUBLISH"}
 def verdict(table: CommandTable, user: User, args: list[bytes]) -> tuple[int, int]:
     """Return (PERMITTED, 0), or a DENIED_* reason and the index of the offending argument.
 
-    If all selectors deny the command, the highest reason is returned.
+    If all selectors deny the command, DENIED_CHANNEL takes precedence over DENIED_KEY, and
+    DENIED_KEY over DENIED_COMMAND.
     """
     command = table[args[0].decode().upper()]
     if command.subcommands and len(args) > 1:

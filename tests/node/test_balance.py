@@ -1,4 +1,4 @@
-"""Whichever slot range a node owns must be spread over all of its shards."""
+"""Tests that a cluster node uses all of its shards, whichever range of slots it owns."""
 
 from __future__ import annotations
 

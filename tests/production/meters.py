@@ -22,7 +22,10 @@ GROWTH_SHARE_MIN = 0.005
 
 
 def memory_bytes(pid: int) -> int:
-    """Return a process's resident anonymous memory. The kernel can drop mapped files anyway."""
+    """Return a process's resident anonymous memory in bytes, or 0 if it has exited.
+
+    Mapped files are not counted, because the kernel can drop their pages at any time.
+    """
     with contextlib.suppress(OSError):
         if found := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text()):
             return int(found[1]) * 1024

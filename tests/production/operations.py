@@ -25,7 +25,10 @@ class Round(contextlib.ExitStack):
         self.copies: list[tuple[Production, list[int]]] = []
 
     def new_copy(self, name: str, **settings: object) -> Production:
-        """Create a server to start after the round. It must have all writes acknowledged so far."""
+        """Create a server for a copy of the data, to be started and checked after this round.
+
+        The copy must then contain every write that was acknowledged before this call.
+        """
         node = self.enter_context(production(name, **settings))
         self.copies.append((node, self.crowd.counts()))
         return node

@@ -60,7 +60,10 @@ def production(name: str, **settings: object) -> Iterator[Production]:
 
 
 def ctl(node: Production | None, *words: object) -> None:
-    """Run shardctl, which must succeed."""
+    """Run shardctl with the arguments `words` against `node`, and assert that it succeeds.
+
+    `node` is None for commands that only work on files.
+    """
     command = shardctl.command(node, *words)
     done = subprocess.run(
         command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False

@@ -1,4 +1,4 @@
-"""Negative controls for the soak's leak detection."""
+"""The soak test's leak detection notices real leaks, and ignores warm-up and noise."""
 
 import contextlib
 import mmap

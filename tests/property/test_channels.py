@@ -1,4 +1,8 @@
-"""Compares pub/sub with a model: counts are exact, and each process gets a message only once."""
+"""Compares a shard's table of pub/sub subscriptions with a model.
+
+The receiver count must be exact. Each process with matching subscribers must get a message only
+once, however many it has.
+"""
 
 from __future__ import annotations
 

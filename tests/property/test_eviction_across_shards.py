@@ -78,7 +78,11 @@ def test_a_hot_key_that_fills_its_shard_stays(policy, step_ms):
 @pytest.mark.parametrize("policy", [b"allkeys-lru", b"allkeys-random", b"volatile-ttl"])
 @pytest.mark.parametrize("seed", range(4))
 def test_each_generation_of_keys_survives_as_in_one_keyspace(policy, seed):
-    """Each generation is written mostly to one shard, and is newer and longer-lived."""
+    """Keys are written in six successive generations, each mostly to one shard.
+
+    Later generations also expire later. About the same fraction of each must survive as on a single
+    shard.
+    """
     count = (2, 3, 5, 13)[seed]
     survivors = []
     for shards in (Shards(count, policy, 6 * MIB, seed), Shards(1, policy, 6 * MIB, seed)):

@@ -83,7 +83,7 @@ class FeedMachine(RuleBasedStateMachine):
 
     @rule(bytes_max=st.integers(1, 600))
     def take(self, bytes_max: int) -> None:
-        """Check that `take` returns just enough whole lines to reach `bytes_max`."""
+        """Check that `Feed.take` returns whole lines, stopping once they reach `bytes_max`."""
         lines, until_ns, lost = self.feed.take(bytes_max)
         count = len(self.settled)
         if self.size(self.settled) > bytes_max:

@@ -22,7 +22,7 @@ ERROR = 1e-9  # tolerance for sums of floats
 
 
 class HotKeysMachine(RuleBasedStateMachine):
-    """Models in `counts` the weight that each key would have in a sketch of unlimited size."""
+    """Compares the hot key sketch with `counts`, which has every key's exact decayed count."""
 
     @initialize(room=st.integers(1, 5))
     def create(self, room: int) -> None:

@@ -13,7 +13,11 @@ SIZE = 1024
 
 
 class JournalMachine(RuleBasedStateMachine):
-    """Models the log in `open`, which maps offsets to (shard, position, data), oldest first."""
+    """Applies random operations to a Journal and to its model, the dict `self.open`.
+
+    The dict maps each unfinished entry's offset to (shard, position, data), oldest first.
+    `position` is the number of the flush that sent the entry, or 0 if none has yet.
+    """
 
     def __init__(self) -> None:
         super().__init__()

@@ -46,7 +46,10 @@ def restore(shard, version, data):
 
 
 def stored(shard):
-    """Check the document at key k. Return a list with its text, or [] if there is no document."""
+    """Return [JSON text] of the document at key "k", or [] if there is no document.
+
+    It also checks that the document's internal structure is valid.
+    """
     document = find_document(shard.keyspace, 0, b"k")
     if document is None:
         return []

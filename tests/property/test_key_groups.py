@@ -1,4 +1,7 @@
-"""The native and the Python slot functions against a model of the key group rules."""
+"""Compares the native and the Python key-to-slot functions with a model of key groups.
+
+A key group is a rule that keeps keys with a common prefix in one slot.
+"""
 
 from __future__ import annotations
 

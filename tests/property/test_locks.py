@@ -21,9 +21,10 @@ AGREE = {
 
 
 class LockMachine(RuleBasedStateMachine):
-    """Models the lock requests in `tickets`, oldest first, as (ticket, keys, shard-wide mode).
+    """Applies random operations to a shard's Locks and to their model, the list `self.tickets`.
 
-    The keys map to whether they are locked exclusively.
+    The list has a (ticket, keys, mode) for each lock request, oldest first. `keys` maps each key to
+    True for an exclusive lock, or False for a shared one. `mode` is how it locks the shard itself.
     """
 
     def __init__(self) -> None:
@@ -32,10 +33,10 @@ class LockMachine(RuleBasedStateMachine):
         self.tickets: list[tuple[Ticket, dict[bytes, bool], int]] = []
 
     def granted(self, position: int) -> bool:
-        """Return whether request number `position` should have been granted.
+        """Return whether the lock request at index `position` should have been granted.
 
-        It must not conflict with an earlier request, or queue behind one that waits for the whole
-        shard.
+        Its key locks must not conflict with those of any earlier request. Also, the shard-wide lock
+        modes of all requests up to and including it must be compatible with each other.
         """
         _, wants, _ = self.tickets[position]
         for _, others, _ in self.tickets[:position]:

@@ -1,7 +1,8 @@
-"""Damaged values and files in the formats of Redis 7.4, Redis 8 and Valkey 9 are refused or sound.
+"""Corrupts values and files in the formats of Redis 7.4, Redis 8 and Valkey 9.
 
-The seeds in tests/data/newer-dumps.json are DUMP payloads of Redis 7.4, 8.8 and Valkey 9.1.
-tests/data/redis-7.4.json holds commands, and the RDB file and AOF that Redis 7.4.7 wrote for them.
+Each must either be rejected or load as valid data. tests/data/newer-dumps.json has the intact DUMP
+payloads, from Redis 7.4, 8.8 and Valkey 9.1. tests/data/redis-7.4.json holds commands, and the RDB
+file and AOF that Redis 7.4.7 wrote for them.
 """
 
 from __future__ import annotations

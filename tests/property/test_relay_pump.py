@@ -1,4 +1,4 @@
-"""The relay's pump delivers every byte in order, with bounded buffers."""
+"""`Pump`, which relays bytes between sockets, delivers them all in order with bounded buffers."""
 
 from __future__ import annotations
 

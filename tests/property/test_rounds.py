@@ -110,7 +110,10 @@ class Killed(Exception):
 
 
 def interrupted_rig(padding=b""):
-    """Return a Rig whose worker 0 has died after sending a round to shard 0, but not to shard 1."""
+    """Return a Rig whose worker 0 died mid-flush, after sending to shard 0 but not to shard 1.
+
+    `padding` is encoded commands to put before the test's own, to make the flush larger.
+    """
     rig = Rig(2)
 
     def kill(worker, shard):

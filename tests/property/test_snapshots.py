@@ -259,10 +259,10 @@ def test_a_change_of_a_long_string_copies_what_it_changes(change: list[Any]) -> 
 
 @pytest.mark.parametrize("kind", ["hash", "zset", "list"])
 def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) -> None:
-    """Regression: one command wrote all the rest of a large collection to the snapshot.
+    """Changing a large collection during a snapshot does not force all of it to be saved at once.
 
-    Copy-on-write data kept counting towards `pending_bytes_max` until the whole collection was
-    written.
+    Regression: copy-on-write data counted towards `pending_bytes_max` until the whole collection
+    was saved. Once over that limit, a single command had to save all the rest.
     """
     shard, draw = Shard(), Random(1)
     count = 15_000

@@ -1,4 +1,4 @@
-"""A time series against a model, through rollbacks and snapshots, and with damaged input."""
+"""Compares time series with a model, and tests rollbacks, snapshots and corrupt input."""
 
 from __future__ import annotations
 

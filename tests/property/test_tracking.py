@@ -176,7 +176,11 @@ def test_little_memory_is_taken_for_each_key_and_client() -> None:
 
 @pytest.mark.parametrize("flushes", [False, True])
 def test_memory_is_given_back_as_fast_as_clients_come_and_go(flushes: bool) -> None:
-    """Regression: each first reader leaked a table, which counted towards maxmemory forever."""
+    """Memory for CLIENT TRACKING stays bounded while clients keep connecting and leaving.
+
+    Regression: discarded tracking tables were freed too slowly, so they piled up and counted
+    towards maxmemory.
+    """
     context = Context(Keyspace(1, bytes(16), 1), Settings({}), None, 1)
     tracking = Tracking(context.keyspace)
     tracking.add_link(0)

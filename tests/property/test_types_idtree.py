@@ -120,7 +120,10 @@ def test_appended_ids_fill_their_nodes() -> None:
 
 
 def test_ids_that_fall_towards_a_full_node_share_nodes() -> None:
-    """IDs arrive in descending order when pending entries are claimed newest first."""
+    """Inserting IDs in descending order next to a full node does not create one node per ID.
+
+    IDs arrive in that order when a consumer claims pending entries newest first.
+    """
     tree = IdTreeProbe()
     for n in [*range(640), *range(20_000, 640, -1)]:
         tree.insert((n, 0), n)

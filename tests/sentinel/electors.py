@@ -94,9 +94,10 @@ class Node:
         return bool(self.source and self.source.is_primary and self.source.replid == self.replid)
 
     def receive(self, count=1):
-        """Apply and acknowledge up to `count` more of the primary's writes.
+        """As a replica, apply and acknowledge up to `count` more of the primary's writes.
 
-        A new primary replies to no client until a replica has all the writes that it started with.
+        The writes count as acknowledged to clients only once this replica has everything that the
+        primary had when it was elected.
         """
         if self.is_linked:
             self.log = self.source.log[: len(self.log) + count]
@@ -143,7 +144,10 @@ class Trio:
             self.ballots[epoch][node] = ballot
 
     def finish(self, epoch):
-        """Choose and promote the winner of `epoch`. Return it, or None if no member is promoted."""
+        """Finish election number `epoch`: choose the winner from its ballots and promote it.
+
+        Return the new primary, or None if there is no winner or the winner refuses to lead.
+        """
         if winner := choose(self.ballots.get(epoch, {}), self.nodes[0]):
             del self.ballots[epoch]
             return winner if winner.lead(epoch) else None

@@ -1,8 +1,8 @@
 """Simulated `sentinel-group` servers, monitored by the real Sentinel logic.
 
-They model data, FAILOVER, and refusing writes when they have no replica. At startup they choose
-their role with the real server's decision functions. A primary that has a replica acknowledges one
-write per tick.
+A server holds a list of writes and supports FAILOVER. At startup it chooses its role with the real
+server's decision functions. A primary acknowledges one write every TICK_MS, but none while it has
+no replica.
 """
 
 from __future__ import annotations
@@ -222,9 +222,9 @@ class Deployment(World):
         self.run(1000)
 
     def recover(self):
-        """End all faults and check that no confirmed write is lost.
+        """End all faults, and check that no write that both replicas confirmed (WAIT 2) is lost.
 
-        Return the writes that were acknowledged without confirmation and then lost.
+        Return the lost writes that the primary had acknowledged without that confirmation.
         """
         self.cuts.clear()
         for host in self.hosts.values():

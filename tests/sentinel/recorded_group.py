@@ -58,7 +58,10 @@ class Group(Fleet):
         process.start(wait=False)
 
     def primary(self):
-        """Wait until all sentinels agree on a primary with two eligible replicas, and return it."""
+        """Wait until all sentinels agree on the primary, and return it.
+
+        They must also see both replicas as healthy, connected and promotable.
+        """
 
         def settled():
             ports = {one.primary_port() for one in self.sentinels}

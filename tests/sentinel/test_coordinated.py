@@ -1,4 +1,7 @@
-"""SENTINEL FAILOVER ... COORDINATED with Redis servers, and Redis's Sentinel as a voter."""
+"""Tests SENTINEL FAILOVER ... COORDINATED between two Redis servers.
+
+Our sentinel leads the failover, and a Redis Sentinel votes for it.
+"""
 
 from __future__ import annotations
 

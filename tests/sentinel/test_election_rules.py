@@ -88,7 +88,10 @@ def test_a_schedule_loses_a_write_only_without_its_rule(rule, skip):
 
 
 def walk(seed, members=3):
-    """Take random steps in a group. A member loses data only while all others are up to date."""
+    """Run random writes, replication, elections and crashes on a model group, and return it.
+
+    A member loses data only while all the others are up to date.
+    """
     rng, group = Random(seed), Trio(members)
     for _ in range(150 * (members - 2)):
         node, other = rng.sample(group.nodes, 2)

@@ -1,4 +1,7 @@
-"""redis-py and BullMQ on `shardctl demo ha`: restarts, a kill, a partition, and undo from S3."""
+"""A soak test of redis-py and BullMQ clients against `shardctl demo ha`.
+
+The servers are restarted, killed and partitioned. Finally, a FLUSHALL is undone from the S3 backup.
+"""
 
 from __future__ import annotations
 

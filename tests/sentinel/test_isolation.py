@@ -19,7 +19,10 @@ CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-repl
 
 
 class Server(SimpleNamespace):
-    """A fake `Replication` and `Queries`. By default, a replica whose primary died at time 0."""
+    """A fake server for IsolationMonitor. It acts as both its `Replication` and its `Queries`.
+
+    By default, it is a replica whose primary died at time 0.
+    """
 
     primary = named = OTHER
     sentinels = answering = range(3)

@@ -59,7 +59,7 @@ def writing(port, key):
 
 
 def settled_primary(demo):
-    """Wait until every sentinel sees two eligible replicas of the same primary, and return it."""
+    """Return the primary, once all sentinels agree on it and see two healthy replicas."""
     for server in demo.supervised:
         demo.wait_for(server, ("INFO", "replication"), "sentinel_state:ready")
     for _ in attempts(PATIENCE_SECONDS, "the group did not settle", 0.2):

@@ -1,4 +1,7 @@
-"""A group member listens on its primary-port only while it is, or can relay to, a primary."""
+"""Tests when a server listens on `primary-port`, the port that always reaches the primary.
+
+It listens only while it is the primary or can relay connections to the primary.
+"""
 
 from __future__ import annotations
 

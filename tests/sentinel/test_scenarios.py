@@ -1,4 +1,4 @@
-"""One protocol rule per test, in simulated time."""
+"""Tests the rules of the Sentinel protocol, one per test, in simulated time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A real group restarts with its newest data, whatever happened to the primary's copy."""
+"""Tests that a Sentinel group of real servers restarts with the newest data that any has.
+
+This must hold even if the primary's own files were lost or rolled back.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The elections of min-sync-replicas among real servers."""
+"""Tests how real servers elect a primary when min-sync-replicas is on."""
 
 from __future__ import annotations
 

@@ -100,7 +100,10 @@ class Driver:
                 raise TimeoutError(f"{key.data.expected} replies have not come")
 
     def _advance(self, connection: _Connection, replies: list[bytes] | None) -> None:
-        """Resume a client with `replies`, or start it if that is None, and send what it yields."""
+        """Resume a client's generator with `replies`, and send the commands that it yields.
+
+        If `replies` is None, the generator is started instead.
+        """
         try:
             sends = next(connection.client) if replies is None else connection.client.send(replies)
             self._begin(connection, sends)

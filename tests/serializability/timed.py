@@ -1,8 +1,9 @@
 """A strict serializability checker for histories in which keys have TTLs.
 
-It searches for a serial order that explains every reply, with one instant per request between its
-start and its end. The order must keep each client's requests in sequence and respect real time. The
-instants of the requests that use any one key must never decrease.
+It searches for a serial order that explains every reply, keeps each client's requests in sequence
+and respects real time. Each request is also assigned an instant between its start and its end,
+which decides what has expired. Time must not run backwards between two requests that use the same
+key.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ class Request:
 
 
 class Keys:
-    """A model of the keyspace at one instant, `now_ms`. A hash is modeled as its only field."""
+    """A model of the keyspace at one instant, `now_ms`.
+
+    Each hash has a single field, so it is modeled like a string with that field's value and TTL.
+    """
 
     def __init__(self, entries, now_ms):
         self.entries = dict(entries)  # key -> value, deadline
@@ -99,11 +103,12 @@ class Keys:
 
 
 def outcomes(request, entries, times, watched):
-    """Yield each (entries, times, watched) state that can follow a request, given its replies.
+    """Yield each model state that could result from `request` and is consistent with its replies.
 
-    `entries` has each key's value and deadline, `times` the last instant at which each key was
-    used, and `watched` the entries that the client watches. Each resulting keyspace is yielded
-    once, for the earliest instant that leads to it.
+    A state is (entries, times, watched). `entries` has each key's value and deadline, `times` the
+    last instant at which each key was used, and `watched` the entries that the client watches.
+    Every millisecond of the request's duration is tried. If several give the same entries, only the
+    earliest is yielded.
     """
     if request.replies is None:
         yield entries, times.items(), ()
@@ -124,10 +129,10 @@ def outcomes(request, entries, times, watched):
 
 
 def unexplained(clients: list[list[Request]]) -> list[Request]:
-    """Return an empty list if the history is legal, or else the requests that have no explanation.
+    """Return [] if some serial order explains all replies, or else the stuck requests.
 
-    These are each client's next request after the longest valid partial order. `clients` has each
-    client's requests in sequence.
+    `clients` has each client's requests in sequence. The search orders as many requests as it can.
+    The stuck requests are the next one of each client at the furthest point that it reached.
     """
     furthest = start = (0,) * len(clients)
     failed = {}  # state -> the key times already tried with it; later times cannot do better

@@ -71,7 +71,10 @@ class Workload:
         raise NotImplementedError
 
     def ending(self) -> Client:
-        """One client that runs when all others have ended."""
+        """Return a client that runs after all others have ended, to read the final state.
+
+        By default, it does nothing.
+        """
         yield from ()
 
     def judge(self) -> None:
@@ -346,7 +349,11 @@ class CompareAndSet(Appends):
             self.done += 1
 
     def _read_only(self, number: int, start: float, end: float, reads: Sequence[Operation]) -> None:
-        """Record reads that no successful EXEC followed, each as a separate transaction."""
+        """Record each of client `number`'s `reads` as a transaction of its own.
+
+        This is for reads whose EXEC was aborted or never sent, since they need not be atomic
+        together.
+        """
         self.history += [Transaction(number, start, end, (read,)) for read in reads]
 
 
@@ -600,9 +607,10 @@ class Rings(Workload):
 
 
 class Queues(Workload):
-    """Producers pass jobs through lists and sorted sets to blocking consumers, each job to one.
+    """Producers push jobs to lists and sorted sets, and blocking consumers pop them.
 
-    A job may be lost only if it was in flight to a client whose connection closed.
+    Each job must reach exactly one consumer. It may be lost only if it was in flight to a client
+    whose connection closed.
     """
 
     queues = 4

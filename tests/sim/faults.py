@@ -118,9 +118,10 @@ class MisplacingNetwork(Network):
 
 
 class HauntedNetwork(Network):
-    """Delivers the messages that were in flight to a crashed shard to its replacement.
+    """When a shard crashes, delivers its in-flight requests to the restarted shard.
 
-    With `forging`, they also get the new epoch, so that the shard cannot recognize them as stale.
+    A shard recognizes stale requests by their epoch, which changes with each restart. With
+    `forging`, they are given the new epoch, so that it cannot.
     """
 
     forging = False

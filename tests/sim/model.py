@@ -61,7 +61,10 @@ class Model:
         return self.values.get(key, frozenset({(None, 0)}))
 
     def now(self, key: Key, sent_us: int) -> list[Possible]:
-        """Return the states in which a command sent at `sent_us` may have found `key`."""
+        """Return each (value, crash count) that a command sent at `sent_us` may find for `key`.
+
+        The count is how often the key's shard had crashed by then. A crash loses the value.
+        """
         deaths = self.deaths(key[1])
         least = sum(1 for death in deaths if death <= sent_us)
         found: dict[Possible, None] = {}

@@ -48,7 +48,7 @@ class Script(Sharer):
         return self.pipelines.pop(0)
 
     def flush_session(self, session: Any) -> None:
-        """Process only complete replies, because a large one can arrive in pieces."""
+        """Handle the complete replies in the session's output, and buffer any partial one."""
         splitter = self.splitters.setdefault(session, ReplySplitter())
         splitter.feed(session.take_output())
         whole = b"".join(iter(splitter.take, None))
@@ -79,7 +79,11 @@ class Primary(MovingWorld):
         self.full_sync()
 
     def topology(self) -> Topology:
-        """Add a replicator, so that cross-shard writes take the locks that the merger relies on."""
+        """Return the topology, with a replicator process added to its workers.
+
+        With a replicator present, cross-shard writes take the locks that are needed to merge the
+        shards' writes into one replication stream.
+        """
         topology = super().topology()
         topology.workers.append((REPLICATOR, 1))
         return topology

@@ -1,4 +1,7 @@
-"""A simulated replica, whose last worker applies a replication stream that arrives in pieces."""
+"""A simulated replica that receives a replication stream in random pieces.
+
+The worker with the highest index applies the stream.
+"""
 
 from __future__ import annotations
 

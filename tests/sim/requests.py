@@ -1,4 +1,7 @@
-"""Generates random commands for a simulated client, each with a model of its exact effect."""
+"""Generates random commands for a simulated client.
+
+Each command comes with a model of its exact effect.
+"""
 
 from __future__ import annotations
 

@@ -31,7 +31,8 @@ class Sharer:
     """A client that sends `quota` commands in pipelines, and reconnects when it is disconnected.
 
     `number` is its client ID. `choose` returns the next command, and `heard` is called with each
-    command and its raw reply. The object is also the driver of its server-side session.
+    command and its raw reply. There is no socket: the server-side session calls this object's
+    `flush_session` when it has output.
     """
 
     def __init__(

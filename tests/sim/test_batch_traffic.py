@@ -1,4 +1,8 @@
-"""A batch avoids sending temporary values and every source of a union, with the same results."""
+"""Cross-shard batches send little data between shards, yet give the same results as one shard.
+
+A value that is copied back and forth is sent at most once. For a union such as PFMERGE or BITOP OR,
+each shard sends one combined value instead of all its source keys.
+"""
 
 from random import Random
 

@@ -86,7 +86,7 @@ class MeteredWorld(World):
 
 
 class OneShard:
-    """A single shard that holds all keys, and provides the expected replies."""
+    """An unsharded reference: one shard with all the keys, whose replies are taken as correct."""
 
     def __init__(self):
         self.runner = new_executor().runner

@@ -1,4 +1,7 @@
-"""A batch copies no value that it does not read, and gives up before it has copied much."""
+"""Tests how much data batched cross-shard scripts and commands copy between shards.
+
+They copy no value that they do not read. Speculative execution gives up after a few copies.
+"""
 
 import pytest
 

@@ -25,10 +25,10 @@ SETTLE_US = 200_000  # ten times the longest network delay; `stop` lasts over tw
 
 
 def volatile_world(seed, options=CALM):
-    """Return a world that delegates blocking moves.
+    """Return a simulated server in which a shard can complete a blocked BRPOPLPUSH itself.
 
-    This requires that the AOF and keyspace events are off, and that each worker has run a move
-    before.
+    This is called delegation. It requires that the AOF and keyspace events are off, and that each
+    worker has run such a command before.
     """
     world = calm_world(seed, replace(options, logged=False, may_order_events=False))
     for worker in range(len(world.workers)):
@@ -39,7 +39,10 @@ def volatile_world(seed, options=CALM):
 
 
 def count_reservations(world):
-    """Return a list that gets an entry whenever a worker must complete a command under locks."""
+    """Return a list that grows each time a shard reserves keys for a blocked client.
+
+    Each entry means that the client's worker, not the shard alone, had to complete the command.
+    """
     reservations = []
     for worker in world.workers:
 

@@ -33,7 +33,11 @@ class Chains(Sharer):
 def send_chains(
     world: World, chain: Callable[[], list[Call]], heard: Callable[[Call, bytes], None]
 ) -> None:
-    """Run eight clients that send transactions from `chain`, until they have all finished."""
+    """Run eight clients until they have all finished sending transactions.
+
+    `chain()` returns the commands of the next transaction. `heard` is called with each command and
+    its reply.
+    """
     clients = []
     for number in range(1, 9):
         client = Chains(world, world.random.choice(world.workers), number, int, heard)  # type: ignore[arg-type]

@@ -64,7 +64,7 @@ def test_a_shard_that_dies_leaves_nothing_held_in_the_others() -> None:
         lists = Lists(world)
 
         def heard(call: Call, reply: bytes) -> None:
-            """Accept any reply, because a crashed shard loses its elements."""
+            """Accept any reply: a crashed shard loses its lists, so replies cannot be predicted."""
 
         sharers = [
             Sharer(world, world.random.choice(world.workers), number, lists.choose, heard)

@@ -89,7 +89,10 @@ def replica(server) -> ModelReplica:
 
 
 class Witness(Script):
-    """A client that records in `early` each reply with a counter value that no replica has yet."""
+    """A client that checks whether each counter value in its replies has reached a replica.
+
+    If none of the replicas has the value yet, it appends (call, reply) to `early`.
+    """
 
     def __init__(self, server, replicas, key, calls):
         self.replicas, self.key, self.early = replicas, key, []

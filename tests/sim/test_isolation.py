@@ -40,9 +40,9 @@ class Torn(AssertionError):
 
 
 class Row:
-    """A workload on keys of all shards that only ever change together.
+    """A workload that always writes or deletes its keys together, and checks that reads agree.
 
-    With `large`, some of the values are LARGE bytes long.
+    The keys are spread over all shards. With `large`, some of the values are LARGE bytes long.
     """
 
     def __init__(self, world: World, large: bool = False) -> None:
@@ -161,7 +161,10 @@ class Queues(Row):
 
 
 class Steps(Queues):
-    """A Queues workload whose blocks run one command at a time instead of being split by shard."""
+    """Like `Queues`, but the server must run each MULTI block one command at a time.
+
+    Otherwise it would split the block into one part per shard.
+    """
 
     first = 1
 
@@ -171,7 +174,10 @@ class Steps(Queues):
 
 
 class Counted(Queues):
-    """Creates and deletes all keys together. DBSIZE, KEYS and SCAN count them without locks."""
+    """A workload that creates or deletes all of its keys in one atomic step.
+
+    DBSIZE, KEYS and SCAN take no locks, but must still see either all of the keys or none.
+    """
 
     def chain(self):
         chance, keys = self.world.random, self.shuffled()
@@ -211,7 +217,10 @@ class Counted(Queues):
 
 
 class Sorted(Row):
-    """Adds SORT ... GET to the Row workload. It discovers the keys only while it runs."""
+    """The `Row` workload, in which some reads use SORT ... GET to fetch all the keys.
+
+    The server learns which keys such a SORT needs only while executing it.
+    """
 
     def __init__(self, world, batches):
         super().__init__(world)
@@ -324,7 +333,10 @@ class ForgetfulWorld(World):
 
 
 def test_without_the_journal_of_a_dead_worker_halves_stay(monkeypatch: Any) -> None:
-    """Negative control: without the intent log, a worker crash must tear some one-phase writes."""
+    """Negative control: if recovery ignores a dead worker's intent log, the test finds torn writes.
+
+    These are cross-shard writes without locks that reached only some of their shards.
+    """
     monkeypatch.setattr("tests.sim.sharers.World", ForgetfulWorld)
     torn = 0
     for seed in seeds(20):

@@ -1,4 +1,4 @@
-"""Large copies between shards proceed in bounded steps, in messages and in the AOF."""
+"""A large value is copied between shards, and written to the AOF, in pieces of bounded size."""
 
 import json
 

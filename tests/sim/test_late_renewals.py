@@ -72,7 +72,10 @@ def test_a_delayed_exec_reports_times_that_agree_with_its_ttls(world):  # noqa: 
 
 
 def test_a_key_whose_deadline_passed_during_the_wait_has_a_millisecond_left(world):  # noqa: F811
-    """A client that passed a TTL of 0 to RESTORE would get a key that never expires."""
+    """PTTL and HPTTL report 1 ms, not 0, if the key's deadline passed while they were delayed.
+
+    A client that passed a TTL of 0 on to RESTORE would create a key that never expires.
+    """
     field = "FIELDS", 1, "f"
     together(world, ("HSETEX", A, "PX", 500, *field, 1), ("PEXPIRE", A, 500))
     left, (field_left,) = behind_a_pin(world, [("PTTL", A), ("HPTTL", A, *field)])
@@ -197,7 +200,11 @@ class History:
 
 
 class Observer(Connection):
-    """Sends one pipeline, and checks that no pair is half expired and no expired key reappears."""
+    """A connection that sends one pipeline and checks which keys its replies show as expired.
+
+    Both keys of a pair get the same TTL, and only the first is ever renewed. So the first must
+    never be gone while the second exists. No expired key may reappear.
+    """
 
     def __init__(self, history, requests):
         super().__init__(history.world, next(history.numbers), history.draw.randrange(2))

@@ -117,7 +117,10 @@ def commands_sent(worker):
 
 
 def cost_of_reads(world, count):
-    """Pipeline `count` reads of the target list. Return how many commands the shards were sent."""
+    """Pipeline `count` LLENs of list B, the BLMOVE's destination.
+
+    Return how many commands the worker sent to shards to answer them.
+    """
     before = commands_sent(world.workers[1])
     Connection(world, 9, worker=1).send(*[("LLEN", B)] * count)
     rest(world)

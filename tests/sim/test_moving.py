@@ -80,7 +80,10 @@ def test_few_slots_move_at_once_unless_a_shard_is_known_to_be_small(
 def test_writes_wait_on_while_something_takes_too_long(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Regression: writes resumed during a retry, and changed keys that had just been copied."""
+    """Writes to migrating slots stay paused while a cutover that timed out is retried.
+
+    Regression: they resumed during the retry, and changed keys that had just been copied.
+    """
     copy_rest = copier.Copier.copy_rest
     monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)
     monkeypatch.setattr(Leaving, "left_slots", lambda leaving: leaving.slots[:1])

@@ -149,9 +149,11 @@ def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, la
 
 
 def test_a_shard_that_takes_a_position_does_not_move_a_waiting_script_behind_later_writes():
-    """A shard takes a position in the global order for writes that no worker has ordered.
+    """A waiting script must not see later writes because a shard called `take_position`.
 
-    Examples are recovery from a worker crash, slot migration, and clients of the shard's own port.
+    A shard calls it to place writes that no worker has ordered in the global order of all writes.
+    That happens in recovery from a worker crash, in slot migration, and for clients of the shard's
+    own port.
     """
     world = calm_world(1, CALM)
     script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1] .. ARGV[2])}"

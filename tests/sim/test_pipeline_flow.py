@@ -161,7 +161,7 @@ def test_publish_waits_only_for_events_and_invalidations(observer, flows):
 
 
 class Reader(Connection):
-    """A subscriber that reads the key named in each message, on a second connection."""
+    """A subscriber that treats each message as a key, and GETs it on a second connection."""
 
     def __init__(self, world):
         super().__init__(world, 98, worker=1)

@@ -1,4 +1,7 @@
-"""Messages that different shards publish reach all subscribers in one order, on slow links."""
+"""All subscribers receive messages in the same order, even from different shards.
+
+The simulated links between the processes are slow.
+"""
 
 from __future__ import annotations
 

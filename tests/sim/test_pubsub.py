@@ -39,7 +39,10 @@ MESSAGES = {b"message": 1, b"pmessage": 2, b"smessage": 1}
 
 
 class Papers:
-    """Generates pub/sub commands, and counts each message's reported and actual deliveries."""
+    """Generates pub/sub commands, and counts the deliveries of each message.
+
+    `receivers` has the count that PUBLISH returned, and `heard` the count that really arrived.
+    """
 
     def __init__(self, world: World) -> None:
         self.world = world

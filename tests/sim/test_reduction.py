@@ -1,4 +1,7 @@
-"""Each shard combines its own source keys first, which changes no reply, result or lookup count."""
+"""Tests commands like SUNION, where each shard first combines the source keys that it owns.
+
+The reply, the stored result and the keyspace hits and misses must equal those of a single shard.
+"""
 
 from random import Random
 

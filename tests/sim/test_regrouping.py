@@ -57,9 +57,10 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 class RegroupingWorld(MovingWorld):
-    """A MovingWorld that can change the key group rules.
+    """A simulated server that can move slots and change the key group rules.
 
-    Regrouping needs a single shard, so it is shown only the first. The others run on without slots.
+    The rules can change only on a single shard, so the regrouping code is told of shard 0 only. The
+    other shards keep running, but own no slots at that time.
     """
 
     def __init__(self, seed: int, directory: Path) -> None:

@@ -111,7 +111,10 @@ def test_failover_and_its_abort_reply_only_when_every_worker_obeys(
 
 
 def test_a_demotion_waits_for_a_stuck_worker(server: Server, replica: ModelReplica) -> None:
-    """Regression: a stuck worker's write ran after the demotion, beyond the offset in PSYNC."""
+    """Regression: a stuck worker's write ran after the server had become a replica.
+
+    The offset that the server had sent in PSYNC did not include that write.
+    """
     primary = ModelPrimary(server)
     server.workers[0].stop(server.clock.now_us + SECOND_US)
     server.supervisor.workers[0].is_stuck = True
@@ -223,7 +226,10 @@ def test_a_wait_fails_if_the_history_ends_while_it_drains_the_rings(
 
 
 def test_a_flush_waits_for_every_replica(server: Server, replica: ModelReplica) -> None:
-    """The sentinels may promote a lagging replica, so it needs the whole stream too."""
+    """The Flush order succeeds only once every replica has acknowledged all writes.
+
+    A lagging replica counts too, because the sentinels may promote it.
+    """
     lagging = ModelReplica().follow(server)
     lagging.transport.pause_reading()
     server.call(*EACH)
@@ -292,9 +298,10 @@ def test_a_write_that_waits_for_a_slot_move_does_not_outlive_a_demotion(
 def test_the_end_of_an_admin_block_does_not_resume_the_stream_during_a_snapshot(
     following: tuple[Server, ModelPrimary],
 ) -> None:
-    """Regression: resuming the stream caused a deadlock.
+    """Regression: an EXEC with an admin command resumed replication during a snapshot.
 
-    Replicated writes waited for the paused shards, while the snapshot waited for those writes.
+    That deadlocked the replica. Replicated writes waited for the shards, which were paused for the
+    snapshot, and the snapshot waited for those writes.
     """
     server, primary = following
     barrier = Barrier(server.supervisor)

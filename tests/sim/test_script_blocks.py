@@ -19,7 +19,7 @@ UNDECLARED = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])"
 
 
 def run_block(world, *calls):
-    """Run `calls` in a MULTI block, followed by GET A. Return the replies to EXEC and GET."""
+    """Send `calls` between MULTI and EXEC, then GET key A. Return the replies to EXEC and GET."""
     client = Connection(world, 1).send(("MULTI",), *calls, ("EXEC",), ("GET", A))
     live(world, [])
     return replies(client.replies)[-2:]

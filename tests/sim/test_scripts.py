@@ -1,8 +1,8 @@
 """Cross-shard scripts take effect completely or not at all, even when workers and shards crash.
 
 The scripts move elements between lists on all shards, read their own writes, and sometimes fail.
-Some use undeclared keys. Most run speculatively in a batch (router/worker/batching). The others
-cannot be batched, and run in the worker.
+Some use undeclared keys. Most run speculatively, together with other clients' scripts in one
+transaction (see router/worker/batching). The others cannot be batched, and run in the worker.
 """
 
 from __future__ import annotations
@@ -177,7 +177,10 @@ def test_scripts_beyond_the_limits_run_all_the_same(
 
 
 class Ordered:
-    """A workload on one client's own keys, which predicts each reply from the order of commands."""
+    """A workload that checks that one client's commands and scripts execute in the order sent.
+
+    No other client uses its keys, so it knows the exact reply that each command must get.
+    """
 
     def __init__(self, world: World, number: int) -> None:
         self.random = world.random

@@ -70,7 +70,11 @@ def test_a_seed_decides_the_whole_run() -> None:
 
 
 def detected(network: type[Network], options: Options, count: int = 30) -> tuple[int, int]:
-    """Run `count` seeds on a faulty network. Return how many had a fault, and how many failed."""
+    """Run `count` seeds on a faulty network, and return two counts of runs.
+
+    The first counts the runs in which a fault was injected. The second counts those of them that
+    noticed the fault and failed.
+    """
     planted = found = 0
     for seed in range(count):
         world = world_with(network)(seed, options)
@@ -110,7 +114,11 @@ def test_a_network_that_swaps_messages_is_noticed() -> None:
 
 
 def test_the_epoch_keeps_old_messages_from_a_new_incarnation() -> None:
-    """A restarted shard has new links, but the epoch in each message is a second safeguard."""
+    """A restarted shard ignores messages that were meant for its previous process.
+
+    Its new links normally keep them out. This test delivers them anyway, so the shard must
+    recognize them by the epoch (restart number) that each message carries.
+    """
     planted, found = detected(HauntedNetwork, ROUGH, 20)
     assert planted >= 10
     assert found == 0

@@ -1,4 +1,8 @@
-"""Tests which time a delayed request sees, and which keys other requests may expire meanwhile."""
+"""Key expiry stays consistent for requests that wait for a lock or a slow shard.
+
+The tests check what such a request takes as the current time, and that keys it still needs are not
+expired while it waits.
+"""
 
 from __future__ import annotations
 

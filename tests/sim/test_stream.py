@@ -213,7 +213,11 @@ def test_a_replica_follows_blocks_with_select_and_scripts(tmp_path: Path) -> Non
 
 
 def test_a_reader_cannot_expire_the_source_of_an_uncommitted_copy(world: Primary) -> None:
-    """The DEL would be logged first, so replicas and the AOF would copy nothing."""
+    """A GET must not delete an expired key that an uncommitted transaction has copied.
+
+    The expiry's DEL would be logged before the transaction, so replicas and AOF replay would find
+    nothing to copy.
+    """
     world.call(("SET", A, 5, "PX", 50))
     calls = [("BITOP", "OR", A2, A), ("SELECT", 1), ("INCR", B)]  # SELECT needs undo mode
     Script(world, [[("MULTI",), *calls, ("EXEC",)]])

@@ -125,9 +125,9 @@ class Deaf(Cacher):
 
 
 class Locking(Cacher):
-    """A Cacher that may turn tracking on in an EXEC that locks all shards.
+    """A caching client that sometimes enables CLIENT TRACKING in an EXEC that locks all shards.
 
-    Other clients' requests to turn it on then have to wait for those locks.
+    Other clients that enable tracking meanwhile must wait for those locks.
     """
 
     def pipeline(self) -> list[Call]:

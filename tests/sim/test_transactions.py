@@ -146,7 +146,10 @@ def test_a_transaction_is_whole_or_absent(options: Options, count: int) -> None:
 
 
 def test_deaths_come_between_the_hops() -> None:
-    """Check atomicity under worker crashes, and that recovery has both commits and aborts to do."""
+    """Transactions stay atomic when workers crash.
+
+    The test also checks that recovery had to commit some interrupted transactions and abort others.
+    """
     worlds = [world_of(seed, DEADLY) for seed in range(40)]
     assert sum(world.workers_lost for world in worlds) == 40 * DEADLY.worker_deaths
     completed = sum(world.completed for world in worlds)
@@ -182,7 +185,10 @@ def test_a_thousand_seeds() -> None:
 
 @pytest.mark.parametrize("broken", ["verdict", "journal"])
 def test_recovery_that_forgets_a_commit_is_noticed(broken: str, monkeypatch: Any) -> None:
-    """Negative control: recovery that skips a dead worker's commits must tear transactions."""
+    """Negative control: the checks must notice if recovery skips a dead worker's commits.
+
+    That leaves transactions half applied.
+    """
 
     def drop_all(reports: list[dict[int, bool]]) -> tuple[list[int], list[int]]:
         return [], sorted({id for report in reports for id in report})

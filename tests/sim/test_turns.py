@@ -1,6 +1,6 @@
-"""Tests which clients that block on several shards get a turn, and whom their turns delay.
+"""Clients blocked on keys of several shards are woken sparingly, and delay few other clients.
 
-A turn is a wake-up for which a shard reserves the client's keys. The tests count turns, because
+A "turn" is a wake-up for which a shard reserves the client's keys. The tests count turns, because
 each one costs a cross-shard transaction.
 """
 
@@ -101,9 +101,10 @@ def test_nobody_waits_for_those_who_only_read() -> None:
 
 
 def test_who_has_to_wait_for_locks_keeps_its_turn() -> None:
-    """Regression: a woken client that had to wait for locks passed its wake-up to the next one.
+    """A blocked client that is woken stays first in line, even if it must wait for locks.
 
-    That client ran into the same locks, and so on down the queue.
+    Regression: it passed its wake-up to the next client, which ran into the same locks, and so on
+    down the queue.
     """
     line = Line(1)
     lists = keys_of_all_shards(2)

@@ -19,7 +19,8 @@ class Loop(ShardLoop):
     """A simulated event loop whose connections lead to other loops of the same simulation.
 
     `listeners` maps each socket path or port to the listener's loop and protocol factory.
-    `add_reader` takes real file descriptors. Both ends are in this process, so a run is repeatable.
+    `add_reader` takes real file descriptors. Their peers are in this process too, so a run is still
+    repeatable.
     """
 
     def __init__(self, world: World, listeners: dict[Any, Any], wake: Any = None) -> None:
@@ -72,7 +73,7 @@ class Loop(ShardLoop):
 
 
 class Wire:
-    """Runs callbacks in a loop after random delays, in order."""
+    """Schedules callbacks on an event loop after random delays, without reordering them."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop

@@ -452,9 +452,9 @@ class World:
         self.clock.after(later, lambda: successor.hear(self.topology()))
 
     def link_broken(self, worker: SimWorker, index: int) -> None:
-        """Handle a worker dropping its links to shard `index` because of an invalid message.
+        """Called when `worker` disconnects from shard `index` after an invalid message.
 
-        This fails the run, unless the network corrupts messages on purpose.
+        This fails the simulation, unless the network corrupts messages on purpose.
         """
         if not self.babbling:
             self.fail(f"shard{index} sends worker{worker.index} what can't be right")

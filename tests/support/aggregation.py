@@ -25,10 +25,10 @@ def named(rows):
 
 
 class Shards:
-    """In-process shards, for which this class does a worker's routing and merging.
+    """Several in-process shards. This class routes commands and merges replies like a worker.
 
-    A test can set `before_round` to a function that is called with each request of a multi-step
-    exchange, just before the shards run it.
+    Some commands take several rounds of requests to the shards. A test can set `before_round` to a
+    function that is called with each round's request, just before the shards run it.
     """
 
     def __init__(self, count, schema, documents):

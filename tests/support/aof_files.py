@@ -21,7 +21,7 @@ NOW_MS = 1_700_000_000_000
 
 
 class AofFiles:
-    """The AOFs of `count` shards. Each shard has one list, `ids`, to which writes append an ID."""
+    """The AOFs of `count` shards. Each test write is an `RPUSH ids <id>` on one shard."""
 
     def __init__(self, root: Path, count: int) -> None:
         self.root, self.count = root, count

@@ -32,7 +32,7 @@ def message(number: int) -> bytes:
 
 
 def listen(port: int, subscribers: int, messages: int) -> int:
-    """Subscribe, and return how many subscribers received all messages in order.
+    """Open `subscribers` subscriptions, and return how many received all `messages` in order.
 
     Stops at the first unexpected data. Returns -1 if more data arrives after the last message.
     """

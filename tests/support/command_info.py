@@ -71,7 +71,7 @@ def digest(text: str) -> str:
 
 
 def main(port: int) -> None:
-    """Print the digests of the commands of a running server."""
+    """Print a digest of each COMMAND INFO entry of the server at `port`, as JSON."""
     with RespClient(port) as client:
         client.call("HELLO", 3)
         described = dict(entries(parse(client.call("COMMAND", "INFO"))))

@@ -73,9 +73,10 @@ def repeat(
     alike: Callable[[dict[int, bytes]], object] = lambda heard: heard,
     places: Mapping[int, Server] | None = None,
 ) -> Heard:
-    """Like `listen`, but wait at each step for as many bytes as `expected` has.
+    """Play `script` and return what each client received at each step, guided by `expected`.
 
-    Stops at the first step that differs from `expected` after `alike` has normalized both. Surplus
+    `expected` is an earlier result of `listen`, and says how many bytes to wait for at each step.
+    Playing stops at the first step that differs from it, with both normalized by `alike`. Surplus
     output at the end is added to the last step. `places` maps a client number to the server that it
     connects to instead of `server`.
     """

@@ -350,7 +350,7 @@ class Tester:
             assert self.copy.keyspace.size(database) == keyspace.size(database)
 
     def forget(self) -> None:
-        """Delete all keys of both shards, and all function libraries."""
+        """Delete all keys of `self.shard` and `self.copy`, and all function libraries."""
         for shard in (self.shard, self.copy):
             for database in range(DATABASES):
                 if shard.keyspace.size(database):

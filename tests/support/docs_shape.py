@@ -47,7 +47,10 @@ def as_of_72(docs: dict[str, Any]) -> dict[str, Any]:
 
 
 def shapes(reply: Node) -> dict[str, Any]:
-    """The shape of each command and subcommand of a RESP3 reply to COMMAND DOCS."""
+    """Return each command's and subcommand's docs by name, given a RESP3 reply to COMMAND DOCS.
+
+    Prose is reduced to whether it is present, and arguments newer than Redis 7.2 are left out.
+    """
     found: dict[str, Any] = {}
 
     def walk(commands: dict[str, Any]) -> None:
@@ -68,7 +71,7 @@ def digest(shape: Any) -> str:
 
 
 def main(ports: list[int]) -> None:
-    """Print the digests of the commands of running servers."""
+    """Print JSON with a hash of each command's COMMAND DOCS, read from the servers on `ports`."""
     found: dict[str, str] = {}
     for port in ports:
         with RespClient(port) as client:

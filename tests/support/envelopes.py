@@ -154,17 +154,23 @@ def requests(epoch: int, runs: Sequence[Run]) -> bytes:
 
 
 def bytes_read(data: bytes) -> int | None:
-    """Return the reply bytes that a MESSAGE_READ acknowledges, or None for other messages."""
+    """Return how many reply bytes a MESSAGE_READ acknowledges, or None for other messages."""
     return READ.unpack(data)[2] if data[0] == MESSAGE_READ else None
 
 
 def have_read(epoch: int, size: int) -> bytes:
-    """Encode a worker's acknowledgment that it has read another `size` bytes of replies."""
+    """Encode a worker's acknowledgment that it has read another `size` bytes of replies.
+
+    `epoch` is the shard's restart number, which lets it ignore messages for an earlier process.
+    """
     return READ.pack(MESSAGE_READ, epoch, size)
 
 
 def read_replies(data: bytes) -> tuple[int, list[Part]]:
-    """Decode a shard's reply message, and return its shard epoch and reply chunks."""
+    """Decode a shard's reply message, and return (epoch, reply chunks).
+
+    The epoch identifies the shard process, and changes when the shard restarts.
+    """
     kind, _, epoch, count, _ = REPLY_HEADER.unpack_from(data)
     assert kind == MESSAGE_REPLIES
     at = REPLY_HEADER.size

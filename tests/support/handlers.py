@@ -34,9 +34,9 @@ def split(data: bytes) -> list[list[bytes]]:
 
 
 class Handlers:
-    """A client of an in-process shard, whose clock advances only in `wait`.
+    """A client of an in-process shard. The shard's clock advances only when the test calls `wait`.
 
-    The event properties and `propagated` describe the last command only.
+    `events`, `located_events`, `counted_events` and `propagated` describe the last command only.
     """
 
     def __init__(self, resp: int = 2) -> None:
@@ -94,12 +94,15 @@ class Handlers:
 
     @property
     def changes(self) -> int:
-        """The dirty count."""
+        """The number of changes made to the keyspace, like Redis's `server.dirty`."""
         return self.keyspace.changes
 
 
 def refusal(args: list[bytes]) -> bytes:
-    """Return a worker's error for an unknown subcommand or wrong arity, or b"" if there is none."""
+    """Return the error reply for an unknown subcommand or wrong arity in `args`, or b"".
+
+    In a real server, the worker makes these checks before a command reaches a shard.
+    """
     declared = TABLE.table[args[0].decode().upper()]
     if declared.subcommands and len(args) > 1:
         name = f"{declared.name}|{args[1].decode('latin-1').upper()}"

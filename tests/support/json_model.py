@@ -116,7 +116,7 @@ def merged(target, patch):
 
 
 class Model:
-    """The model of one JSON key. The list `top` holds its document, if it has one."""
+    """The model of one JSON key. `self.top` is [document], or [] if the key does not exist."""
 
     def __init__(self):
         self.top = []
@@ -180,7 +180,10 @@ class Model:
 
 
 def changed(name, value, operands):
-    """Return `value` after applying the write command `name` to it."""
+    """Return `value` after the command JSON.`name`, which may modify it in place.
+
+    `operands` are the command's arguments after the path, as Python values.
+    """
     match name, TYPES[type(value)]:
         case "SET", _:
             value = operands[0]

@@ -1,4 +1,8 @@
-"""Sample keys whose shard depends on the key group rules, and a check that a server has them."""
+"""Helpers for key group tests: sample data, random rules, and a check of a server's data.
+
+A key group is a rule that keeps keys with a common prefix in one slot. The rules therefore decide
+which shard each sample key is on.
+"""
 
 from __future__ import annotations
 

@@ -100,7 +100,10 @@ class Driver(Shard):
         return spent, reply
 
     def wait_for_reaper(self) -> None:
-        """Wait for the lazy-free thread. It is not timed, but contends for allocator locks."""
+        """Wait until the lazy-free thread is idle.
+
+        Its work is not measured, but it would slow down timed commands by taking allocator locks.
+        """
         while self.keyspace.lazyfree_pending:
             time.sleep(0.001)
 
@@ -374,9 +377,10 @@ def compressed_life(driver: Driver, count: int) -> Life:
 
 
 def stream_life(driver: Driver, count: int) -> Life:
-    """Yield the life of a stream whose entries are all delivered and stay pending while it grows.
+    """Yield the commands that grow a stream to `count` entries and then shrink it.
 
-    They are then acknowledged, and finally deleted or trimmed.
+    Each comes with whether to time it. All entries are delivered to a consumer group, and stay
+    pending while the stream grows. They are then acknowledged, and finally deleted or trimmed.
     """
     probes: list[bytes | Callable[[bytes], Life]] = [
         message("XLEN", "key"),
@@ -428,7 +432,10 @@ def stream_life(driver: Driver, count: int) -> Life:
 
 
 def bitmap_life(driver: Driver, count: int) -> Life:
-    """Yield the life of a string that grows 8 bytes at a time, by SETBIT and APPEND in turn."""
+    """Yield the commands that grow a string by 8 bytes `count` times, by SETBIT and APPEND in turn.
+
+    Other string commands run at various sizes on the way. At the end, copies of it are freed.
+    """
     for n, staged in stages(count):
         if n & 1:
             yield message("SETBIT", "key", n * 64 + 63, 1), True

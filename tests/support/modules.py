@@ -14,7 +14,11 @@ def module_list(resp):
 
 
 def without_modules(reply):
-    """Remove the exact list of built-in modules, or of their ACL categories, from a reply."""
+    """Remove our built-in modules from a reply, so that it can be compared with Redis 7.2's.
+
+    It removes the module list, or the modules' categories in ACL CAT, but only if they are exactly
+    as expected.
+    """
     categories = b"$4\r\njson\r\n$6\r\nsearch\r\n$5\r\nbloom\r\n"
     categories += b"$6\r\ncuckoo\r\n$3\r\ncms\r\n$4\r\ntopk\r\n$7\r\ntdigest\r\n"
     categories += b"$10\r\ntimeseries\r\n$9\r\nvectorset\r\n"

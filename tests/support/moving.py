@@ -81,7 +81,10 @@ class Load:
                 self.expect(client, b":%d\r\n" % counts[at], "INCR", f"count:{number}:{at}")
 
     def push(self, number: int, chance: Random) -> None:
-        """Push to lists, and check each list's length and last element."""
+        """Push to lists, and check each list's length and last element.
+
+        `number` is unique to this thread, and is part of its key names.
+        """
         lengths = [0] * 50
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():
@@ -118,7 +121,11 @@ class Load:
                 self.expect(client, b"*5\r\n" + one * 5, "MGET", *keys)
 
     def wait(self, number: int, chance: Random) -> None:
-        """Block in BLPOP, and check that a later push is received even if the key has migrated."""
+        """Repeatedly block in BLPOP, push from a second connection, and check the reply.
+
+        The element must arrive even if the key migrates meanwhile. `number` keeps this thread's
+        keys apart from those of other threads.
+        """
         turn = 0
         with self.server.client(PATIENCE_SECONDS) as client, self.server.client() as other:
             while not self.ends.is_set():
@@ -134,7 +141,10 @@ class Load:
                 assert reply == wanted, (keys, wanted, reply)
 
     def script(self, number: int, chance: Random) -> None:
-        """Increment counters from a script, and check that each call runs exactly once."""
+        """Increment counters from a script, and check that each call runs exactly once.
+
+        `number` is unique to this thread, and is part of its key names.
+        """
         counts = [0] * 50
         text = "return redis.call('INCR', KEYS[1])"
         with self.server.client(PATIENCE_SECONDS) as client:
@@ -145,7 +155,10 @@ class Load:
                 self.expect(client, b":%d\r\n" % counts[at], "EVAL", text, 1, key)
 
     def publish(self, number: int, chance: Random) -> None:
-        """Publish directly and from scripts, and check that each message arrives exactly once."""
+        """Publish directly and from scripts, and check that each message arrives exactly once.
+
+        `number` is unique to this thread, and is part of its channel name.
+        """
         turn = 0
         text = "return redis.call('PUBLISH', ARGV[1], ARGV[2])"
         channel = f"channel:{number}".encode()

@@ -58,7 +58,7 @@ def lpoprpush(ctx, args, reply):
     "BLANK", arity=-2, flags=F.WRITE, verbatim=True, keys=ALL, cross=PerKey(merge=Response.AGG_SUM)
 )
 def blank(ctx, args, reply):
-    """Set keys to the empty string, and count them."""
+    """Set the given keys to the empty string, and reply with the number of keys."""
     for key in args[1:]:
         ctx.set_string(key, b"")
         ctx.changed(key, b"set")

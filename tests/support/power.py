@@ -74,7 +74,7 @@ def changed(content: bytes, offset: int, data: bytes | None) -> bytes:
 
 
 class Disk:
-    """The state of the files and directories after a prefix of a trace."""
+    """A model of files and directories, built by replaying traced file operations one at a time."""
 
     def __init__(self) -> None:
         self.names: dict[str, File] = {}  # as processes see them

@@ -53,7 +53,10 @@ class Latencies(list[float]):
 
 @contextlib.contextmanager
 def latencies(port: int, key: str = "probe") -> Iterator[Latencies]:
-    """Probe a server for the duration of the block. The yielded list is filled on exit."""
+    """Measure the latency of PING and of GET `key` while the `with` block runs.
+
+    The yielded list stays empty until the block exits.
+    """
     found = Latencies()
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.support.prober", str(port), key],

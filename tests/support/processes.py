@@ -54,7 +54,11 @@ def process(pid: int) -> Process | None:
 
 
 def _user_processes() -> Iterator[Process]:
-    """Yield all processes, skipping the many kernel threads by a cheap check for session 0."""
+    """Yield all processes except kernel threads.
+
+    Kernel threads are numerous, so they are recognized cheaply by their session ID of 0. If this
+    process is in session 0 too, nothing is skipped.
+    """
     may_skip = os.getsid(0) != 0
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
         with contextlib.suppress(OSError):

@@ -342,7 +342,7 @@ class Writer:
         return sealed(content) if checked else content + bytes(8)
 
     def file(self, keys: int) -> bytes:
-        """Choose a version, and return a file with `keys` keys per database and no checksum."""
+        """Return an RDB file of a random version, with `keys` keys per database and no checksum."""
         chance = self.chance
         version = self.version = chance.randint(1, VERSIONS)
         content = [b"REDIS%04d" % version]

@@ -95,7 +95,7 @@ def reply_to(run: Run, data: bytes, status: int = PART_DONE, **more: Any) -> Par
 
 
 class Rig:
-    """A dispatcher with fake shards, for which this class stands in as the rest of the worker.
+    """A real dispatcher connected to fake shards. This class fakes the rest of the worker.
 
     Barrier commands, which must finish before their client's next command, are not run. They are
     collected in `barriers`.

@@ -1,4 +1,7 @@
-"""Random documents and queries, with a brute-force model of which match and how they score."""
+"""Random documents and search queries, with a brute-force model of the results.
+
+The model computes which documents match a query, and their scores.
+"""
 
 import fnmatch
 import functools
@@ -65,10 +68,11 @@ def tag_frequency(tag):
 
 
 def term(text, test, names, stemmed=None):
-    """Return a clause that matches if a word in the fields `names` satisfies `test`.
+    """Return the query clause `text`, which matches documents with a word that passes `test`.
 
-    Only the alphabetically first matching word is scored. If `stemmed` is given, it is the query
-    word, and each of its forms is scored.
+    Only the fields `names` are searched, and only the alphabetically first matching word is scored.
+    For a search with stemming, `stemmed` is the query word. Each of its forms, such as "run" and
+    "runs", is then scored.
     """
 
     def terms(document, weight=1):

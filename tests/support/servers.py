@@ -95,8 +95,9 @@ def free_port() -> int:
 def free_ports(count: int) -> int:
     """Reserve `count` consecutive free loopback ports, and return the first.
 
-    The cluster bus ports of the first and last are also checked. All are below the kernel's
-    ephemeral range, so that no outgoing connection takes one.
+    The cluster bus ports (port + 10000) of the first and last must be free too, but are not
+    reserved. All these ports are below the kernel's ephemeral range, so that no outgoing connection
+    takes one.
     """
     for _ in range(1000):
         first = random.randrange(10_000, 20_000 - count)  # so no port is another's bus port

@@ -12,7 +12,10 @@ from tests.support.servers import Server, Shardis
 
 
 def shape_of(server: Server) -> dict[str, Any]:
-    """Return the SHARDIS SHARDS report, with the fields of its "shape" copied to the top level."""
+    """Return the JSON reply to SHARDIS SHARDS as a dict.
+
+    The fields of its "shape" object, the state of `shards auto`, are also copied to the top level.
+    """
     with server.client() as client:
         found = json.loads(parse(client.call("SHARDIS", "SHARDS")).value)
     return {**found, **found["shape"]}

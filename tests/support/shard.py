@@ -47,7 +47,10 @@ def new_executor(
 
 
 def call_in(context: Context, *args: Word) -> bytes:
-    """The RESP2 reply of a command, run directly on an executor's context."""
+    """Run a command directly on a shard's `context`, and return its raw RESP2 reply.
+
+    Unlike `Shard.call`, this sends no request message.
+    """
     reply = Reply(2)
     words = [word if isinstance(word, bytes) else str(word).encode() for word in args]
     context.runner.run_arguments(words, reply)
@@ -78,7 +81,10 @@ def run(commands: Sequence[Sequence[Word]], **more: int) -> Run:
 
 
 class Shard:
-    """An executor, with the workers' ends of its in-memory connections."""
+    """An in-process shard, to which the test sends commands as if it were the workers.
+
+    `links` and `bulk` hold each worker's end of its in-memory connections to the shard.
+    """
 
     def __init__(self, workers: int = 1, epoch: int = 1) -> None:
         self.now_ms = START_MS
@@ -97,7 +103,10 @@ class Shard:
         self.links[worker].post(requests(epoch, runs))
 
     def parts(self, worker: int = 0) -> list[Part]:
-        """Run the executor, and return the reply chunks that it has sent to a worker."""
+        """Execute pending requests, and return the new replies for `worker`.
+
+        A long reply may be split into several Parts.
+        """
         self.executor.service()
         found = []
         while (message := self.links[worker].fetch()) is not None:

@@ -1,4 +1,7 @@
-"""Tests report timings but never assert them; bench/limits.py does that on an idle machine."""
+"""Lets tests report timings without asserting on them.
+
+bench/limits.py checks the timings against their limits, on an idle machine.
+"""
 
 from __future__ import annotations
 

@@ -46,7 +46,10 @@ def collect() -> list[str]:
 
 
 class Tracebacks:
-    """A pytest plugin. It checks after teardown, so it also covers how servers shut down."""
+    """A pytest plugin that fails a test if a server logged a traceback.
+
+    It checks after teardown, so it also catches tracebacks during a server's shutdown.
+    """
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None]:

@@ -1,4 +1,7 @@
-"""Made-up traffic for the policy of `shards auto`. In a key, @a to @z become random numbers."""
+"""Builds synthetic traffic samples, to test the decisions of `shards auto`.
+
+Keys are given as templates such as `k:@a`. Each of @a to @z is replaced by a random number.
+"""
 
 import re
 from random import Random

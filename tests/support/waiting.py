@@ -1,8 +1,8 @@
 """Play a scenario of several clients with blocking commands, and record the replies to each step.
 
-A story is a list of steps `(client, args)`. After each step, the test waits until every client has
-its reply or is blocked according to INFO. `tell` returns the replies that arrived in each step, as
-a sorted list of `(client, raw reply)`.
+A scenario, called a story, is a list of steps `(client, args)`. After each step, the test waits
+until every client has its reply or is blocked according to INFO. `tell` returns the replies that
+arrived in each step, as a sorted list of `(client, raw reply)`.
 
 There are three pseudo-commands: ["CLOSE"] closes the client's connection, ["END"] shuts down its
 sending side, and ["NAP", ms] sleeps. An argument {N} stands for the CLIENT ID of client N.

@@ -18,7 +18,10 @@ HEADROOM_BYTES = 2 << 20  # a third of the large hash
 
 @feature
 def ballast(group: Group, node: Node, random: Random) -> None:
-    """Add incompressible data, so that saves and syncs exceed even their default thresholds."""
+    """Add incompressible data, so that saves and full syncs use their large-data code paths.
+
+    There is enough of it even if the size thresholds for those paths are left at their defaults.
+    """
     group.await_replication()
     pairs = ((f"ballast:{n}", random.randbytes(VALUE_BYTES)) for n in range(BALLAST_KEYS))
     with group.primary.client(PROGRESS_SECONDS) as client:

@@ -99,7 +99,11 @@ class Client:
         return replies
 
     def call(self, *commands: Command) -> list[bytes]:
-        """Like `send`, but raise RefusedError for an error in REFUSAL, and fail on other errors."""
+        """Pipeline commands, and return the raw replies. Error replies raise an exception.
+
+        Errors that a fault can cause, such as -LOADING (see REFUSAL), raise RefusedError. Any other
+        error fails the test.
+        """
         replies = self.send(*commands)
         self._raise_errors(commands, replies)
         return replies

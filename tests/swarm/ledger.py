@@ -51,7 +51,10 @@ class Ledger:
         return write
 
     def allow_loss(self, since: float) -> None:
-        """Allow an unplanned failover to lose the unconfirmed writes from `since` until now."""
+        """Record an unplanned failover, which may lose writes made between `since` and now.
+
+        Writes that WAIT has confirmed must still survive.
+        """
         self._failovers.append((since, time.monotonic()))
 
     def check(

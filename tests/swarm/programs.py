@@ -29,8 +29,8 @@ tokens: set[bytes] = set()
 def library_client(client: Client) -> Iterator[redis.Redis]:
     """Yield a redis-py connection to the primary.
 
-    Error replies become RefusedError. So do failed assertions and disconnects, if there was a fault
-    or role change during the block.
+    An error reply inside the `with` block is raised as RefusedError. If a fault or role change
+    happened during the block, failed assertions and disconnects are raised as RefusedError too.
     """
     group = client.group
     disruptions = group.disruptions

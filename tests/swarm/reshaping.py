@@ -57,7 +57,10 @@ def policy_split(group: Group, node: Node, random: Random) -> None:
 
 @fault
 def interrupted_reshape(group: Group, node: Node, random: Random) -> None:
-    """Inject a fault during a resize. The AOF must prevent any loss, and the resize must resume."""
+    """Inject a fault while the number of shards changes.
+
+    The AOF must prevent any data loss, and the resize must resume afterwards.
+    """
     primary = group.primary
     if not primary.has_aof:
         aof(group, primary, random)

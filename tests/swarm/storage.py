@@ -29,7 +29,10 @@ DATA_FILE = re.compile(r"\.(aof|rdb|manifest|slots)\b")
 
 @fault
 def power_failure(group: Group, node: Node, random: Random) -> None:
-    """Cut the power up to three times, since the recovered state must survive another failure."""
+    """Simulate one to three power failures in a row on `node`.
+
+    Repeating the failure checks that the recovered state is itself durable.
+    """
     for _ in range(random.randint(1, 3)):
         group.load.begin_surge()
         time.sleep(0.3)
@@ -139,7 +142,10 @@ def continuous_backup(group: Group, node: Node, random: Random) -> None:
 
 @contextlib.contextmanager
 def restored_from_follower(group: Group, random: Random) -> Iterator[None]:
-    """Run a continuous backup during the block, then restore to a later time and check the data."""
+    """Run a continuous backup during the `with` block, then restore it and check the data.
+
+    It is restored to a time just after the block, on a scratch server.
+    """
     group.await_replication()
     with _scratch_server(group, random) as scratch:
         folder = scratch.directory / "archive"

@@ -1,4 +1,7 @@
-"""How JSON documents and Bloom filters hold the ledger's tokens, and how to read them back."""
+"""Stores tokens in JSON documents and Bloom filters, and reads them back.
+
+A token is the unique string that identifies one write, so that its loss can be detected.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ def new_document(*tokens: str, is_large: bool = False) -> str:
 
 
 def document_edits(key: str, token: str) -> list[Command]:
-    """Return alternative commands, each of which adds `token` once to the document at `key`."""
+    """Return several commands to choose from. Each adds `token` once to the JSON at `key`.
+
+    A token is the unique string that identifies one write.
+    """
     return [
         ("JSON.ARRAPPEND", key, "$.log", f'"{token}"'),
         ("JSON.ARRINSERT", key, ".log", 0, f'"{token}"'),
@@ -38,9 +44,10 @@ def filter_items(token: str) -> list[str]:
 
 
 def read_tokens(client: RespClient, tokens: dict[str, list[str]]) -> dict[str, list[str]]:
-    """Return the tokens present in each key, given the `tokens` that were sent to each.
+    """Return the tokens that each key holds. A token is the unique ID that one write adds.
 
-    A Bloom filter cannot be listed, so it is only probed for the tokens sent to it.
+    `tokens` has the tokens that were sent to each key. A Bloom filter cannot be listed, so it is
+    only probed for those.
     """
     replies = read(client, [_query(key, sent) for key, sent in tokens.items()])
     return {

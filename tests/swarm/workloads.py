@@ -177,9 +177,10 @@ def json_writes(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def bloom_additions(client: Client) -> None:
-    """Add tokens to Bloom filters.
+    """Add items that identify each write to Bloom filters.
 
-    The first of each group of related filters is large. The others keep adding layers.
+    In each set of four related keys, the first filter has a large capacity. The others start small,
+    so they keep growing by adding sub-filters.
     """
     random = client.random
     related = client.group.related_keys(f"{FILTER}{random.randrange(2)}", 4)
@@ -250,7 +251,10 @@ def _change_definition(client: Client) -> None:
 
 @workload(pause_seconds=1.0, surges=False)
 def maintenance(client: Client) -> None:
-    """Start background jobs for the faults to interrupt. The server may refuse them."""
+    """Start a save, AOF rewrite or slot migration, so that faults have a job to interrupt.
+
+    The server may refuse the command.
+    """
     first = client.random.randrange(14_000)
     move = "SHARDIS", "MOVE", client.random.randrange(3), f"{first}-{first + 2000}"
     command = client.random.choice([("BGSAVE",), ("BGREWRITEAOF",), move])
@@ -275,7 +279,8 @@ def multi_key_writes(client: Client) -> None:
 def slow_reads(client: Client) -> None:
     """Make one shard fall many messages behind, with slow LCS commands.
 
-    The padding makes a worker send each request at once, instead of batching them into one message.
+    Each pipeline ends with a 9 kB command as padding. It makes the worker send the pipeline at
+    once, instead of batching it with others into one message.
     """
     padding = "LPOS", "{slow}padding", "x" * 9000
     client.call(("SET", "slow", "ab" * 1200, "NX"), ("LCS", "slow", "slow", "LEN"), padding)

@@ -39,7 +39,10 @@ def place(draw: Draw) -> tuple[bytes, bytes]:
 
 
 def place_of(draw: Draw, member: bytes) -> tuple[bytes, bytes]:
-    """Draw a position for `member` that other members rarely share, since ties sort arbitrarily."""
+    """Draw a (longitude, latitude) for `member` that other members rarely share.
+
+    Members at the same distance sort in arbitrary order, so their replies could not be compared.
+    """
     if draw.chance(0.5):
         return place(draw) if draw.chance(0.1) else scattered(draw)
     return PLACES[(2 * MEMBERS.index(member) + draw.randint(0, 1)) % len(PLACES)]

@@ -1,6 +1,7 @@
-"""Grammar of SORT. Its keys can have any type, and other families sometimes use them too.
+"""Generates random SORT commands, and the commands that set up their data.
 
-Most elements are numbers, so that SORT succeeds and its patterns refer to existing keys.
+The keys can have any type, and the generators for other commands sometimes use them too. Most
+elements are numbers, so that SORT succeeds and its patterns refer to existing keys.
 """
 
 from __future__ import annotations
@@ -93,6 +94,9 @@ def expiring(draw: Draw) -> list[Args]:
 
 @SORTING.command()
 def digests(draw: Draw) -> list[Args]:
-    """Compare digests of single keys. The whole dataset differs, because SPOP is random."""
+    """Return a DEBUG DIGEST-VALUE command for a few keys.
+
+    DEBUG DIGEST of the whole dataset would differ between the servers, because SPOP is random.
+    """
     keys = [draw.choice(MIXED_KEYS) for _ in range(draw.randint(1, 3))]
     return [[b"DEBUG", b"DIGEST-VALUE", *keys]]

@@ -60,7 +60,7 @@ def group_name(draw: Draw) -> bytes:
 
 
 def few(draw: Draw) -> int:
-    """Draw the sequence number of an ID, usually 0."""
+    """Draw the sequence number of a stream ID (the part after the dash), usually 0."""
     return 0 if draw.chance(0.85) else draw.randint(0, 3)
 
 

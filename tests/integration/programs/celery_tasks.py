@@ -49,7 +49,7 @@ def add(left: int, right: int) -> int:
 
 @app.task(bind=True, max_retries=3, acks_late=True)
 def fail_twice(self) -> None:  # type: ignore[no-untyped-def]
-    """Retry twice, then append to the list `marks` on the third attempt."""
+    """Ask for a retry twice. On the third attempt, push "at last" to the list `marks`."""
     if marks().incr("tries") < 3:
         raise self.retry(countdown=0)
     marks().rpush("marks", "at last")

@@ -1,4 +1,7 @@
-"""Settings for `rq worker -c`. With a URL instead, redis-py would not retry a lost connection."""
+"""Connection settings for `rq worker -c`.
+
+The worker is not given a URL, because redis-py would then not retry after a lost connection.
+"""
 
 from __future__ import annotations
 

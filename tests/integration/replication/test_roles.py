@@ -1,4 +1,4 @@
-"""Role changes, restarts and crashes, with a real Redis at the other end."""
+"""Tests role changes, restarts and crashes, with Redis as our primary or our replica."""
 
 from __future__ import annotations
 

@@ -42,7 +42,10 @@ def keys_of(writer: int) -> list[str]:
 
 
 def counters(server: Server) -> list[int]:
-    """Return each writer's counter. Its keys are incremented together, so they must be equal."""
+    """Return the value of each writer's counter.
+
+    A writer increments all of its keys together, so this fails if their values differ.
+    """
     found = []
     for writer in range(WRITERS):
         (value,) = {one.value for one in parse(call(server, "MGET", *keys_of(writer))).value}

@@ -169,7 +169,10 @@ def test_a_query_waits_for_a_build_and_other_clients_do_not(server, client):
 
 
 def test_queries_see_whole_transactions_while_slots_move(server, client):
-    """Each transaction moves the only blue tag, or a whole document, to another key."""
+    """Queries must always find exactly one blue document, and the same number in total.
+
+    Meanwhile, a writer keeps moving the tag "blue" to another document, and renaming documents.
+    """
     keys = sorted(add_documents(server, range(200)))
     run(server, "HSET doc:0 color blue")
     stop = threading.Event()

@@ -1,6 +1,7 @@
-"""Which appends to a time series with compaction rules need a transaction.
+"""Tests when adding a sample to a time series with compaction rules needs a transaction.
 
-The test process acts as both worker and shard.
+A sample in the rules' current bucket (the "window") changes no other key, so it needs none. The
+test process acts as both worker and shard.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Key slots against two independent CRC16 implementations, and the hash tag rules."""
+"""Key hashing agrees with two independent CRC16 implementations, and honors hash tags."""
 
 import binascii
 import random

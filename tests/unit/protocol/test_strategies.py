@@ -1,4 +1,4 @@
-"""Declaring a cross-shard strategy."""
+"""Checks on a command's cross-shard strategy, which says how it runs on keys of several shards."""
 
 import pytest
 

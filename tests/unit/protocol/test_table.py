@@ -195,7 +195,10 @@ def test_a_container_knows_only_its_subcommands(sub: bytes) -> None:
     ],
 )
 def test_keys_are_found(line: str, keys: list[int] | None) -> None:
-    """`_` stands for an empty argument."""
+    """`keys` has the expected indexes of the keys in `line`, or None if it is malformed.
+
+    In `line`, `_` stands for an empty argument.
+    """
     args = [b"" if word == "_" else word.encode() for word in line.split()]
     id = NATIVE.lookup(args)
     assert id >= 0

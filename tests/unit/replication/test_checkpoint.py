@@ -1,4 +1,7 @@
-"""A second merger continues from a checkpoint as if the first had never crashed."""
+"""Tests restarting the merger, which combines the shards' writes into a replication stream.
+
+A new merger must continue from the last checkpoint as if the old one had never crashed.
+"""
 
 from __future__ import annotations
 

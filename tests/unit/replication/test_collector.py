@@ -23,7 +23,10 @@ QUICK, SLOW = collector.POLL_SECONDS, collector.POLL_SECONDS * collector.BUSY_PO
 
 
 class Rig:
-    """A collector with one ring buffer, and a mock event loop whose timer the test fires."""
+    """A Collector that polls one shard's ring buffer for writes to replicate.
+
+    The event loop is a mock, so the test fires the poll timer itself.
+    """
 
     def __init__(self, directory: str) -> None:
         self.emitted = bytearray()

@@ -1,4 +1,7 @@
-"""The live block count, which the test suite uses to find leaks, covers every data structure."""
+"""Tests that the count of allocated memory blocks includes every data structure.
+
+The test suite relies on this count to find leaks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether ACL key patterns cover an index's prefix."""
+"""Tests whether an ACL key pattern permits every key with a search index's prefix."""
 
 from itertools import product
 

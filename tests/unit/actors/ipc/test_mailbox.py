@@ -106,7 +106,10 @@ def test_a_closed_link_neither_sends_nor_receives(pair: Pair) -> None:
 
 
 def test_many_messages_wait_for_a_slow_receiver(pair: Pair) -> None:
-    """Links have no high-water mark: the dispatcher applies backpressure by counting bytes."""
+    """A link queues any number of messages, without blocking or dropping them.
+
+    Backpressure is left to the worker's dispatcher, which counts the bytes in flight.
+    """
     for _ in range(5000):
         pair[0].post(b"x" * 100)
     assert sum(len(fetch(*pair[::-1])) for _ in range(5000)) == 500_000

@@ -26,7 +26,10 @@ def stamp(second: int) -> bytes:
 
 
 def part(number: int, data: bytes) -> bytes:
-    """Return the AOF record of one shard's part in two-shard transaction `number`."""
+    """Return the AOF record for one shard's half of a transaction on two shards.
+
+    `number` is the transaction's ID, and `data` holds this shard's encoded commands.
+    """
     return b"#TXN %d 2 %d\r\n%b" % (number, len(data), data)
 
 

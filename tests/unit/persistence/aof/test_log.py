@@ -14,7 +14,10 @@ from tests.support.shard import Shard
 
 
 def test_each_file_begins_with_the_time_of_its_cut(tmp_path: Path) -> None:
-    """Regression: without this, `restore --at` assumed that a file had no timestamps at all."""
+    """A new AOF file starts with a timestamp, even if the previous file has the same one.
+
+    Regression: `restore --at` assumed that a file without an initial timestamp had none at all.
+    """
     disk = Disk()
     log = Log(Shard().keyspace, disk)
     log.timestamps = True

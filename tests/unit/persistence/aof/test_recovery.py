@@ -209,10 +209,10 @@ def test_a_slot_map_fits_from_its_checkpoint_until_it_is_superseded(files):
 
 
 def interrupt_recovery(files, monkeypatch):
-    """Crash a recovery midway, and return the contents of the AOFs before the damage.
+    """Drop a write from shard 1's AOF, and crash the recovery after it has truncated one file.
 
-    Shard 0's AOF ends up truncated below the point that shard 2's AOF records as fsynced, because
-    shard 2's AOF has not been truncated yet.
+    Shard 0's AOF is then shorter than shard 2's AOF, not yet truncated, says was fsynced. Return
+    the contents of all AOFs from before the write was dropped.
     """
     earlier = files.contents()
     files.write(1, 1)

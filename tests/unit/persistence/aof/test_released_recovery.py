@@ -1,4 +1,8 @@
-"""Recovery of AOFs in the released formats, which declare lengths and have no dependencies."""
+"""Recovery of AOFs in the format of versions up to 0.2.0.
+
+There, a `#TXN` comment gives the length of a transaction's commands, and writes do not record which
+writes of other shards they depend on.
+"""
 
 import itertools
 import random

@@ -69,7 +69,11 @@ def save(
 
 
 def save_as_released(directory: Path, value: str) -> None:
-    """Save as released versions do: keep unknown manifest lines, and ignore dir/dbfilename."""
+    """Save a snapshot of `value` the way that older releases do.
+
+    They keep the manifest lines that they do not know, and do not update the merged RDB file at
+    dir/dbfilename.
+    """
     before = layout.read_manifest(directory) or layout.Manifest(SLOTS)
     snapshot_set.commit(directory, NAME, replace(before, saving=write_shards(directory, value)))
 

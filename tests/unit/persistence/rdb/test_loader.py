@@ -158,7 +158,10 @@ def test_what_is_damaged_is_refused_by_name(data: bytes, reason: str) -> None:
 
 @pytest.mark.parametrize("digits", [400, 5000])
 def test_nonsense_that_a_file_says_of_itself_is_passed_over(tmp_path: Path, digits: int) -> None:
-    """These numbers have too many digits for Python to parse, or to convert to a float."""
+    """A `used-mem` field with an absurdly large number is ignored, and the RDB file still loads.
+
+    400 digits are too many for a float, and 5000 are too many for Python's int().
+    """
     path = tmp_path / "dump.rdb"
     path.write_bytes(save(filled().keyspace, aux=[(b"used-mem", b"9" * digits)]))
     keyspace = Keyspace(16, bytes(16), 1)

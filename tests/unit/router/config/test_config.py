@@ -541,7 +541,10 @@ def test_a_redis_server_can_go_on_with_a_file_that_was_rewritten(tmp_path: Path)
 
 @pytest.mark.parametrize("line", ["bind 127.0.0.1 -::1"])
 def test_our_default_is_written_down_when_somebody_has_chosen_it(tmp_path: Path, line: str) -> None:
-    """Otherwise redis-server, given this file, would use its own default: all interfaces."""
+    """CONFIG REWRITE writes an explicitly set `bind`, even if it equals shardis's default.
+
+    Otherwise redis-server, given the same file, would use its own default: all interfaces.
+    """
     path = tmp_path / "redis.conf"
     path.write_text("port 6390\n")
     config = read_command_line([str(path)])
@@ -631,7 +634,7 @@ def test_files_and_upgrades_keep_more_than_64_samples() -> None:
 
 
 def test_min_sync_replicas_is_refused_in_cluster_mode():
-    """A shard's own port would send replies without waiting for the replicas."""
+    """In cluster mode, shard ports would reply to writes without waiting for replicas."""
     config = Config()
     config.values["cluster-enabled"] = True
     assert config.prepare([(b"min-sync-replicas", b"0")]) == {"min-sync-replicas": 0}

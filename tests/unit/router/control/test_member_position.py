@@ -1,4 +1,7 @@
-"""A group member's replication position across restarts, and how startup compares positions."""
+"""Tests the replication position (election epoch and offset) that a server stores on disk.
+
+When a Sentinel group starts, its servers compare these positions to find the newest data.
+"""
 
 from dataclasses import replace
 

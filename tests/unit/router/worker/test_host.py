@@ -134,7 +134,7 @@ def words(raw: bytes) -> list[list[bytes]]:
 
 
 def answered(host: PlayedHost, shard: int, reply: bytes) -> list[list[bytes]]:
-    """Reply to the only run sent to `shard`, and return the run's commands."""
+    """Send `reply` to the one request that `shard` has received, and return its commands."""
     return words(host.answer(shard, reply))
 
 
@@ -154,12 +154,19 @@ def array(*items: bytes) -> bytes:
 
 
 def with_reply(reply: bytes, used: bytes = b"*0\r\n", *given: bytes) -> bytes:
-    """Return the executing shard's reply to SHARDIS.WITH, with no keyspace misses."""
+    """Encode a shard's reply to SHARDIS.WITH, which runs a command on borrowed keys.
+
+    `reply` is the command's own reply, and no keyspace misses are reported. `used` and `given`
+    report the borrowed keys that were accessed (see `with_keys` in shards/commands/internal.py).
+    """
     return array(bulk(reply), used, b":0\r\n", *map(bulk, given))
 
 
 def hop(host: PlayedHost, shard: int, *data: bytes) -> list[list[list[bytes]]]:
-    """Reply to each run sent to `shard` with one item of `data`. Return each run's commands."""
+    """Act as `shard`: answer its pending requests in order, each with the next item of `data`.
+
+    Return a list of commands for each request, where a command is a list of arguments.
+    """
     runs = host.runs(shard)
     for run, reply in zip(runs, data, strict=True):
         host.played[shard].answer(reply_to(run, b"" if run.flags & REPLY_OFF else reply))
@@ -235,9 +242,9 @@ def short_keys(host: PlayedHost, count: int) -> list[bytes]:
 
 
 def test_a_request_for_locks_never_goes_by_the_bulk_link(host: PlayedHost) -> None:
-    """Regression: lock requests arrived late on that link, so shards disagreed on their order.
+    """Even a large lock request uses the ordinary link to a shard, not the link for large values.
 
-    This caused deadlocks.
+    Regression: such requests arrived late, so shards disagreed on their order and deadlocked.
     """
     pairs = [word for key in [host.key(1), *short_keys(host, 6000)] for word in (key, "1")]
     client_of(host, ["MSETNX", *pairs])
@@ -279,7 +286,10 @@ def test_keys_are_let_go_when_a_shard_dies_that_holds_others(host: PlayedHost) -
 
 
 def test_shards_are_let_go_when_another_one_does_not_turn(host: PlayedHost) -> None:
-    """Regression: they stayed locked until the stuck shard recovered, even if the client left."""
+    """Regression: while one shard was stuck, FLUSHDB kept all the other shards locked.
+
+    They stayed locked until it recovered, even if the client had left.
+    """
     client = client_of(host, ["FLUSHDB"], ["PING"])
     asked, prepared = host.runs(0)
     for shard in (1, 2):

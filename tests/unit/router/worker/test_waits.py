@@ -1,4 +1,7 @@
-"""A command's duration excludes its waits, and overlapping waits count once."""
+"""Tests `Waits`, which measures how long a command waits for other processes.
+
+That time is excluded from the command's duration. Overlapping waits count once.
+"""
 
 from __future__ import annotations
 

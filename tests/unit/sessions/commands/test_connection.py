@@ -1,4 +1,7 @@
-"""Connection commands that run in the session: handler calls and their raw replies."""
+"""Tests connection commands such as HELLO and RESET, which need no shard.
+
+The tests call the handlers with a fake session, and check their raw replies.
+"""
 
 from __future__ import annotations
 

@@ -334,7 +334,10 @@ class Audience:
         subscriptions.deliver_all()
 
     def tick(self) -> list[str]:
-        """Run one iteration, and return each client's one-letter messages as a string."""
+        """Run one event loop iteration, and return what each client has received.
+
+        Each payload is one letter, so "ab" means that a client got message "a" and then "b".
+        """
         self.rig.reactor.go_on()
         return [
             "".join(re.findall(r"\n([a-zA-Z])\r", client.take().decode()))

@@ -25,7 +25,10 @@ PING, PONG = encode("PING"), b"+PONG\r\n"
 
 
 class Link:
-    """A server and one client, whose ciphertext waits in `unsent` until `push`."""
+    """A TLS server and one client, connected by a socket pair.
+
+    The client's encrypted output stays in `unsent` until the test calls `push`.
+    """
 
     def __init__(self, version):
         self.rig, self.soon = Rig(1), []
@@ -52,7 +55,10 @@ class Link:
             self.acceptor.take(self.accepted, "peer")
 
     def connect(self, step=MIB):
-        """Do the handshake. With TLS 1.3, the client's last handshake message remains unsent."""
+        """Do the TLS handshake, with the client sending at most `step` bytes at a time.
+
+        With TLS 1.3, the client's last handshake message remains unsent.
+        """
         self.accept()
         for _ in range(10_000):
             with contextlib.suppress(ssl.SSLWantReadError):

@@ -1,4 +1,4 @@
-"""When changed certificate files are reloaded; the test supplies the ticks."""
+"""Reloading of TLS certificate files after they change. The tests trigger each poll themselves."""
 
 from __future__ import annotations
 

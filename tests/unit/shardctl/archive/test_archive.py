@@ -1,4 +1,7 @@
-"""Archives built without a server: failover schedules, retention, and damaged objects."""
+"""Tests continuous backup archives, which it builds without a server.
+
+It covers restoring across failovers, retention, and corrupt or missing files.
+"""
 
 from __future__ import annotations
 
@@ -100,9 +103,10 @@ def test_every_mark_restores_its_history_through_failovers_kills_and_retention(t
 
 @pytest.fixture
 def pieces(tmp_path):
-    """Write segments for seconds 100 to 102 and 110, and two snapshots. Return their paths.
+    """Write a small backup archive, and return the paths of its files in time order.
 
-    The second snapshot follows the FLUSHALL.
+    It has a snapshot, replication stream segments for seconds 100 to 102, another snapshot, and a
+    segment for second 110. The segment for second 102 ends with FLUSHALL.
     """
     paths, offset = [put(tmp_path, snapshot_stem(A, 0, 99_000), [EMPTY_RDB])], 0
     for second, script in {

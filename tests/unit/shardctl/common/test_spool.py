@@ -1,4 +1,4 @@
-"""The spool that backups and migrations share: its limit, a full disk, and its fsyncs."""
+"""The on-disk buffer (spool) of backups and migrations: its size limit, a full disk and fsyncs."""
 
 import errno
 import os

@@ -1,4 +1,7 @@
-"""The key group rule that `shardctl doctor` derives from the keys that workers sample."""
+"""`shardctl doctor` suggests a key group from the cross-shard requests that workers sampled.
+
+A key group is a rule that keeps keys with a common prefix in one slot.
+"""
 
 from __future__ import annotations
 

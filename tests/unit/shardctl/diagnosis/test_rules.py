@@ -1,4 +1,7 @@
-"""Recommended key groups co-locate related keys by prefix, without naming individual users."""
+"""Tests that shardctl recommends key groups by prefix, instead of one rule per user.
+
+For keys like `rate:USER` and `usage:USER`, it puts the two prefixes into one slot.
+"""
 
 from itertools import product
 

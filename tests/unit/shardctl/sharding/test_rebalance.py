@@ -1,4 +1,4 @@
-"""What `shardctl rebalance` would move, and how it names slots."""
+"""Tests which slots `shardctl rebalance` plans to move, and how it prints slot ranges."""
 
 from __future__ import annotations
 

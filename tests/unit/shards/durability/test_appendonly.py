@@ -120,7 +120,10 @@ def test_who_waits_for_a_sync_is_answered_when_that_is_not_promised_any_more(
 def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
     logged: Logged, works: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: commands that ran while `always` was being turned off never got their fsync."""
+    """A write that ran under `appendfsync always` gets its fsync even if the setting then changes.
+
+    Regression: that fsync never happened.
+    """
     codes: list[int] = []
     monkeypatch.setattr(os, "_exit", codes.append)
     log = logged.log.log
@@ -138,7 +141,10 @@ def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
 
 
 def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> None:
-    """Regression: the new base file already had the write, so INCR ran twice after a restart."""
+    """Regression: a write that had failed to reach the AOF was added to the next incr file.
+
+    The new base file already included it, so the INCR was applied twice after a restart.
+    """
     logged.fill_disk()
     logged.answered("INCR", "n")
     logged.set("appendonly", False)
@@ -179,7 +185,11 @@ def test_nobody_waits_for_a_log_that_is_off(logged: Logged) -> None:
 
 
 def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) -> None:
-    """Regression: an unwritten INCR ran twice, as both the base and the new incr file had it."""
+    """Draining the AOF buffer before a rewrite must fail if a buffered write cannot be written.
+
+    Regression: such an INCR ended up in both the new base file and the new incr file, and was
+    replayed twice.
+    """
     logged.answered("SET", "a", 1)
     logged.do(logged.log.writer.drain())
     logged.fill_disk()

@@ -18,7 +18,10 @@ from shards.views.zset import ZsetView
 
 
 class Watched:
-    """A keyspace with the contract check on. Violations are collected in `complaints`."""
+    """A keyspace with the debug check that detects changes not reported through `Effects`.
+
+    The violations that it finds are collected in `complaints`.
+    """
 
     def __init__(self) -> None:
         self.keyspace = Keyspace()

@@ -198,7 +198,7 @@ def test_a_large_allocation_is_not_kept_for_a_small_value(keyspace: Keyspace) ->
 
 
 class Removals:
-    """An effects consumer that records each removed key and the reason."""
+    """A keyspace hook that appends (database, key, reason) to `found` for each removed key."""
 
     def __init__(self, found: list[tuple[int, bytes, int]]) -> None:
         self.found = found
@@ -355,7 +355,10 @@ def test_overwriting_keeps_the_frequency_and_a_rename_begins_anew() -> None:
 
 
 def test_random_keys_are_fair() -> None:
-    """Chi-square over 200 keys, half of which share one slot; the seed is fixed."""
+    """A chi-square test checks that each of 200 keys is drawn equally often.
+
+    Half of the keys share one slot. The seed is fixed, so the test is repeatable.
+    """
     keyspace = Keyspace(random_seed=4)
     keyspace.tune(incremental_min=16, step=1)
     names = [b"%d" % n for n in range(100)] + [b"{tag}%d" % n for n in range(100)]
@@ -421,7 +424,11 @@ def test_a_key_of_16_and_a_value_of_10_bytes_take_48_bytes(keyspace: Keyspace) -
 
 
 def test_a_slot_grows_and_shrinks_past_the_bits_that_a_bucket_knows() -> None:
-    """Beyond 2^20 buckets, keys must be rehashed. A table grows at 0.75 entries per bucket."""
+    """A slot's hash table still works when it grows beyond 2^20 buckets and shrinks again.
+
+    A bucket stores only 20 bits of its key's hash, so larger tables must hash the keys again.
+    Tables grow at 0.75 entries per bucket, so 850,000 keys are enough.
+    """
     keyspace = Keyspace()
     count = 850_000
     for n in range(count):

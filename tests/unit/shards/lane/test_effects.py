@@ -1,4 +1,7 @@
-"""Write side effects: which consumers are notified, in what order, and the record format."""
+"""Tests the side effects of writes: change notifications and AOF records.
+
+It checks which listeners are notified and in what order, and what each record contains.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ NEW, KEY_MISS, EXPIRED, STRING = 1 << 14, 1 << 11, 1 << 8, 1 << 3
 
 
 class Everything:
-    """An effects consumer that records every notification."""
+    """A listener for keyspace changes that records every notification in `told`."""
 
     def __init__(self) -> None:
         self.told: list[tuple[object, ...]] = []

@@ -135,9 +135,10 @@ def test_it_is_sealed_with_the_last_keys_unless_some_are_locked(pair: Pair) -> N
 
 
 def test_it_is_not_sealed_under_an_exec_that_has_the_whole_shard(pair: Pair) -> None:
-    """An EXEC from a shard port locks the whole shard without naming its keys.
+    """A shard does not stop serving its migrating slots while an EXEC has locked the whole shard.
 
-    Regression: the cutover sealed the slots in the middle of one, and its second half was refused.
+    An EXEC on a shard's own port takes that lock without naming its keys. Regression: the cutover
+    began in the middle of such an EXEC, whose remaining commands were then refused.
     """
     pair.begin()
     pair.copy()
@@ -190,7 +191,10 @@ def test_the_target_serves_with_the_last_keys_until_that_is_taken_back(pair: Pai
 
 
 def test_sealing_a_slot_ends_only_the_watches_at_the_shard_port(pair: Pair) -> None:
-    """A worker's client keeps its watch, because it also watches the key on the target shard."""
+    """When a shard gives up a migrating slot, only WATCHes made on its own port are invalidated.
+
+    A client of the main port keeps its WATCH, because it also watches the key on the target shard.
+    """
     watches = pair.source.shard.executor.watches
     watches.watch(1, 0, b"k")  # before any worker's run, so it counts as a port client
     pair.source.call("SHARDIS.WATCH", 2, "k")

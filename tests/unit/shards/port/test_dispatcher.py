@@ -256,7 +256,11 @@ def test_the_clock_moves_between_commands(port: Port) -> None:
 def test_a_client_over_its_limit_is_executed_for_no_longer(
     port: Port, size: int, behind: tuple[bytes | str, ...]
 ) -> None:
-    """This holds whether the next command runs in the shard, the session or the host."""
+    """Once a client exceeds its output buffer limit, its remaining commands do not run.
+
+    `behind` is the last one. It is a command for the shard (INCR), for the session (RESET), or for
+    the server as a whole (CONFIG GET).
+    """
     hard = 500_000
     port.dispatcher.set_output_limits([(hard, 0, 0)] * 3)
     port.dispatcher.set_slots([(0, 16383, 0)])

@@ -1,4 +1,7 @@
-"""The reclaimer runs in timer callbacks, where any exception ends the shard."""
+"""Tests that returning memory to the OS works even when no file descriptor is free.
+
+This work runs in timer callbacks, where any exception would end the shard.
+"""
 
 from __future__ import annotations
 

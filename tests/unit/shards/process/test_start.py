@@ -102,7 +102,11 @@ def link_worker(shard: ShardProcess) -> tuple[MemoryLink, LoggedLink]:
 def test_what_comes_with_the_link_is_newer_than_what_was_given(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: a shard that was forked while slots were paused kept its port paused forever."""
+    """Updates that a shard receives on connecting to the router override its initial state.
+
+    Regression: a shard forked while a migration had paused some slots never resumed serving them on
+    its own port.
+    """
     sent = Sent()
 
     async def connect(
@@ -131,7 +135,7 @@ def test_what_comes_with_the_link_is_newer_than_what_was_given(
 
 
 class Saves(Sent):
-    """A fake router that never finishes the save after FLUSHALL."""
+    """A fake router that records each request, such as a request to save, but never answers."""
 
     async def request(self, message: dict[str, Any]) -> None:
         self.operations.append(message["op"])
@@ -142,10 +146,10 @@ class Saves(Sent):
 def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
-    """Regression: the save and an EXEC deadlocked for 5 s.
+    """After FLUSHALL, a shard holds back replies until the empty dataset is saved.
 
-    The save waited for the EXEC's locks, and the EXEC for a reply that was held until the save
-    ended.
+    Regression: this deadlocked with an EXEC for 5 s. The save waited for the EXEC's locks, and the
+    EXEC waited for one of the held replies.
     """
     is_slow = why == "the disk is slow"
     monkeypatch.setattr(flush_gate, "FLUSHED_SECONDS_MAX", 0.05 if is_slow else 1000)
@@ -171,7 +175,10 @@ def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
 
 
 def test_each_worker_gets_its_own_answers_when_a_sync_has_ended(tmp_path: Path) -> None:
-    """Regression: replies went to the wrong worker if commands ran while held replies were sent."""
+    """Replies that waited for an AOF fsync go to the workers that sent their commands.
+
+    Regression: they went to the wrong worker if new commands ran while they were being sent.
+    """
 
     def ask(worker: MemoryLink, client: int, sequence: int, *command: str) -> None:
         worker.post(requests(1, [run([command], client=client, sequence=sequence)]))

@@ -1,4 +1,4 @@
-"""Data structures report each node before they change it, and report none if nothing changes."""
+"""Data structures call the `before_node` hook before changing a node, and not for a no-op."""
 
 from __future__ import annotations
 
@@ -114,7 +114,10 @@ def test_what_changes_nothing_names_none(kind: str, look: Change, size: int) -> 
 
 
 def test_a_large_structure_is_named_in_parts() -> None:
-    """Nodes are reported separately so that a snapshot can save a structure piece by piece."""
+    """Changing a large hash calls `before_node` for many separate nodes, not for the whole hash.
+
+    This lets a snapshot save a large structure piece by piece.
+    """
     ctx, nodes = filled("hash", LARGE)
     for word in words(LARGE):
         HashView.open(ctx, b"k", write=True).set(word, b"another value")

@@ -160,7 +160,11 @@ def test_what_is_no_listpack_is_refused(data: bytes) -> None:
 
 
 def test_an_element_that_reaches_into_its_back_length_is_refused() -> None:
-    """Read backward, 0x00 0x81 decodes as 1, but only until the element's byte changes."""
+    """An element's back-length field must not extend into the element itself.
+
+    Here 0x81 has its continuation bit set, so reading backward also consumes the element 0x00. The
+    result is the correct length, 1, but it would become wrong if the element changed.
+    """
     assert validate_listpack(b"\x09\0\0\0\x01\0\x00\x01\xff")
     assert not validate_listpack(b"\x09\0\0\0\x01\0\x00\x81\xff")
 

@@ -1,4 +1,7 @@
-"""Pins the packets of a live upgrade, the only messages that cross from one version to another."""
+"""Tests that the format of the packets sent during a live upgrade stays compatible.
+
+They are the only messages that pass between two versions of the server.
+"""
 
 from router.control.lifecycle.upgrade_new import Packet, pack, unpack
 

@@ -136,7 +136,10 @@ class StopsAt(Scheduler):
 
 
 def components(scheduler, monkeypatch):
-    """Build the real components, on top of mock processes and files that accept every request."""
+    """Build the real objects that use `scheduler`, such as the Saver and the SlotMover.
+
+    The processes and files behind them are mocks that accept every request.
+    """
     config, shard = MagicMock(), Child(Role.SHARD, 0, ready=True, link=AsyncMock())
     config.__getitem__.side_effect = lambda name: {"dir": "/nowhere"}.get(name, False)
     supervisor = AsyncMock(shards=[shard], client_holders=[], is_loading=False, plan=Mock())

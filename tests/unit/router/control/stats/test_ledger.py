@@ -1,4 +1,7 @@
-"""Cumulative stats survive process restarts. The processes are fakes with an index and an epoch."""
+"""Tests that cumulative stats survive process restarts.
+
+The processes are fakes. Each has only an index and an epoch, which changes on restart.
+"""
 
 from __future__ import annotations
 

@@ -138,7 +138,10 @@ def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> Non
 
 
 def order_all(rig: Rig) -> Journal:
-    """Configure the coordinator as without shard ports, and return the worker's intent log."""
+    """Give every command a place in one global order, as in a server without shard ports.
+
+    Return the new intent log that this attaches to the worker.
+    """
     journal = Journal(1 << 12)
     rig.dispatcher.coordinator.orders_all = True
     rig.dispatcher.journal = journal
@@ -435,7 +438,10 @@ def test_few_are_open_whose_replies_are_large(rig: Rig) -> None:
 
 
 def test_others_do_not_wait_for_room_for_large_replies(rig: Rig) -> None:
-    """Regression: one large MGET made all cross-shard commands run one at a time for a while."""
+    """Commands with small replies do not wait while large MGETs use up the reply budget.
+
+    Regression: one large MGET made all cross-shard commands run one at a time for a while.
+    """
     coordinator = rig.dispatcher.coordinator
     coordinator.reply_bytes_max = 200_000
     both = read_much(rig)

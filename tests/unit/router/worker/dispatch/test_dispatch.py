@@ -581,7 +581,10 @@ def give_back(rig: Rig, client: Client, *commands: Sequence[bytes | str | int]) 
 
 
 def test_a_script_that_needs_more_runs_when_all_before_it_is_answered(rig: Rig) -> None:
-    """Regression: with MONITOR on or a restricted ACL user, the script ran immediately."""
+    """A script that turns out to need other shards waits for its client's earlier commands.
+
+    Regression: with MONITOR on or a restricted ACL user, it ran immediately.
+    """
     rig.dispatcher.set_feed(True)
     client = rig.client()
     answer = give_back(rig, client, ["EVAL", "return 1", 1, rig.key(1)], ["PING"])
@@ -686,7 +689,10 @@ def test_a_very_large_reply_is_reported_for_what_it_counts(rig: Rig) -> None:
 
 @pytest.mark.parametrize("size", [40_000, 900_000])
 def test_sessions_are_held_back_while_a_shard_has_too_much_in_flight(rig: Rig, size: int) -> None:
-    """Regression: large commands did not count toward the limit."""
+    """A worker stops running clients' commands while over 64 MiB are in flight to one shard.
+
+    Regression: large commands did not count toward that limit.
+    """
     command = encode("SET", rig.key(0), b"v" * size)
     each = MIB // len(command) or 1
     clients = [rig.client() for _ in range(80 * MIB // (each * len(command)))]

@@ -67,9 +67,10 @@ def test_two_groups_stay_two_if_all_take_longer_to_come_than_a_sync() -> None:
 
 
 def test_a_message_that_answers_nobody_is_no_reason_to_wait() -> None:
-    """Regression: the worker crashed with a division by zero on a message without replies.
+    """Regression: a shard's message with no replies made the worker divide by zero.
 
-    A shard sends one when it accepts a request whose large value has not arrived yet.
+    A shard sends such an empty message when it accepts a request whose large value has not arrived
+    yet.
     """
     disk = Disk(2)
     disk.write(disk.clients[0])
@@ -104,7 +105,11 @@ def test_a_client_that_does_not_come_is_not_waited_for_long() -> None:
 
 
 def test_who_has_waited_in_vain_tries_that_less_and_less_often() -> None:
-    """Two groups of clients alternate: neither writes until the other has its replies."""
+    """A worker backs off exponentially when delaying writes to share an fsync does not help.
+
+    Here it never helps: two groups of clients alternate, and neither writes until the other has its
+    replies.
+    """
     disk = Disk(3)
     here, there = disk.clients[:1], disk.clients[1:]
     disk.write(*here)

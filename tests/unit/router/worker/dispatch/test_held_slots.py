@@ -1,4 +1,7 @@
-"""Commands that may need a migrating slot are paused. The test acts as the shards."""
+"""Tests that a worker pauses the commands that may use a slot while it changes owner.
+
+The test acts as the shards.
+"""
 
 from __future__ import annotations
 

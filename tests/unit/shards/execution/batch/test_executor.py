@@ -43,7 +43,10 @@ INLINE_BYTES = 64 << 10  # a lower limit, so that small values take the bulk lin
 
 
 def large(command: list[bytes | str | int], bulk: int, **more: int) -> Run:
-    """Return a run with one command, whose bytes arrive as message `bulk` on the bulk link."""
+    """Return a one-command request whose data is sent separately, on the link for large values.
+
+    `bulk` is the number of the message that carries the data. `more` sets other fields of the Run.
+    """
     return Run(commands=[header(command)], bulk=bulk, flags=RUN_BULK, **more)
 
 
@@ -310,7 +313,10 @@ def test_what_may_be_undone_is_published_with_its_commit(stays: bool) -> None:
 
 @pytest.mark.parametrize("locked", ["held", "k7"])
 def test_the_bound_on_unread_replies_holds_while_something_is_locked(locked: str) -> None:
-    """Regression: with a lock held, every run took a slow path that never checked the limit."""
+    """Regression: while any lock was held, the limit on unread reply bytes was ignored.
+
+    All commands then took a slow path that never checked it.
+    """
     shard = Shard()
     shard.keyspace.set_string(0, b"value", b"x" * 60_000)
     lease = Lease(shard, locked.encode())
@@ -420,7 +426,10 @@ def test_one_phase_writes_of_a_dead_worker_run_once_and_in_order() -> None:
 
 
 def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
-    """The keys that were unpacked before the bad one are removed too."""
+    """A command borrows two keys from another shard, and the second copy is corrupt.
+
+    The first copy, which was already deserialized, must be removed too.
+    """
     shard = Shard()
     source = Shard()
     source.call("SADD", "lent", "a")
@@ -436,7 +445,10 @@ def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
 
 
 def test_a_borrowed_key_leaves_the_copy_that_has_come_with_its_slot() -> None:
-    """Regression: a key of an importing slot was deleted along with its borrowed temporary copy."""
+    """Regression: dropping the temporary copy of a key also deleted its migrated copy.
+
+    A shard has both if it borrows the key for a cross-shard command while importing its slot.
+    """
     shard, source = Shard(), Shard()
     source.call("SADD", "lent", "a")
     shard.call("SADD", "lent", "copy")
@@ -589,7 +601,10 @@ def test_active_expiry_leaves_locked_keys_alone() -> None:
 
 
 def work(shard: Shard, worker: int = 0) -> list[tuple[int, list[Part]]]:
-    """Run the executor, and return (size, parts) for each reply message sent to `worker`."""
+    """Run the executor, and return the reply messages that it has sent to `worker`.
+
+    Each is returned as (size in bytes, list of reply chunks).
+    """
     shard.executor.service()
     found = []
     while (message := shard.links[worker].fetch()) is not None:
@@ -646,7 +661,10 @@ def test_what_is_not_wanted_is_not_gathered() -> None:
 
 
 def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
-    """Requests queue up in order, wherever in a message or run the execution stopped."""
+    """A shard stops executing a worker's requests while too many replies to it are unread.
+
+    It later resumes in order, even if it stopped in the middle of a message or a client's pipeline.
+    """
     shard = Shard(workers=2)
     shard.executor.answers.unread_bytes_max = 200_000
     shard.executor.answers.out_bytes_max = 20_000

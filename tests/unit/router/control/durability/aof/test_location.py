@@ -91,7 +91,10 @@ def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list
 
 
 def test_old_logs_go_on_leading_to_the_new_ones(directories: list[Path]) -> None:
-    """Without a pointer to the new AOFs, a server started there would load stale data."""
+    """A former `dir` that holds an outdated AOF keeps its pointer to the current AOF.
+
+    Without the pointer, a server started in that directory would load stale data.
+    """
     a, b, c = directories
     values = config(a)
     place = AofLocation(values)
@@ -172,7 +175,10 @@ def test_a_copy_does_not_write_to_the_logs_of_the_original(directories: list[Pat
 
 
 def test_logs_that_have_gone_are_missed(directories: list[Path]) -> None:
-    """Starting with an empty dataset would hide the loss."""
+    """Startup must fail if the directory that holds the AOFs no longer exists.
+
+    Starting with an empty dataset would hide the loss.
+    """
     a, b, _ = directories
     AofLocation(config(a)).stay(b)
     a.rmdir()

@@ -41,7 +41,11 @@ class Debts:
 
 
 class Start:
-    """Fake shards at startup. The recovery leader reports AOF positions 10, 11 and so on."""
+    """Fake shards that ask the router to recover their AOFs at startup.
+
+    The shard that is told to do the recovery reports AOF position 10 for shard 0, 11 for shard 1,
+    and so on.
+    """
 
     def __init__(self, shards: int = 2) -> None:
         self.shards = [Child(Role.SHARD, index) for index in range(shards)]

@@ -122,9 +122,10 @@ class Shards:
 @pytest.mark.parametrize("at", ["rewrite-prepare", "hold", "settle-log"])
 @pytest.mark.parametrize("is_back", [False, True])
 def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> None:
-    """Regression: the restarted shard was the only one in the new AOF generation.
+    """If a shard dies while an AOF rewrite is starting, no new AOF generation begins.
 
-    The next startup then dropped its subtransactions. If it restarted immediately, it did not
+    Regression: only the restarted shard entered the new generation, so the next startup dropped its
+    parts of cross-shard transactions. If the shard restarted immediately (`is_back`), it did not
     switch to a new incr file, and the writes in the old one were applied twice.
     """
     shards = Shards()

@@ -219,7 +219,11 @@ async def pass_on() -> None:
 
 
 class Moving:
-    """A Saver and a Rewriter in a server that migrates batches of slots back to back."""
+    """A fake server that migrates batches of slots back to back.
+
+    It has the real Saver and Rewriter, which must start snapshots and AOF rewrites between the
+    batches.
+    """
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(save_points, "SAVE_POINT_SECONDS", 0)
@@ -323,7 +327,10 @@ class Flushed:
 
 
 def test_flushall_waits_for_the_empty_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two concurrent FLUSHALLs share one save, and a later one needs another."""
+    """FLUSHALL waits until the empty dataset has been saved.
+
+    Two concurrent FLUSHALLs share one save. A third, sent after that save has begun, needs another.
+    """
 
     async def scenario() -> None:
         server = Flushed(monkeypatch)
@@ -376,7 +383,7 @@ def test_not_all_clients_wait_for_what_others_do_after_flushall(
 ) -> None:
     """Regression: FLUSHALL blocked all clients until a running save or rewrite had finished.
 
-    That operation could itself be waiting for one of the blocked replies.
+    The save or rewrite could itself be waiting for a reply that FLUSHALL was holding back.
     """
 
     async def scenario() -> None:

@@ -24,9 +24,10 @@ STILL_OPEN = (1, 9000, 0, 1)
 
 
 def test_a_slot_that_has_its_new_owner_is_not_open_after_a_crash(tmp_path: Path) -> None:
-    """Regression: a kill between writing the slot map and the nodes file left the slot open.
+    """Regression: a slot stayed marked as migrating after it had changed owner.
 
-    The server could then never start with a different shard count.
+    The server had been killed between writing the slot map and the nodes file. It could then never
+    start with a different shard count.
     """
     path = str(tmp_path / "nodes.conf")
     file = NodesFile(path)
@@ -68,7 +69,10 @@ def test_a_worker_that_is_stuck_is_not_asked() -> None:
 
 
 def test_no_slot_is_opened_while_a_shard_is_to_go() -> None:
-    """Regression: the slot's keys were lost when the shard was removed."""
+    """No manual slot migration may begin while a shard is being removed.
+
+    Regression: the keys of the migrating slot were lost with the removed shard.
+    """
     shards = [SimpleNamespace(index=index, leaving=index == 1) for index in range(3)]
     moves: Any = SimpleNamespace(
         owners=owners_of(BEFORE), target_of=lambda slot: None, ownership=SimpleNamespace()

@@ -38,7 +38,10 @@ def fail(*_: object) -> None:
 def test_a_node_that_the_file_cannot_name_has_no_port(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: the port stayed open, so clients hung there and the next node got another one."""
+    """If the nodes file cannot be written, adding a shard fails and closes the shard's new port.
+
+    Regression: the port stayed open. Clients hung on it, and the next shard got a different port.
+    """
     config = configured(tmp_path)
     port = config["port"]
     plan: Any = Mock(slots=[(0, 8191, 0), (8192, 16383, 1)], shard_listeners={})

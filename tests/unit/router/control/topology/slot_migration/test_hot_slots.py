@@ -1,4 +1,7 @@
-"""Detecting keys that are frequently used together."""
+"""Tests how the router finds hot keys that cross-shard commands keep using together.
+
+Such keys are candidates for moving to one shard.
+"""
 
 from __future__ import annotations
 

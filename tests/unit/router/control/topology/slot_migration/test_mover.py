@@ -53,7 +53,10 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_no_shard_goes_while_a_slot_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The slot may have been opened just before the removal, with keys on the removed shard."""
+    """No shard is removed while a slot is being migrated manually.
+
+    The migration may have begun just before the removal, and have keys on that shard.
+    """
     wishes = Idle()
     wishes.ownership.is_open = lambda slot: slot == 5
     nothing = AsyncMock()
@@ -67,7 +70,10 @@ def test_no_shard_goes_while_a_slot_is_open(monkeypatch: pytest.MonkeyPatch) -> 
 def test_others_may_save_while_slots_are_copied_slowly(
     monkeypatch: pytest.MonkeyPatch, used: int, empty: list[int]
 ) -> None:
-    """Regression: no save could run until hundreds of slots were copied, which took an hour."""
+    """A rate-limited migration uses small batches of slots, so that saves can run between them.
+
+    Regression: a save had to wait for a batch of hundreds of slots, which took an hour to copy.
+    """
     counts = [0] * 100 + [50] * 100 + [10_000] + [0] * (SLOTS - 201)  # the rest is empty
     a_key = used // sum(counts)
 
