@@ -1,1 +1,1 @@
-"""Shutdown, planned restarts, upgrades, and changes to the workers and listeners."""
+"""Handles shutdown, planned restarts, upgrades, and changes to the workers and listeners."""

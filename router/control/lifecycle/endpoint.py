@@ -1,7 +1,8 @@
-"""Applies CONFIG SET to the listening sockets and TLS certificates, including the shards' own.
+"""Applies CONFIG SET to the listening sockets and TLS certificates, including per-shard ports.
 
-First `stage` binds the sockets and loads the certificates, which may fail. Then the configuration
-is updated, the commit switches all processes over, and the client gets +OK.
+First `stage` binds the sockets and loads the certificates, which may fail. Once the configuration
+is updated, `commit` switches the router to them, and `hand_over` passes the sockets to the running
+processes. Only then does the client get +OK.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ class Change:
     """New listeners and TLS settings prepared for a CONFIG SET, to be committed or abandoned."""
 
     sockets: Staged | None = None
-    members: list[Staged] = field(default_factory=list)  # for the shard ports
+    members: list[Staged] = field(default_factory=list)  # for the shards' ports in cluster mode
     context: Any = None  # the new ssl.SSLContext, if it changes
-    tls_files: FileVersions | None = None  # if they are loaded again
+    tls_files: FileVersions | None = None  # the TLS files' versions, if a TLS directive is set
     given_up: list[Listener] = field(default_factory=list)
 
     def abandon(self) -> None:
-        """Discard the change, keeping the current sockets."""
+        """Close the newly bound sockets, and continue listening on the current ones."""
         for staged in self.members:
             staged.abandon()
         if self.sockets is not None:
@@ -80,9 +81,10 @@ class Endpoint:
         return change
 
     def commit(self, change: Change) -> None:
-        """Apply the change to this process and to its future children.
+        """Switch the router, and any child that it forks later, to the staged sockets and TLS.
 
-        The configuration must already have the new values.
+        The configuration must already have the new values. Running children get the sockets from
+        `hand_over`.
         """
         plan = self._supervisor.plan
         if change.tls_files is not None:
@@ -106,7 +108,7 @@ class Endpoint:
         return True
 
     async def hand_over(self, change: Change) -> None:
-        """Pass the new listeners to the running processes, and wait until they use only those.
+        """Pass the new listeners to the running processes, then close the replaced ones.
 
         The processes must already have the new directive values.
         """

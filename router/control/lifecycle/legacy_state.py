@@ -1,9 +1,9 @@
-"""Reads runtime config and ACL changes during an upgrade, if the old server cannot send them.
+"""Reads the runtime config and ACL changes of a server too old to send them during an upgrade.
 
 The new process connects to the old one as the default user, with the configured password if there
-is one, and reads CONFIG GET and ACL LIST. The old server does not remember what it loaded. So a
-value that differs from the file counts as a runtime change, unless that file was modified after the
-old server started.
+is one, and reads CONFIG GET and ACL LIST. The old server does not remember what it loaded, so any
+value that differs from the configuration counts as a runtime change. But if the file was modified
+after the old server started, the file's entries win.
 
 If the old server denies access that the new configuration would grant, it was locked down at run
 time. The upgrade is then refused, because it would lift that protection.
@@ -44,7 +44,11 @@ LOCKED_DOWN: Final = (
 
 
 def probe(config: Config, acl: Acl, sockets: Sequence[Listener], pid: int) -> RuntimeState:
-    """Ask the old server for the state that it changed at run time. Raises UpgradeError."""
+    """Query the old server, and return the directives and ACL users changed at run time.
+
+    `config` and `acl` are as this process loaded them from the files. `sockets` are the listeners
+    inherited from the old server, and `pid` is its process ID. Raises UpgradeError.
+    """
     listener = min(sockets, key=lambda one: (one.kind == "tls", not _is_local(one)))
     started = _start_time(pid)
     config_edited = _modified_since(config.files, started)
@@ -86,7 +90,7 @@ def _add_directives(
     running = dict(zip(map(text_of, flat[::2]), map(text_of, flat[1::2]), strict=True))
     for name in ("shards", "io-workers"):
         if not config.requested(name) and running.get(name) == str(processors()):
-            del running[name]  # the old default, not a choice
+            del running[name]  # the old version's default, not a runtime change
     for directive in DIRECTIVES:
         name = directive.name
         configured = config.requested(name)
@@ -107,7 +111,8 @@ def _add_users(state: RuntimeState, acl: Acl, lines: list[bytes], *, edited: boo
         configured, current = acl.loaded.get(name), running.get(name)
         if configured == current or (edited and current is None):
             continue
-        # An edited file may have revoked the user, so it wins: no definition equals [].
+        # An edited file may have revoked the user, so it must win. Recording [] as the loaded
+        # rules ensures that: no real definition equals [], so the merge sees a conflict.
         state.users[text_of(name)] = [] if edited else configured, current
 
 

@@ -1,4 +1,4 @@
-"""Gets the function libraries and search indexes for a new shard process from another shard."""
+"""Fetches the function libraries and search index definitions for a starting shard from a peer."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ ASK_SECONDS_MAX: Final = 5.0
 
 
 async def libraries_beside(supervisor: Supervisor, child: Child) -> list[bytes] | None:
-    """Fetch the function libraries from another shard, or return None if none is serving.
+    """Fetch the function libraries and search index definitions from a shard other than `child`.
 
-    The format is in persistence/rdb/definitions. FUNCTION LOAD and related commands need all
-    shards, so the libraries cannot change until `child` is serving.
+    Return them in the format of persistence/rdb/definitions, or None if no other shard replies.
+    While `child` restarts, the libraries cannot change, because FUNCTION LOAD and related commands
+    need all shards.
     """
     for shard in supervisor.shards:
         if shard is child or not shard.ready:

@@ -1,9 +1,12 @@
 """Restarts single workers or shards on request, without losing data or commands.
 
-    worker  stops accepting, and closes each client between two commands (sessions/host/draining).
-            A client that reconnects gets another worker, or waits for the replacement
-    shard   its commands are paused, as in a slot migration. It fsyncs its AOF, or writes a file
-            for its replacement. The commands resume once the replacement has loaded the data
+A worker stops accepting connections, and closes each client between two commands
+(sessions/host/draining). A client that reconnects gets another worker, or waits for the
+replacement.
+
+A shard's commands are paused, as in a slot migration. The shard then fsyncs its AOF or, without
+one, dumps its data to a file for its replacement. The commands resume once the replacement has
+loaded the data.
 
 Processes restart one at a time, so that the others keep serving.
 """
@@ -36,7 +39,7 @@ from router.control.topology.slot_migration.mover import SlotMover
 from sessions.host.draining import FAREWELL_SECONDS
 
 HELD_SECONDS_MAX: Final = 30.0
-"""How long commands wait for a shard to load its data before they fail with LOADING."""
+"""How long commands stay paused for a restarting shard. After that, they fail with LOADING."""
 JOBS_KEPT: Final = 100
 """The number of finished jobs kept for status queries."""
 
@@ -77,14 +80,19 @@ class Restarts:
     _saver: Saver
     _rewriter: Rewriter
     _moves: SlotMover
-    step_aside: Callable[[], Awaitable[str]] | None  # in a group: replication/stepping_aside
+    # With sentinel-group: fails over to a replica first if needed, and returns an error or "".
+    # See router/control/replication/stepping_aside.
+    step_aside: Callable[[], Awaitable[str]] | None
 
     def __post_init__(self) -> None:
         self._count = 0
         self.jobs: deque[Job] = deque(maxlen=JOBS_KEPT)
 
     def begin(self, processes: Sequence[Child], grace_seconds: float) -> Job:
-        """Queue a job that restarts these processes one by one."""
+        """Queue and return a job that restarts `processes` one by one.
+
+        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish.
+        """
         self._count += 1
         job = Job(self._count, list(processes), grace_seconds)
         self.jobs.append(job)
@@ -138,10 +146,14 @@ class Restarts:
     async def drain(
         self, processes: Sequence[Child], grace_seconds: float, *, alone: bool
     ) -> list[dict[str, Any]]:
-        """Make `processes` stop accepting and close their clients, and return their reports.
+        """Make `processes` stop accepting connections and close their clients between commands.
 
-        `alone` means that no other process accepts connections. Processes that do not reply are
-        left out. See sessions/host/draining.
+        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish.
+        `alone` means that no other process accepts connections on the same port.
+
+        Return a report from each process that replied. In it, "since" is when the process stopped
+        accepting, and "late" counts the clients that did not finish in time. See
+        sessions/host/draining.
         """
         message: Drain = {"op": "drain", "grace": grace_seconds, "alone": alone}
         seconds_max = 2 * grace_seconds + FAREWELL_SECONDS + self._end_seconds

@@ -29,9 +29,10 @@ UserRules = list[str] | None
 
 @dataclass(slots=True)
 class RuntimeState:
-    """The directives and users changed at run time, as (value in the files, value in effect).
+    """The directives and ACL users that were changed at run time.
 
-    Its JSON form is read by later versions.
+    Each name maps to (value in the files, value in effect). Later versions read the JSON form of
+    this class, so it must stay compatible.
     """
 
     directives: dict[str, tuple[str | None, str]] = field(default_factory=dict)
@@ -125,6 +126,7 @@ def is_open(rules: UserRules) -> bool:
 def as_text(name: str, value: Any) -> str:
     """Format the value of directive `name` as an argument for CONFIG SET.
 
-    CONFIG GET's format will not do, because it can omit a keyspace event class.
+    Strings are returned unchanged, because CONFIG GET's format can omit an event class of
+    notify-keyspace-events.
     """
     return value if isinstance(value, str) else BY_NAME[name].kind.show(value)

@@ -41,9 +41,9 @@ async def restore_scripts(supervisor: Supervisor, encoded: bytes) -> None:
 
 
 async def pass_on_scripts(supervisor: Supervisor, shard: Child) -> None:
-    """Copy the cached scripts of a shard that is about to be removed to shard 0.
+    """Copy the cached scripts of `shard`, which is about to be removed, to shard 0.
 
-    EVAL caches a script only where it ran, and other shards fetch it from there.
+    EVAL caches a script only on the shard that ran it, and other shards fetch it from there.
     """
     (scripts,) = await supervisor.ask([shard], EXPORT, ASK_SECONDS_MAX)
     if scripts:

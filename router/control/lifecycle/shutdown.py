@@ -1,12 +1,13 @@
-"""Decides when the server shuts down: requests, refusals and aborts.
+"""Decides when the server shuts down, and whether a shutdown is refused or aborted.
 
-    signal --> requested --(nothing is being set up, the cron is not paused)--> begun
-    SHUTDOWN command ------------------------------------------------> begun, or refused
+    signal --> requested --(deferred during DEBUG PAUSE-CRON)--+
+    SHUTDOWN command ------------------------------------------+--> wait for replicas
+                                                                    --> begun, or refused
 
-A shutdown can be aborted while it is only requested or is waiting for replicas, but not once it has
-begun. With SAVE, or with save points and no NOSAVE, the dataset is saved first and writes stay
-paused. If the save fails, the server keeps running unless FORCE is given. It also keeps running
-while the AOF may be missing acknowledged writes, unless NOSAVE is given.
+A shutdown can be aborted while it is only requested, or is waiting for a failover or for replicas.
+With SAVE, or with save points and no NOSAVE, the dataset is saved first and writes stay paused. If
+the save fails, the server keeps running unless FORCE is given. It also keeps running while the AOF
+may be missing acknowledged writes, unless NOSAVE or FORCE is given.
 """
 
 from __future__ import annotations
@@ -30,9 +31,12 @@ from router.control.replication.continuity import Continuity
 from router.control.supervisor.tasks import Tasks
 
 NOW_SECONDS: Final = 1.0
-"""The minimum time that processes get to exit, even with NOW. A clean exit needs this long."""
+"""The minimum time that child processes get to exit cleanly, even with SHUTDOWN NOW."""
 SAVE_RETRIES_MAX: Final = 6
-"""Retries of the final save for each restarting shard, so that a crash loop ends in a refusal."""
+"""The limit on retries of the final save that one shard can cause by dying.
+
+With this limit, a shard that keeps crashing makes the shutdown fail instead of hang.
+"""
 RESTART_SECONDS_MAX: Final = 30.0
 """How long the final save waits for a dead shard to start loading."""
 POLL_SECONDS: Final = 0.02
@@ -43,20 +47,24 @@ DIRECTIVES: Final = {
 
 
 class ShutdownRefused(Exception):
-    """The server cannot shut down without losing data. The reason has been logged."""
+    """The shutdown would lose data, or was aborted. The reason has been logged."""
 
 
 @dataclass(eq=False, repr=False)
 class Shutdown:
-    """The server's shutdown state. `begun` is set at the point of no return."""
+    """Handles shutdown requests, up to and including the final save.
+
+    The `begun` event is set at the point of no return. router/control/server.py then stops the
+    child processes.
+    """
 
     _config: Config
     _saver: Saver
     _rewriter: Rewriter
     continuity: Continuity
-    stop_others: Callable[[], Awaitable[None]]  # before the final save
+    stop_others: Callable[[], Awaitable[None]]  # stops operations that would delay the final save
     _on_leaving: Callable[[bool], None]
-    _hand_over: Callable[[], Awaitable[None]] | None  # runs first after SIGTERM
+    _hand_over: Callable[[], Awaitable[None]] | None  # on SIGTERM, fails over to a replica first
 
     def __post_init__(self) -> None:
         self._tasks = Tasks()
@@ -76,7 +84,7 @@ class Shutdown:
         self.begun = asyncio.Event()
 
     def signalled(self, number: signal.Signals) -> None:
-        """Request a shutdown on a signal. A second SIGINT exits immediately."""
+        """Request a shutdown on a signal. If one is already pending, SIGINT exits immediately."""
         insists = self.begun.is_set() or self._requested is not None or self._signalled
         if insists and number is signal.SIGINT:
             logger.warning("You insist... exiting now.")
@@ -111,7 +119,10 @@ class Shutdown:
         return True
 
     async def begin(self, flags: Collection[str]) -> None:
-        """Shut down with these lower-case SHUTDOWN flags. Raises ShutdownRefused."""
+        """Wait for the replicas, save if needed, and set `begun`. Raises ShutdownRefused.
+
+        `flags` are the options of SHUTDOWN, in lower case.
+        """
         logger.info("User requested shutdown...")
         self._on_leaving(True)
         try:
@@ -149,7 +160,7 @@ class Shutdown:
                         await self._begin_now(flags, may_retry=may_retry)
                 return
             except ShardDown as down:
-                # Without the lock, so that SHUTDOWN NOSAVE can overtake a long load.
+                # Wait without the lock, so that a long load does not block SHUTDOWN NOSAVE.
                 may_retry = await self._wait_for(down, flags)
                 retries[down.shard.index] += 1
                 may_retry &= retries[down.shard.index] < SAVE_RETRIES_MAX
@@ -161,9 +172,10 @@ class Shutdown:
                 raise
 
     async def _wait_for(self, down: ShardDown, flags: Collection[str]) -> bool:
-        """Wait for the shard that failed the final save to restart. Return False on a timeout.
+        """Wait for a dead shard to restart, so that the final save can be retried.
 
-        While the shard is loading its data there is no timeout, unless `flags` has "force".
+        Return False on a timeout. While the shard is loading its data there is no timeout, unless
+        `flags` has "force".
         """
         logger.warning("Waiting for %s to restart before the final save.", down.shard.name)
         is_forced = "force" in flags
@@ -175,12 +187,16 @@ class Shutdown:
         return True
 
     def rest(self) -> None:
-        """Record that all children have exited with their data on disk, so no save is needed."""
+        """Record that an upgrade has stopped all children, with their data on disk.
+
+        This clears `begun`, so that a shutdown request can set it again. That shutdown needs no
+        save.
+        """
         self._resting = True
         self.begun.clear()
 
     def resume(self) -> None:
-        """Return to the normal running state, because a failed upgrade restarts the children."""
+        """Return to the normal running state after a failed upgrade. This undoes `rest`."""
         self._resting = self.saved = False
         self._on_leaving(False)
         self.begun.clear()
@@ -243,6 +259,6 @@ class Shutdown:
                 await self._handing_over
             await self.begin(flags)
         except ShutdownRefused:
-            pass  # logged
+            pass  # already logged
         finally:
             self._signalled = False

@@ -1,16 +1,18 @@
 """Runs the new server's side of a live upgrade. upgrade_old.py runs the old server's side.
 
-The two exchange JSON messages, one per packet, over a socket pair that the new process inherits:
+The two exchange JSON messages, one per packet, over a socket pair that the new process inherits.
+The first column is the sender:
 
-    old  {"listeners": [kind, ...]}, with their descriptors. An empty list ends the series,
-         and has "has_state" if the old server supports the next two messages
+    old  {"listeners": [kind, ...]}     repeated, with the listening sockets attached
+    old  {"listeners": []}              ends the series; has "has_state" if the old server
+                                        supports the next two messages
     new  {"wants_state": true}
     old  {"state": true}                with a memory file that holds its RuntimeState
     new  {"error"}                      it cannot take over, and exits; or else:
     new  {"pid", "version", "data"}     its configuration is valid, and it has imported everything
     old  {"since": monotonic time}      clients have been paused since then, and all data is on
-                                        disk; with a memory file of the cached scripts, after 0.2.0
-    new  {"serves": true}
+                                        disk. Versions after 0.2.0 attach the cached scripts
+    new  {"serves": true}               it has loaded the data, and serves clients
     old  {"relieved": true}             the init system knows the new process; the old one exits
 
 Until the last message, the pid file and the Unix socket's path belong to the old server. If the new
@@ -36,9 +38,9 @@ from router.common.log import logger
 from router.config import Config
 
 VARIABLE: Final = "SHARDIS_PREDECESSOR"
-"""The environment variable that holds the new process's end of the socket pair."""
+"""The environment variable with the descriptor of the new process's end of the socket pair."""
 STARTED_IN: Final = os.getcwd()
-"""The working directory before `dir` was applied. Paths in the arguments are relative to it."""
+"""The working directory before `dir` was applied. Command-line paths are relative to it."""
 PACKET_BYTES_MAX: Final = 64 << 10
 STATE_BYTES_MAX: Final = 256 << 20
 RELIEF_SECONDS_MAX: Final = 10.0
@@ -51,13 +53,13 @@ DATA: Final = (
 
 GO_ON: Final = -1
 REPLACED: Final = -2
-"""The old server's result after a successful upgrade, distinct from any exit code."""
+"""Returned instead of an exit code: GO_ON after a failed upgrade, REPLACED after a success."""
 
 
 class Packet(TypedDict, total=False):
     """The fields of the JSON messages between the old and the new server of an upgrade.
 
-    Released versions send and expect these fields.
+    Released versions send and expect these fields, so they must not change.
     """
 
     listeners: list[str]
@@ -147,7 +149,10 @@ class Predecessor:
                 self._channel.send(pack(error=reason))
 
     def wait_for_turn(self, config: Config) -> None:
-        """Wait until the old server has released the data directory. Raises ListenError."""
+        """Report that this process can take over, and wait for the old server to release the data.
+
+        Raises ListenError if the old server aborts the upgrade.
+        """
         if self._channel is None:
             return
         data = {name: config.show(name) for name in DATA}
@@ -164,14 +169,17 @@ class Predecessor:
         self.since = answer["since"]
 
     def forget_unused(self, groups: Iterable[Listeners]) -> None:
-        """Close the inherited sockets that the new configuration does not use."""
+        """Close the inherited listening sockets that none of `groups` uses."""
         used = [listener for listeners in groups for listener in listeners.sockets]
         for listener in self.sockets:
             if listener not in used:
                 listener.close()
 
     async def relieve(self) -> None:
-        """Report that we are serving, and wait for the old server to notify the init system."""
+        """Tell the old server that this one is serving, and wait for its acknowledgement.
+
+        The old server acknowledges once it has told the init system about this process.
+        """
         if self._channel is None:
             return
         self.pause_seconds = time.monotonic() - self.since
@@ -191,5 +199,5 @@ def pack(**message: Unpack[Packet]) -> bytes:
 
 
 def unpack(packet: bytes) -> dict[str, Any]:
-    """Decode a packet. Return {} if the other process has exited."""
+    """Decode a packet. Return {} for an empty one, which means that the peer has exited."""
     return dict(json.loads(packet)) if packet else {}

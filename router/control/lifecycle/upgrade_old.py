@@ -6,12 +6,12 @@
                 disk, and stop the workers and shards
     hand over   the new server loads and serves; then notify the init system, and exit
 
-Clients are served normally until the second step. If the new server fails at any point before it
+Clients are served normally until the second step. If the new server fails after that but before it
 serves, this process restarts the workers and shards from the old code, which it still has in
 memory. The new side is router/control/lifecycle/upgrade_new.
 
-An exec would keep the PID, but leave nothing to fall back to. Handing over client connections would
-require both versions to agree on all session state, only to save clients a reconnect.
+An exec would keep the PID, but leave nothing to fall back to. Client connections are not handed
+over: both versions would have to agree on all session state, only to save clients a reconnect.
 """
 
 from __future__ import annotations
@@ -67,11 +67,14 @@ PREPARE_SECONDS_MAX: Final = 60.0
 REPLICAS_SECONDS_MAX: Final = 2.0
 """How long clients are paused for replicas to catch up. Slower replicas need a full sync later."""
 KILLED_SECONDS: Final = 0.1
-"""Time for the kernel to kill a failed successor's children before the data is used again."""
+"""How long to wait for a failed new server's children to die before using the data again."""
 
 
 class Successor:
-    """The new server process. It is not our child, because it outlives this process."""
+    """The old server's handle on the new server process of a live upgrade.
+
+    The new process outlives this one, so it is not started as a child.
+    """
 
     def __init__(self, sockets: Sequence[Listener]) -> None:
         """Start the process, and send it the listeners. Raises OSError."""
@@ -99,7 +102,8 @@ class Successor:
     def send_file(self, content: bytes, **message: Unpack[Packet]) -> None:
         """Send a message with `content` attached as a memory file.
 
-        The content may hold passwords, and may not fit in a packet.
+        A memory file is used because the content may not fit in a packet, and may hold passwords
+        that must stay off the disk.
         """
         with open(memory_file("runtime-state"), "wb") as file:
             file.write(content)
@@ -112,12 +116,12 @@ class Successor:
             self._channel.send(pack(**message))
 
     def leave(self) -> None:
-        """Close the channel. A successor that is still waiting to take over then exits."""
+        """Close the connection. The new process exits if it is still waiting to take over."""
         self._channel.close()
 
 
 def _start_program(channel: socket.socket) -> None:
-    """Run this program's command line again, in a double-forked process.
+    """Run this program's command line again, in a double-forked process that inherits `channel`.
 
     The process is reparented to the init system, such as systemd, which can then see it exit.
     """
@@ -138,13 +142,14 @@ def _start_program(channel: socket.socket) -> None:
         _discard_input(channel)
         channel.send(pack(error=f"can't start the new process: {error}"))
     finally:
-        os._exit(1)  # the parent sees the channel close
+        os._exit(1)  # the old server sees the channel close
 
 
 def _discard_input(channel: socket.socket) -> None:
     """Read and discard the packets that carry the listening sockets.
 
-    Exiting with unread packets would reset the channel.
+    Exiting with unread packets would reset the connection, and the old server would miss the error
+    message.
     """
     while unpack(channel.recv(PACKET_BYTES_MAX)).get("listeners"):
         pass
@@ -165,7 +170,7 @@ class Upgrade:
     _members: ShardNodes
     _supervision: Supervision
     predecessor: Predecessor
-    _go_on: Callable[[], None]  # reacquires our resources if the successor fails
+    _go_on: Callable[[], None]  # reacquires the data directory and ports if the upgrade fails
     _acl: Acl
     _close_primary_port: Callable[[], Awaitable[None]]
 
@@ -173,7 +178,8 @@ class Upgrade:
         self._successor: Successor | None = None
         self._task: asyncio.Task[None] | None = None
         self._since = 0.0
-        self._scripts = self.predecessor.scripts  # None unless the next start ends an upgrade
+        # The cached scripts to restore when the shards next start. None except during an upgrade.
+        self._scripts = self.predecessor.scripts
         self.state = "none"  # "preparing", "ending", "failed"
         self.error = ""
 
@@ -184,7 +190,8 @@ class Upgrade:
             "state": "done" if pause and self.state == "none" else self.state,
             "error": self.error,
             "is_taking_over": self.predecessor.lives,
-            "hands_over": True,  # 0.3.0 needs shardctl to do that
+            # A primary fails over by itself before a restart or upgrade. 0.3.0 relies on shardctl.
+            "hands_over": True,
             "pid": os.getpid(),
             "version": SHARDIS_VERSION,
             "pause_ms": round(pause * 1000, 1),
@@ -199,7 +206,10 @@ class Upgrade:
         return None if scripts is None else partial(restore_scripts, self._supervisor, scripts)
 
     def begin(self, grace_seconds: float) -> None:
-        """Start an upgrade in the background; `figures` reports progress. Raises UpgradeError."""
+        """Start an upgrade in the background; `figures` reports progress. Raises UpgradeError.
+
+        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish.
+        """
         if self.state in ("preparing", "ending"):
             raise UpgradeError("an upgrade is already in progress")
         if self._supervisor.is_loading:
@@ -208,7 +218,7 @@ class Upgrade:
             raise UpgradeError(
                 "can't upgrade a server running as PID 1; start a new container instead"
             )
-        # After an upgrade the server is an orphan, for which no script waits.
+        # Skip this check if an upgrade started this process: it is an orphan that nothing awaits.
         if not self.predecessor.pause_seconds and (init := waiting_init()):
             raise UpgradeError(
                 f"can't upgrade under {init}, which would exit with the old process; start a new "
@@ -232,7 +242,7 @@ class Upgrade:
                 before = self._settings()
                 successor = await self._prepared(RuntimeState.capture(self._config, self._acl))
                 self.state = "ending"
-                await self._close_primary_port()  # other members can serve its clients
+                await self._close_primary_port()  # clients can use the group's other servers
                 await self._end_clients(grace_seconds)
                 if self._settings() != before:
                     await self._supervisor.hand_listeners(self._supervisor.client_holders)
@@ -254,9 +264,10 @@ class Upgrade:
         self._shutdown.begun.set()
 
     def _settings(self) -> object:
-        """Return the configured values and ACL users.
+        """Return the directive values and ACL users, to detect changes during the upgrade.
 
-        Values that the server derives are left out, because an automatic resize changes them.
+        The values are as configured, such as "auto". The ones that the server derives from them
+        could change in an automatic resize.
         """
         config = self._config
         return {name: config.requested(name) for name in config.values}, self._acl.definitions()
@@ -339,14 +350,15 @@ class Upgrade:
         return self._successor is not None
 
     async def hand_over(self) -> int:
-        """Stop all child processes, and let the successor take over.
+        """Stop all child processes, and let the new server take over.
 
-        Return REPLACED if it does, GO_ON if it fails, or an exit code if a shutdown was requested.
+        Return REPLACED if it does, or GO_ON if it fails and this server must start again. Return
+        the exit code 0 if a shutdown was requested meanwhile.
         """
         successor, self._successor = self._successor, None
         assert successor is not None
         await self._shutdown.continuity.stop_processes(self._shutdown.timeout_seconds)
-        await DATA_DISK.drain()  # the files are about to be the successor's
+        await DATA_DISK.drain()  # finish all writes before the new server opens the files
         self._shutdown.rest()
         if self._members.file is not None:
             self._members.file.close()

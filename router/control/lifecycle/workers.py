@@ -3,9 +3,9 @@
     add     announce it to all processes -> commands in flight finish -> it starts accepting
     remove  it stops accepting, and exits with its last client (or after LEAVE_SECONDS_MAX)
 
-A single worker orders all commands by itself (router/worker/dispatch/coordinator). So before a
-second one starts, the first must be notified, and the commands that it ordered alone must have
-finished. It returns to that mode once all other workers have exited.
+A sole worker orders all commands by itself (router/worker/dispatch/coordinator). So before a second
+worker starts, the first must be notified and must finish its commands in flight. It returns to
+single-worker mode once all other workers have exited.
 """
 
 from __future__ import annotations
@@ -24,9 +24,11 @@ LEAVE_SECONDS_MAX: Final = 60.0
 def check_worker_count(
     supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool
 ) -> None:
-    """Validate a change of io-workers. Raises SetError.
+    """Validate a change of io-workers, and replace 0 in `changes` with this machine's default.
 
-    0 means this machine's default. Inside an EXEC, the change would wait for the EXEC itself.
+    `auto` says whether the server is in `shards auto` mode, which affects that default. Raises
+    SetError if the count would change inside an EXEC (`in_exec`), because the change would wait for
+    the EXEC itself.
     """
     if "io-workers" not in changes:
         return
