@@ -1,1 +1,1 @@
-"""Integration with the OS: process titles, OOM scores, systemd, the dashboard process."""
+"""Integrates with the OS (process titles, OOM scores, systemd), and runs the dashboard process."""

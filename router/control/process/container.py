@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 PROC: Final = Path("/proc")
 INITS: Final = ("tini", "docker-init", "podman-init", "dumb-init", "catatonit")
 WRAPPERS: Final = ("sh", "ash", "bash", "dash", "ksh", "zsh", "su", "runuser", "sudo")
-# Field indexes in /proc/PID/stat, after the name.
+# Field indexes in /proc/PID/stat, counted from the field after the process name.
 PARENT_FIELD, SESSION_FIELD, STARTED_FIELD = 1, 3, 19
 
 
@@ -23,9 +23,10 @@ class Process(NamedTuple):
 
 
 def waiting_init() -> str | None:
-    """Return the name of the init or PID 1 script that waits for this process, or None.
+    """Return the name of the container's init process if it would exit when this process does.
 
-    It may wait directly or through wrapper scripts.
+    That is an init program such as tini, or a shell script that runs as PID 1. It may wait for this
+    process directly or through wrapper scripts. Return None if there is no such process.
     """
     pid, processes = os.getpid(), _processes()
     while (child := processes.get(pid)) and (parent := processes.get(child.parent)):
@@ -58,7 +59,7 @@ def _is_wrapper(pid: int) -> bool:
 def _processes() -> dict[int, Process]:
     processes = {}
     for pid in map(int, filter(str.isdecimal, os.listdir(PROC))):
-        with contextlib.suppress(OSError, IndexError):  # it has just exited
+        with contextlib.suppress(OSError, IndexError):  # the process has just exited
             head, _, tail = (PROC / str(pid) / "stat").read_text(errors="replace").rpartition(")")
             fields = tail.split()
             processes[pid] = Process(

@@ -1,10 +1,11 @@
 """Runs and supervises the dashboard process (dashboard/main.py).
 
 The dashboard is a separate program that connects to the server's public ports like any client. The
-router binds the dashboard's port, so that a port conflict is reported immediately, passes it the
-sockets, and restarts it when it exits. Its configuration is sent as JSON lines on stdin.
+router binds the dashboard's port itself, so that a port conflict is reported immediately. It passes
+the listening sockets to the dashboard, sends the configuration as JSON lines on stdin, and restarts
+the dashboard when it exits.
 
-A dashboard failure never stops the server. If it cannot start, the reason is logged.
+A dashboard failure never stops the server. If the dashboard cannot start, the reason is logged.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from router.config import Config, set_failed
 from sessions.net import tls_context
 
 ANEW: Final = frozenset({"dashboard-port", "dashboard-bind", "tls-port"}) | tls_context.DIRECTIVES
-"""Changing one of these directives affects the dashboard's sockets or TLS, and restarts it."""
+"""The directives that affect the dashboard's sockets or TLS. Changing one restarts it."""
 TOLD: Final = ANEW | {
     "bind",
     "port",
@@ -47,7 +48,7 @@ TOLD: Final = ANEW | {
 }
 """The directives that are sent to the dashboard."""
 STABLE_SECONDS: Final = 30.0
-"""A dashboard that ran this long is restarted immediately; otherwise with exponential backoff."""
+"""A dashboard that exits within this time of starting is restarted with exponential backoff."""
 BACKOFF_SECONDS_MAX: Final = 60.0
 POLL_SECONDS: Final = 0.01
 END_SECONDS_MAX: Final = 1.0
@@ -72,12 +73,15 @@ class Dashboard:
         self._checksum = _installed_checksum()
 
     def open(self) -> None:
-        """Bind the configured port; if that fails, there is no dashboard."""
+        """Bind dashboard-port, if it is set. On failure, log it and run without a dashboard."""
         with contextlib.suppress(ListenError):
             self._listeners = _bound(self._config.values)
 
     def apply(self, changes: Mapping[str, Any]) -> None:
-        """Apply a CONFIG SET. If the port cannot be bound, raise SetError and keep the old one."""
+        """Apply a CONFIG SET to the dashboard, restarting it if its address or TLS settings change.
+
+        If the new port cannot be bound, reopen the old one and raise SetError.
+        """
         before = self._config.values
         renewed = before["tls-port"] and not tls_context.DIRECTIVES.isdisjoint(changes)
         missing = "dashboard-port" in changes and not self._listeners  # the port may be free now
@@ -94,7 +98,7 @@ class Dashboard:
                 raise set_failed(
                     named, "Unable to listen on this port. Check server logs."
                 ) from None
-        self._changed.set()  # `run` resumes after the new values are committed
+        self._changed.set()  # `run` wakes up only after the caller has committed the new values
 
     async def run(self) -> None:
         """Keep the dashboard running for the lifetime of the server."""
@@ -166,7 +170,7 @@ class Dashboard:
         """Handle an unexpected exit of the dashboard."""
         if process is not self._process:
             return
-        if (code := process.poll()) is None:  # the sentinel closes before the exit status is there
+        if (code := process.poll()) is None:  # the pipe closes before the exit status is ready
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._sentinel)
             loop.call_later(POLL_SECONDS, self._ended, process)
@@ -178,7 +182,7 @@ class Dashboard:
         self._changed.set()
 
     def _postpone(self) -> None:
-        """Schedule the next start, backing off after repeated early failures."""
+        """Schedule the dashboard's next start, with backoff if it keeps failing early."""
         now = time.monotonic()
         self._failures = 0 if now - self._started_at >= STABLE_SECONDS else self._failures + 1
         delay = min(2.0 ** (self._failures - 1), BACKOFF_SECONDS_MAX) if self._failures else 0.0

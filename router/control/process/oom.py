@@ -1,4 +1,4 @@
-"""`oom-score-adj`: which processes the kernel kills first when memory runs out.
+"""Applies `oom-score-adj`, which affects which processes the kernel's OOM killer picks first.
 
 Redis has separate values for a primary, a replica and a background child. The router, workers and
 shards all get the value for the server's role, because none of them is useful without the others.
@@ -23,10 +23,12 @@ class OomScore:
         self._base: int | None = None  # the original value; None while not adjusted
 
     def apply(self, mode: str, values: str, pids: Iterable[int], *, replica: bool = False) -> None:
-        """Set the OOM score adjustment of these processes. `replica` selects a replica's value.
+        """Set the OOM score adjustment of the processes in `pids`.
 
         `mode` is oom-score-adj and `values` is oom-score-adj-values, as CONFIG GET shows them.
-        Raises OSError, in which case the earlier processes remain adjusted.
+        `replica` selects the value for a replica instead of the one for a primary.
+
+        Raises OSError, in which case the processes that were already adjusted stay so.
         """
         if mode == "no":
             if self._base is None:

@@ -1,7 +1,7 @@
-"""Notifies the init system: upstart, which waits for SIGSTOP, or systemd.
+"""Reports the server's status to the init system: upstart, which waits for SIGSTOP, or systemd.
 
-systemd reads datagrams of VARIABLE=value lines from $NOTIFY_SOCKET. The router is the process that
-it started, so `Type=notify` needs no NotifyAccess.
+systemd reads datagrams of VARIABLE=value lines from $NOTIFY_SOCKET. The router sends them, and is
+the process that systemd started, so `Type=notify` needs no NotifyAccess.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ BARRIER_SECONDS_MAX: Final = 5.0
 
 
 class Supervision:
-    """The resolved `supervised` mode. Without a supervisor, notifications do nothing."""
+    """Notifies the init system that the `supervised` directive selects.
+
+    If there is none, the object is falsy and its methods do nothing.
+    """
 
     def __init__(self, mode: str) -> None:
         if mode == "auto":
@@ -46,14 +49,15 @@ class Supervision:
         return self.mode != "no"
 
     def tell(self, *lines: str) -> None:
-        """Notify systemd, if it is the supervisor."""
+        """Send these VARIABLE=value lines to systemd, if it supervises the server."""
         if self.mode == "systemd":
             _notify("".join(lines))
 
     def hand_over(self, pid: int) -> None:
-        """Make `pid` the service's main process, and wait until systemd has processed that.
+        """Tell systemd that `pid` is the service's main process, and wait for it to take effect.
 
-        systemd only accepts a notification from a process that is still alive.
+        The wait is needed because this process is about to exit, and systemd only accepts a
+        notification from a process that is still alive.
         """
         if self.mode != "systemd":
             return

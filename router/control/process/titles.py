@@ -1,4 +1,7 @@
-"""Process titles for `ps`: the router's from proc-title-template, the others' from their role."""
+"""Builds the process titles that `ps` shows.
+
+The router's title comes from proc-title-template, and a child's from its role.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ class TemplateError(ValueError):
 
 
 def listen_address(config: Config) -> str:
-    """The first address the server listens on, as titles show it."""
+    """Return the first address that the server listens on, formatted for a process title."""
     tls_port = config.values.get("tls-port", 0)
     if not config["port"] and not tls_port:
         return f"unixsocket:{config['unixsocket']}"
@@ -26,7 +29,7 @@ def listen_address(config: Config) -> str:
 
 
 def expand(template: str, config: Config, title: str) -> str:
-    """Expand a title template. Raises TemplateError.
+    """Expand a proc-title-template, with `title` as the value of {title}. Raises TemplateError.
 
     "{{" stands for a brace, as in Redis.
     """
