@@ -1,4 +1,4 @@
-"""The supervisor's record of one worker or shard process."""
+"""Defines the supervisor's record of one worker, shard or replicator process."""
 
 from __future__ import annotations
 
@@ -22,16 +22,19 @@ class Role(Enum):
 
 @dataclass(slots=True, eq=False)
 class Child:
-    """A worker or shard, tracked across restarts."""
+    """A worker, a shard or the replicator, tracked across restarts of its process.
+
+    `epoch` increases whenever the process exits, which tells a replacement apart from earlier ones.
+    """
 
     role: Role
     index: int
     epoch: int = 1
     ready: bool = False
-    loading: bool = False  # started; becomes ready once its data is loaded
+    loading: bool = False  # the shard has started, and is loading its data
     unloadable: bool = False  # exited while loading, and logged the reason
-    joined: bool = True  # the shard is in the topology
-    leaving: bool = False  # exits once it has no clients, or no slots
+    joined: bool = True  # False while a shard is outside the topology during a resize
+    leaving: bool = False  # being removed; it exits once it has no clients or slots left
     restarting: bool = False  # its replacement is about to be forked
     health: str = "up"  # while ready: "up", "busy" or "stuck" (see watchdog.py)
     pid: int = 0  # 0 if no process is running
@@ -42,11 +45,12 @@ class Child:
     started: float = 0.0
     process: ChildProcess | None = None
     link: ControlLink[ToChild] | None = None
-    descriptors: socket.socket | None = None  # our end of the socket for passing listeners
-    changed: asyncio.Event = field(default_factory=asyncio.Event)  # set when it is ready or dies
+    descriptors: socket.socket | None = None  # the router's socket for passing it listeners
+    # Set when the process starts loading, becomes ready or exits.
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait until `condition()` is true. It is rechecked when the process gets ready or dies."""
+        """Wait until `condition()` is true, rechecking it whenever `changed` is set."""
         while not condition():
             self.changed.clear()
             await self.changed.wait()
@@ -71,7 +75,11 @@ class Child:
 
     @property
     def has_successor(self) -> bool:
-        """Whether the process is restarted if it dies. A shard always is, because it owns slots."""
+        """Whether the process needs a replacement if it dies.
+
+        A worker that is being removed does not. A shard always does, because it may still own
+        slots.
+        """
         return self.role is Role.SHARD or not self.leaving
 
     @property

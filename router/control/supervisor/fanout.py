@@ -14,13 +14,14 @@ from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
 ASK_SECONDS_MAX: Final = 5.0
-"""How long INFO waits for a busy process before replying without its stats."""
+"""How long an admin command, such as INFO, waits for a busy process before replying without it."""
 
 
 class Waits:
-    """Measures the time a command waits for other processes, to exclude it from its duration.
+    """Measures how long an admin command waits for other processes.
 
-    A reentrant context manager.
+    Wrap each wait in this reentrant context manager. The total, `ns`, is excluded from the
+    command's reported duration.
     """
 
     def __init__(self) -> None:
@@ -57,11 +58,14 @@ class Fanout:
     supervisor: Supervisor
 
     async def ask_shards(self, request: ToChild) -> list[Any]:
-        """Send a request to every shard. Return the replies in order, with None if one is down."""
+        """Send a request to every shard, and return the replies in shard order.
+
+        The reply is None for a shard that is down or does not answer in time.
+        """
         return await self.ask(self.supervisor.shards, request)
 
     async def ask_workers(self, request: ToChild) -> list[Any]:
-        """Send a request to every worker, and return the replies in order."""
+        """Send a request to every worker, and return the replies in order (None if missing)."""
         return await self.ask(self.supervisor.workers, request)
 
     async def ask_both(self, request: ToChild) -> tuple[list[Any], list[Any]]:
@@ -71,7 +75,8 @@ class Fanout:
     async def ask_client_holders(self, request: ToChild, node: int | None = None) -> list[Any]:
         """Send a request to every process that may have clients, and return the non-None replies.
 
-        If the caller is on a shard port, `node` is that shard, and only it is asked.
+        In cluster mode, each shard has its own port and acts as a node. If the calling client is
+        connected to such a port, `node` is that shard's index, and only that shard is asked.
         """
         supervisor = self.supervisor
         holders = supervisor.client_holders if node is None else [supervisor.shards[node]]
@@ -83,8 +88,9 @@ class Fanout:
             return await self.supervisor.ask(processes, request, ASK_SECONDS_MAX, patient=False)
 
     async def broadcast(self, request: ToChild) -> None:
-        """Send to all workers and shards, and wait until every live one has acknowledged.
+        """Send a request to all workers, shards and the replicator, and wait for their replies.
 
-        A shard that is busy with a slow script is not waited for, and handles the request later.
+        Do not wait for a stuck process, or for a shard that is busy with a slow script. They handle
+        the request later.
         """
         await self.supervisor.ask(self.supervisor.everyone, request, patient=False)

@@ -1,20 +1,22 @@
 """Resolves the in-doubt transactions of a worker that has died; see `end_transactions`.
 
-A transaction has one *part*, its commands, for each participating shard. First, every participant
-is fenced: it closes its connections to the dead worker, so nothing more from that worker can
-execute. It then reports the transactions that it holds locks for, and whether it has executed its
-part. If any part has executed, all must; by then every participant has received its part
-(router/worker/transactions/async_transaction.py). If none has executed, no client has seen any
-effect, and the transaction is aborted.
+A cross-shard transaction has one *part* (subtransaction) for each participating shard. First, every
+participant *fences* the dead worker: it closes its connections to it, so that nothing more from
+that worker can execute. The participant then reports the transactions that it holds locks for, and
+whether it has executed its part of each.
 
-Parts that were sent without PREPARE are in the worker's intent log (its journal), and are included
-in the fence request. Participants execute any that they had not received.
+If any part has executed, the others must execute too. That is possible because every participant
+has received its part by then (router/worker/transactions/async_transaction.py). If no part has
+executed, no client has seen any effect, and the transaction is aborted.
 
-Participants keep their locks until all have executed their parts, so no client sees a transaction
-that lost a part. That happens if a shard dies along with the worker in the middle of a commit. No
-other process has that part, and only the shard's AOF shows whether it executed. All shards then
-reload their AOFs, and recovery applies each transaction everywhere or nowhere
-(persistence/aof/recovery).
+The parts of one-phase commits, which skip PREPARE, are in the worker's intent log. The fence
+request includes them, and participants execute any that they had not received.
+
+Participants keep their locks until all have executed their parts, so that no client sees a
+transaction with a part missing. A part can go missing if a shard dies along with the worker in the
+middle of a commit. No other process has that part, and only the shard's AOF shows whether it
+executed. All shards then reload their AOFs, and recovery applies each transaction everywhere or
+nowhere (persistence/aof/recovery).
 """
 
 from __future__ import annotations
@@ -26,21 +28,21 @@ from typing import Any, Protocol
 from actors.ipc.messages import Complete, Fence, ToChild
 
 Report = dict[int, int]
-"""Transaction id -> its number if this participant has executed its part, else 0."""
+"""Maps a transaction's ID to its commit number, or to 0 if the shard has not executed its part."""
 
 
 class Participant(Protocol):
-    """A control link to a shard (actors/ipc/control)."""
+    """The router's control connection to a shard (see actors/ipc/control)."""
 
     def start_request(self, message: ToChild) -> asyncio.Future[Any]: ...
     def notify(self, message: ToChild) -> None: ...
 
 
 def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]]:
-    """Decide a dead worker's transactions from the shards' reports.
+    """Decide from the shards' reports which of a dead worker's transactions commit.
 
-    A transaction commits if any shard has executed its part. Return the (ID, transaction number)
-    pairs to commit and the IDs to abort, both sorted.
+    A transaction commits if any shard has executed its subtransaction. Return the (ID, commit
+    number) pairs to commit and the IDs to abort, both sorted.
     """
     numbers: dict[int, int] = {}
     for report in reports:
@@ -53,10 +55,13 @@ def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]
 
 
 async def leave_participant(participant: Participant, worker: int, epoch: int) -> int:
-    """Release the locks on one shard of a live worker that has lost its connection to that shard.
+    """Make a shard disconnect a live worker, and release that worker's locks on the shard.
 
-    Return the number of transactions released. The worker handles the rest as if the shard had
+    This is for a connection that has failed while both processes still run. `epoch` identifies the
+    worker's process. The worker ends its transactions on the other shards as if this shard had
     died.
+
+    Return the number of transactions whose locks were released.
     """
     question: Fence = {"op": "fence", "worker": worker, "epoch": epoch, "parts": []}
     report = await participant.start_request(question)
@@ -73,9 +78,12 @@ def ask_participants(
 ) -> list[asyncio.Future[Any]]:
     """Make each shard stop accepting a dead worker's requests and report its open transactions.
 
-    Return one future per shard. `sent` lists the (shard, position, transaction part) entries of the
-    worker's intent log, which the shards execute if they missed them. Call this before the shards
-    can learn of the worker's replacement.
+    `participants` is keyed by shard index, and `epoch` identifies the worker's dead process. `sent`
+    has the entries of the worker's intent log, as (shard, position in the global order,
+    subtransaction). The shards execute any of these that they missed.
+
+    Return a future of each shard's report. Call this before the shards can learn of the worker's
+    replacement.
     """
     parts: dict[int, list[tuple[int, bytes]]] = {}
     for shard, position, run in sent:
@@ -97,8 +105,11 @@ async def end_transactions(
     """Commit or abort a dead worker's transactions, and return (number committed, number aborted).
 
     `answers` comes from `ask_participants`. `lost` means that a shard that may have taken part has
-    also died, which can also happen during this call. `logged` means that the shards have AOFs. If
-    both hold, only the AOFs can decide the outcome, and this returns None.
+    died too. A shard that dies during this call counts as well. `logged` means that the AOF is
+    enabled.
+
+    Return None if both are true and any transaction is open. The locks are then kept, and the
+    caller must make all shards reload their AOFs, which alone can decide the outcome.
     """
     answered = await asyncio.gather(*answers, return_exceptions=True)
     rows: list[Any] = [[] if isinstance(one, BaseException) else one for one in answered]
@@ -122,7 +133,7 @@ async def end_transactions(
 
 
 def release(participants: Iterable[Participant], ids: Iterable[int]) -> None:
-    """Release these transactions' locks, discarding anything uncommitted."""
+    """Make the shards unlock the transactions in `ids`, and discard their uncommitted work."""
     ids = list(ids)
     if ids:
         for one in participants:

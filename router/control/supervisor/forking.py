@@ -1,4 +1,4 @@
-"""Forks a worker or shard, and detaches it from the router's loop, signals and descriptors."""
+"""Forks child processes, and detaches them from the router's loop, signals and descriptors."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ STOP_SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 
 
 def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]) -> ChildProcess:
-    """Start a process. `ends` are its sockets to the router. Raises OSError."""
+    """Fork a worker, a shard or the replicator. Raises OSError.
+
+    `ends` are the child's ends of its socket pairs with the router.
+    """
     kept = [end.fileno() for end in (*ends, *boot.listeners)]
     kept += departures_descriptor(boot.rounds), UnreadInput(boot.rounds).descriptor()
     if boot.debts is not None:
@@ -42,7 +45,11 @@ def fork_child(plan: Plan, role: Role, boot: Boot, ends: Sequence[socket.socket]
 def fork_process(
     plan: Plan, role: str, index: int, main: Callable[[], None], descriptors: Sequence[int]
 ) -> ChildProcess:
-    """Run `main` in a child that inherits only these descriptors. Raises OSError."""
+    """Fork a child process that runs `main`. Raises OSError.
+
+    `role` and `index` make up its name in `ps`. The child keeps `descriptors`, the standard streams
+    and `plan.keep_descriptors` open, and closes the router's other descriptors.
+    """
     title, parent = plan.title(role, index), os.getpid()
     sentinel, held = os.pipe()
     kept = {0, 1, 2, held, *descriptors, *plan.keep_descriptors}
@@ -66,18 +73,22 @@ def fork_process(
 
 
 def _detach(sentinel: int, kept: set[int]) -> None:
-    """Make a new child independent of the router's state."""
-    # An inherited object must never be finalized: its descriptor's number will be reused.
+    """Detach a newly forked child from the router's event loop, signal handlers and descriptors.
+
+    Close every descriptor that is not in `kept`. `sentinel` is the router's end of the pipe that
+    signals this child's exit.
+    """
+    # Inherited objects must never be finalized: they would close descriptors that were reused.
     gc.freeze()
-    # The frames below this one keep the router's loop referenced, so it is never finalized here.
+    # The callers' stack frames keep the router's loop referenced, so it is never finalized here.
     # Its epoll set is shared with the router and must not be touched.
     signal.set_wakeup_fd(-1)
     asyncio.events._set_running_loop(None)
     asyncio.set_event_loop(None)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)  # Ctrl-C signals the group; the router handles it
+        signal.signal(number, signal.SIG_IGN)  # Ctrl-C also hits children; the router handles it
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
-    os.close(sentinel)  # first, because the listing needs a free descriptor
+    os.close(sentinel)  # first, because os.listdir needs a free descriptor
     for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - kept:
         with contextlib.suppress(OSError):
             os.close(descriptor)

@@ -2,13 +2,14 @@
 
     a worker dies   the shards report its open transactions, and commit or abort them
                     (router/control/supervisor/fence)
-    a shard dies    each worker finishes its commits in flight, and records the parts that the
-                    shard must redo or discard (persistence/commit/debts). After that, the worker
-                    is no longer involved.
-    both die before the worker has done so
+    a shard dies    each worker finishes its commits in flight, and records the subtransactions
+                    that the shard must redo or discard (persistence/commit/debts). After that,
+                    the worker is no longer involved.
+    both die before the worker has recorded them
                     the outcomes are unknown, so all shards reload their AOFs, if they have any
 
-A shard restarts once this is done (`over`), and receives its pending outcomes (`owed_by`).
+A restarted shard's recovery waits until this is done (`over`). The shard then receives the
+subtransactions to redo or discard (`owed_by`).
 """
 
 from __future__ import annotations
@@ -32,16 +33,20 @@ COMMITS_SECONDS_MAX: Final = 10.0
 """How long a worker may take to finish its commits with a dead shard before it is killed."""
 OUTCOMES_SECONDS_MAX: Final = 5.0
 JOURNAL_BYTES: Final = 1 << 20
-"""The size of a worker's intent log of unanswered one-phase commits. If full, locks are used."""
+"""The size of a worker's intent log, which holds its one-phase commits in flight.
+
+While the log is full, transactions take locks instead.
+"""
 
 
 @dataclass(eq=False, repr=False)
 class InDoubtResolver:
     """Resolves in-doubt transactions after a worker or shard dies.
 
-    `workers` and `shards` are the supervisor's live lists. `kill` kills a process, and `end` also
-    waits for it to exit. `has_logs` says whether the AOF is on. `on_doubt` is called after all
-    shards were stopped, so that they recover their AOFs together.
+    `_workers` and `_shards` are the supervisor's own lists, which it updates in place. `kill` kills
+    a process, and `end` also waits for it to exit. `has_logs` returns whether the AOF is enabled.
+    `on_doubt` is called after the resolver has killed all shards, to make their replacements
+    recover the AOFs together.
     """
 
     _workers: Sequence[Child]
@@ -62,7 +67,7 @@ class InDoubtResolver:
     def shard_died(self, shard: Child) -> None:
         """Make the workers finish their commits in flight after `shard` has died.
 
-        The workers must already know of its death.
+        Broadcast the new topology first, so that the workers already know that the shard is down.
         """
         concerned = {child for child in self._workers if child.link is not None}
         self._concerned[shard.index] = concerned
@@ -70,17 +75,23 @@ class InDoubtResolver:
             self._under_way.spawn(self._end_commits(worker, concerned))
 
     def shard_ready(self, index: int) -> None:
-        """Forget the transaction outcomes that restarted shard `index` has now applied.
+        """Drop the recorded transaction outcomes that restarted shard `index` has applied.
 
-        The shard's AOF proves that it applied them only until the next rewrite, so the workers'
-        records must be cleared before then. The router clears them, as a worker may be stopped.
+        They must be dropped before the next AOF rewrite, after which the shard's AOF would not show
+        that they were applied. The router clears the workers' records itself, because a worker may
+        be unresponsive.
         """
         self._left.pop(index, None)
         for debts in self.debts.values():
             debts.mark_redone(index)
 
     def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
-        """Resolve a dead worker's transactions. Call before the shards learn of its replacement."""
+        """Start resolving a dead worker's transactions.
+
+        `epoch` identifies the process that died. `last_round` is the position of its last batches
+        in the global order (actors/ipc/rounds), or 0 if they had none yet. Call this before the
+        shards learn of the worker's replacement.
+        """
         shards = self._shards
         debts = self.debts[worker.index]
         add(
@@ -90,7 +101,7 @@ class InDoubtResolver:
         debts.clear()
         links = {shard.index: shard.link for shard in shards if shard.link is not None}
         sent = self.journals[worker.index].take(last_round)
-        # A shard that has also died has nothing left to complete, and may be loading.
+        # Skip shards that died too: they have nothing left to complete, and may be loading.
         sent = [entry for entry in sent if shards[entry[0]].ready]
         answers = ask_participants(links, worker.index, epoch, sent)
         lost = any(worker in concerned for concerned in self._concerned.values())
@@ -113,9 +124,10 @@ class InDoubtResolver:
             await asyncio.wait(set(self._under_way))
 
     def owed_by(self, shard: int) -> Owed:
-        """Return the transaction parts that a dead shard must redo or discard when it restarts.
+        """Return the subtransactions that a dead shard must redo or discard when it restarts.
 
-        They are collected from both live and dead workers. O(outcomes)
+        The result combines the records of live and dead workers, and also lists the transactions
+        whose outcome is unknown. O(outcomes)
         """
         found: dict[int, Owed] = {}
         for notes in (self._left, *(debts.read() for debts in self.debts.values())):
@@ -140,11 +152,14 @@ class InDoubtResolver:
                     await self.over()
 
     async def ask_logs(self, shard: int) -> None:
-        """Make all shards reload their AOFs, to resolve a transaction of this dead shard."""
+        """Kill all shards, so that they restart and recover from their AOFs together.
+
+        This resolves an in-doubt transaction that the crash of shard number `shard` has left.
+        """
         logger.warning(
             "Shard %d died with a transaction in doubt. Reloading all shards from the AOF", shard
         )
-        # The requester is a shard that this will kill, which must not cancel the operation.
+        # Shielded, because killing the shard that asked for this cancels its request.
         await asyncio.shield(self._under_way.spawn(self._begin_anew()))
 
     async def _begin_anew(self) -> None:

@@ -28,7 +28,7 @@ class Plan:
 
     directory: PrivateDirectory
     page: SharedPage
-    notes: Notes  # space for all workers first, then for the shards
+    notes: Notes  # a status note per process in shared memory: workers first, then shards
     hash_seed: bytes
     run_id: str
     slots: list[tuple[int, int, int]]
@@ -37,15 +37,17 @@ class Plan:
     worker_main: Callable[[Boot], None]
     shard_main: Callable[[Boot], None]
     listeners: list[Listener]  # shared by all workers
-    configuration: Callable[[], dict[str, Any]]  # returns a snapshot for a new process
-    on_request: Callable[[Child, ToRouter], Any]  # handles all requests except "ready"
+    configuration: Callable[[], dict[str, Any]]  # returns the settings that a new process gets
+    # Answers all requests from children except "ready", "loading" and "broken".
+    on_request: Callable[[Child, ToRouter], Any]
     before_send: Callable[[], None] = lambda: None  # called before any message to a child
-    locate_files: Callable[[], None] = lambda: None  # see router/control/data_directory
-    on_doubt: Callable[[], None] = lambda: None  # all shards are about to reload their AOFs
+    locate_files: Callable[[], None] = lambda: None  # checks for a renamed data directory
+    on_doubt: Callable[[], None] = lambda: None  # called before all shards reload their AOFs
     replicator_main: Callable[[Boot], None] | None = None
     on_ready: Callable[[Child], None] = lambda child: None
-    on_exit: Callable[[Child, bool], None] = lambda child, planned: None  # before its restart
-    keep_descriptors: frozenset[int] = frozenset()  # for crash reports, for example
+    # Called when a child exits, before it is restarted. `planned` means a clean, requested exit.
+    on_exit: Callable[[Child, bool], None] = lambda child, planned: None
+    keep_descriptors: frozenset[int] = frozenset()  # open in every child, e.g. for crash reports
     title: Callable[[str, int], bytes] = lambda role, index: b""  # for ps; b"" keeps the router's
     shard_listeners: dict[int, list[Listener]] = field(default_factory=dict)  # by shard index
     snapshots: dict[int, str] = field(default_factory=dict)  # by shard index; see Boot.snapshot

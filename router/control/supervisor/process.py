@@ -1,7 +1,7 @@
-"""A child process that is reaped from the event loop.
+"""Watches for a child process's exit from the event loop, and reaps the process.
 
-This replaces `multiprocessing`, whose `join` blocks and whose finalizers run in later children,
-where they close descriptors that have been reused.
+`multiprocessing` is unsuitable, because its `join` blocks. Its finalizers also run in children that
+are forked later, where they close descriptors that have been reused.
 """
 
 from __future__ import annotations
@@ -14,22 +14,26 @@ from collections.abc import Callable
 from typing import Final
 
 EXIT_SPIN_SECONDS: Final = 0.01
-"""The exit status normally follows the sentinel within microseconds. Polling for it this long
-reports a death before its side effects, such as broken links."""
+"""How long to block the event loop, polling for the exit status, once the sentinel pipe has closed.
+
+The status normally follows within microseconds. Blocking lets the router handle the exit before its
+side effects, such as broken connections.
+"""
 SPIN_STEP_SECONDS: Final = 0.0001
 POLL_SECONDS: Final = 0.01
 
 
 class ChildProcess:
-    """A handle on a child process, whose exit is detected through `sentinel`.
+    """A handle on a child process, which detects its exit and reaps it.
 
-    It owns `sentinel`, the read end of a pipe whose write end only the child holds. The child is
-    reaped and the sentinel closed even if the owner drops this object.
+    `sentinel` is the read end of a pipe whose write end only the child holds, so it becomes
+    readable when the child exits. This object owns it. The child is reaped and the sentinel closed
+    even if the caller drops this object.
     """
 
     def __init__(self, pid: int, sentinel: int) -> None:
         self.pid = pid
-        self.exitcode: int | None = None  # negative: killed by that signal
+        self.exitcode: int | None = None  # -N if killed by signal N
         self.on_exit: Callable[[], None] | None = None
         self._exited = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -40,7 +44,7 @@ class ChildProcess:
             os.kill(self.pid, signal.SIGKILL)
 
     async def wait(self, timeout_seconds: float) -> int | None:
-        """Return the exit code, or None after the timeout."""
+        """Wait for the process to exit. Return its exit code, or None on a timeout."""
         try:
             async with asyncio.timeout(timeout_seconds):
                 await self._exited.wait()

@@ -15,12 +15,12 @@ from router.control.supervisor.child import Child
 from router.control.supervisor.fence import leave_participant
 
 LINKS_ANEW_MAX: Final = 16
-"""The most relinks between one incarnation of a worker and of a shard.
+"""The limit on reconnections between a worker and a shard, until either of them restarts.
 
-More faults than this mean that one of the processes is broken.
+More failures than this mean that one of the processes is broken.
 """
 LINKS_ANEW_SECONDS: Final = 0.1
-"""Delay before relinking, so that a recurring fault does not cause a busy loop."""
+"""Delay before reconnecting, so that a recurring failure does not cause a busy loop."""
 
 
 class Relinker:
@@ -33,13 +33,14 @@ class Relinker:
         self._shards = shards
         self._directory = directory
         self._is_unusable = False
-        # (worker, epoch, shard, epoch) -> the number of relinks.
+        # The number of reconnections, by (worker, worker's epoch, shard, shard's epoch).
         self._turns: dict[tuple[int, int, int, int], int] = {}
 
     def repair_directory(self) -> bool:
-        """Recreate the socket directory if it was deleted; False if that fails.
+        """Recreate the directory of the IPC sockets if it was deleted. Return False on failure.
 
-        Established links do not need it. Call this before anything that makes a shard bind.
+        Established connections do not need the directory. Call this before anything that makes a
+        shard bind a socket.
         """
         path = self._directory.path
         try:
@@ -58,9 +59,10 @@ class Relinker:
         return True
 
     async def relink(self, worker: int, epoch: int, shard: int) -> None:
-        """Reconnect a worker to a live shard, which first discards the worker's pending state.
+        """Reconnect a worker to a live shard, after releasing the worker's locks on that shard.
 
-        If either dies meanwhile, its replacement gets new links like any starting process.
+        `epoch` identifies the worker process that reported the failure. If either process dies
+        meanwhile, its replacement connects like any starting process.
         """
         child = next(one for one in self._workers if one.index == worker)
         peer = self._shards[shard]

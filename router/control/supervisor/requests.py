@@ -38,7 +38,7 @@ async def ask(
                 answer.cancel()
             else:
                 answer.add_done_callback(partial(_pass_on, child, late))
-            if is_awaited(child):  # otherwise the reason is already logged
+            if is_awaited(child):  # otherwise it is already known to be unresponsive
                 logger.warning("%s did not reply to %r", child.name, message["op"])
             return None
         try:
@@ -59,6 +59,7 @@ async def answered(
 ) -> None:
     """Wait until each child for which `is_awaited` is true has replied, or until the timeout.
 
+    `asked` pairs each child with the future of its reply, or with None if it was not asked.
     `is_awaited` is checked again whenever `health_changed` is set.
     """
     deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
@@ -68,7 +69,7 @@ async def answered(
         left = None if deadline is None else deadline - time.monotonic()
         if not waiting or (left is not None and left <= 0):
             return
-        if is_prompt:  # most answers come at once, and are not worth a task and a wake-up each
+        if is_prompt:  # most replies come quickly, so first wait without creating a task
             is_prompt = False
             await asyncio.wait(waiting, timeout=min(left or PROMPT_SECONDS, PROMPT_SECONDS))
             continue

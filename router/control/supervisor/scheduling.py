@@ -11,9 +11,10 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 def follow_process_count(config: Config, supervisor: Supervisor) -> None:
-    """Resolve `sched-batch` again after a resize, and apply it to the running processes.
+    """Update the children's scheduling policy after the number of workers or shards has changed.
 
-    New processes read the directive themselves.
+    `sched-batch auto` selects SCHED_BATCH when they outnumber the CPUs. New processes read the
+    directive themselves.
     """
     before = config["sched-batch"]
     resolve_scheduling(config)
@@ -23,8 +24,8 @@ def follow_process_count(config: Config, supervisor: Supervisor) -> None:
     if before == "yes":
         old, new = new, old
     for pid in supervisor.pids():
-        with contextlib.suppress(OSError):  # it has just exited
+        with contextlib.suppress(OSError):  # the process has just exited
             for thread in map(int, os.listdir(f"/proc/{pid}/task")):
                 with contextlib.suppress(OSError):
-                    if os.sched_getscheduler(thread) == old:  # else it has a policy of its own
+                    if os.sched_getscheduler(thread) == old:  # leave other policies alone
                         os.sched_setscheduler(thread, new, os.sched_param(0))

@@ -1,7 +1,7 @@
 """Starts the workers and shards of a server, monitors them, and restarts any that die.
 
-A child's *epoch* counts the exits of its process. Below, "topology" means sending all processes the
-current list of workers and shards with their epochs.
+A child's *epoch* increases whenever its process exits. The *topology* lists the current workers and
+shards with their epochs. In the table below, "topology" means sending it to all processes.
 
     start():        fork all shards -> each reports ready -> fork all workers -> each reports ready
     a death:        exit seen -> stats cleared, epoch + 1, topology -> fork -> ready -> topology
@@ -9,13 +9,16 @@ current list of workers and shards with their epochs.
     remove worker:  it stops accepting, and exits with its last client -> topology
     add shard:      fork -> ready -> topology
     remove shard:   topology -> shutdown
-    stop():         workers finish and exit -> shards finish and exit -> the rest are killed
+    stop():         workers finish and exit -> shards finish and exit; late ones are killed
+
+During a slow load, the workers start before the shards are ready, and reply with LOADING errors.
 
 Contract
 1. This process has no ZeroMQ context and no threads except the disk queues', so it can fork at
    any time. It runs asyncio's own loop, which a forked child abandons without touching it.
-2. A child closes every descriptor that it does not need, so EOF on a control link can only mean
-   that the peer is gone. The kernel also kills the child when this process dies.
+2. A child closes every descriptor that it does not need, so EOF on a control link (the connection
+   between the router and a child) can only mean that the peer is gone. The kernel also kills the
+   child when this process dies.
 3. An epoch is never reused. The topology with a new epoch is sent before that epoch's process
    exists, and the topology's version increases with every change.
 4. A process misses no update between its initial state (topology, configuration) and later
@@ -49,17 +52,17 @@ from router.control.supervisor.relinking import Relinker
 from router.control.supervisor.tasks import Tasks
 
 STABLE_SECONDS: Final = 5.0
-"""A process that ran this long is restarted immediately; otherwise with exponential backoff."""
+"""A process that keeps crashing within this time of starting is restarted with backoff."""
 BACKOFF_FIRST_SECONDS: Final = 0.05
 BACKOFF_SECONDS_MAX: Final = 5.0
 EXITS_MAX: Final = 2
-"""After more exits without getting ready, a process no longer counts as making progress."""
+"""A process that exits more often than this without becoming ready is reported as failing."""
 READY_SECONDS_MAX: Final = 60.0
 """How long the first start of a process may take before the server gives up."""
 SHORT_LOAD_SECONDS: Final = 0.5
-"""Wait this long for the load before starting workers, so a short load causes no LOADING errors."""
+"""How long to wait for the shards to load before starting workers, to avoid LOADING errors."""
 END_SECONDS_MAX: Final = 10.0
-"""How long a removed shard may take to exit."""
+"""How long a shard or the replicator may take to exit when it is removed."""
 KILLED_SECONDS_MAX: Final = 10.0
 """How long an exiting router waits for killed children, which may hang in the kernel."""
 LINK_GRACE_SECONDS: Final = 1.0
@@ -75,14 +78,14 @@ class LoadFailed(StartError):
 
 
 class Supervisor:
-    """Owns the server's child processes."""
+    """Starts, stops and restarts the workers, shards and replicator, and sends them messages."""
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.shards = [Child(Role.SHARD, index) for index in range(plan.shards)]
         self.workers = [Child(Role.WORKER, index) for index in range(plan.workers)]
         self.replicator: Child | None = None
-        self.coordinators = list(self.workers)  # all that have links to the shards
+        self.coordinators = list(self.workers)  # the workers and the replicator
         self.topology_version = 1
         self.stopping = False
         self._epochs: dict[tuple[Role, int], int] = {}  # the next epoch of removed processes
@@ -99,13 +102,13 @@ class Supervisor:
             has_logs=lambda: bool(plan.configuration()["appendonly"]),
             on_doubt=plan.on_doubt,
         )
-        # Processes whose death fails the startup: a worker until it is ready, and shards until all
-        # are.
+        # The processes whose death would fail the startup. A worker leaves this set when it is
+        # ready, and the shards leave it when all of them are ready.
         self._beginning = set(self.everyone)
         self._at_once = False
         self.had_long_load = self._is_long_load = False
 
-    # Life
+    # Startup and shutdown
 
     async def start(self, before_clients: Callable[[], Awaitable[None]] | None = None) -> None:
         """Fork all processes and wait until they serve. On failure, kill them and raise StartError.
@@ -134,7 +137,7 @@ class Supervisor:
             raise
 
     async def _begin_all(self, group: Iterable[Child]) -> None:
-        group = tuple(group)  # early clients may already change the process count
+        group = tuple(group)  # copy, as clients may already be changing the process count
         for child in group:
             if child in self._beginning:
                 await self._fork(child)
@@ -166,9 +169,10 @@ class Supervisor:
         return self.is_loading or self._is_long_load
 
     async def _load(self) -> None:
-        """Wait until all shards have loaded. Raises StartError as soon as one exits.
+        """Wait until all shards have loaded their data. Raises StartError as soon as one exits.
 
-        The others may be waiting for that shard, because their AOFs must agree.
+        Waiting longer could hang: the shards recover their AOFs together, so the others may be
+        waiting for the one that exited.
         """
         while self.is_loading:
             for child in self.shards:
@@ -185,10 +189,10 @@ class Supervisor:
                     change.cancel()
 
     async def stop(self, timeout_seconds: float, *, at_once: bool = False) -> bool:
-        """Stop all processes in order. Return False if any had to be killed.
+        """Stop the workers and replicator, then the shards. Return False if any had to be killed.
 
-        Workers get half of the time to finish admitted commands, and shards get the rest. With
-        `at_once`, workers finish nothing.
+        Workers get half of `timeout_seconds` to finish their commands in flight, and shards get the
+        rest. With `at_once`, workers exit without finishing those commands.
         """
         self.stopping = True
         self._at_once = at_once
@@ -235,7 +239,7 @@ class Supervisor:
         await asyncio.gather(*(process.wait(KILLED_SECONDS_MAX) for process in alive))
 
     def kill_child(self, *children: Child) -> None:
-        """Kill processes, even stopped ones. They are then restarted."""
+        """Send SIGKILL to these children. Their exits are then handled like any other crash."""
         for child in children:
             if child.process is not None:
                 child.process.kill()
@@ -249,7 +253,8 @@ class Supervisor:
     async def replace(self, child: Child, timeout_seconds: float) -> None:
         """Restart a process gracefully, and wait until its replacement is ready.
 
-        It finishes its admitted commands first, and is killed if that exceeds the timeout.
+        The process first finishes its commands in flight. It is killed if it has not exited within
+        `timeout_seconds`.
         """
         epoch, link = child.epoch, child.link
         if link is not None and not self.stopping:
@@ -279,7 +284,7 @@ class Supervisor:
     # Adding and removing workers
 
     def announce_worker(self) -> Child:
-        """Add a worker to the topology without starting it; see `begin`."""
+        """Add a worker to the topology, and return it. Call `begin` to start its process."""
         index = len(self.workers)
         child = Child(Role.WORKER, index, self._epochs.get((Role.WORKER, index), 1))
         self.workers.append(child)
@@ -300,17 +305,17 @@ class Supervisor:
             raise StartError(f"timed out waiting for {child.name} to start") from None
 
     async def dismiss(self, worker: Child, seconds: float) -> None:
-        """Make a worker stop accepting, and exit with its last client or after `seconds`.
+        """Start removing a worker, and return once it has stopped accepting connections.
 
-        Return once it has stopped accepting. Exited workers are removed from the topology from the
-        highest index down.
+        The worker exits when its last client disconnects, or disconnects its clients after
+        `seconds`. Exited workers are removed from the topology from the highest index down.
         """
         worker.leaving = True
         await self.ask([worker], {"op": "leave", "seconds": seconds})
         self._forget_gone()
 
     async def keep(self, worker: Child) -> None:
-        """Cancel a worker's removal."""
+        """Cancel a worker's removal, and start it again if it has already exited."""
         worker.leaving = False
         if worker.link is not None:
             worker.link.notify({"op": "stay"})
@@ -321,7 +326,8 @@ class Supervisor:
     async def _settle_leave(self) -> None:
         """Remove exited workers from the topology, once their transactions are resolved.
 
-        The order matters because a sole remaining worker stops taking locks.
+        The transactions must be resolved first, because a worker stops taking locks when it is the
+        only one in the topology.
         """
         await self.settlement.over()
         self._forget_gone()
@@ -339,7 +345,11 @@ class Supervisor:
         self._beginning.add(self.replicator or self._new_replicator())
 
     async def begin_replicator(self) -> None:
-        """Start the replicator once the running workers have finished their lock-free writes."""
+        """Add the replicator to a running server's topology, and start it in the background.
+
+        First wait for the workers' commands in flight, because those may have started without
+        locks.
+        """
         child = self._new_replicator()
         self.broadcast_topology()
         await self.all_informed()
@@ -368,7 +378,7 @@ class Supervisor:
     async def begin_shard(self) -> Child:
         """Start a new shard, which stays out of the topology until `join`. Raises StartError."""
         index = len(self.shards)
-        # Skip epoch 1, in which a shard would not ask for state other than keys.
+        # Skip epoch 1, in which a shard assumes that the whole server is starting with it.
         epoch = self._epochs.get((Role.SHARD, index), 2)
         child = Child(Role.SHARD, index, epoch, joined=False)
         self.shards.append(child)
@@ -446,13 +456,14 @@ class Supervisor:
         patient: bool = True,
         late: Callable[[Child, Any], None] | None = None,
     ) -> list[Any]:
-        """Send a request to some processes, and return their replies in order.
+        """Send `message` to `children`, and return their replies in order.
 
         The reply is None if the process is down, stuck, dies, fails or times out. A stuck process
         still receives the request. All requests are sent before the first await.
 
-        patient: also wait for a process that is busy with a slow script.
-        late: receives replies that arrive after the wait has ended; otherwise they are dropped.
+        If `patient` is false, do not wait for a shard that is busy with a slow script either.
+        `late`, if given, receives the replies that arrive after the wait has ended. Otherwise they
+        are dropped.
         """
 
         def is_awaited(child: Child) -> bool:
@@ -485,10 +496,10 @@ class Supervisor:
         return self.plan.shard_listeners.get(child.index, []) if child.role is Role.SHARD else []
 
     async def hand_listeners(self, children: Sequence[Child]) -> None:
-        """Replace the listeners of running processes, and wait until they have switched.
+        """Pass the current listening sockets to `children`, and wait until they have switched.
 
-        A process that fails to switch is killed, because it would keep using the old sockets. Its
-        replacement inherits the new ones.
+        An unresponsive process is not waited for. A process that fails to switch is killed, because
+        it would keep using the old sockets. Its replacement inherits the new ones.
         """
         asked: dict[Child, asyncio.Future[Any]] = {}
         epochs = {child: child.epoch for child in children}
@@ -529,8 +540,8 @@ class Supervisor:
         await self.informed(self.everyone)
 
     async def informed(self, children: Sequence[Child]) -> None:
-        """Wait until these processes have the current topology, and it has been sent to all."""
-        await asyncio.sleep(0)  # it is sent at the end of this loop iteration
+        """Wait until the current topology has been sent out, and `children` have applied it."""
+        await asyncio.sleep(0)  # let the scheduled broadcast run
         await self.ask(children, {"op": "heartbeat"})
 
     def _send_topology(self) -> None:
@@ -539,7 +550,7 @@ class Supervisor:
             return
         self.relinker.repair_directory()
         message = self.topology.message()
-        # Shards first: gaining slots takes longest.
+        # Shards first, because a shard that gains slots takes longest to apply the topology.
         for child in (*self.shards, *self.coordinators):
             if child.link is not None:
                 child.link.notify(message if child.joined else self._topology_for(child).message())
@@ -548,7 +559,7 @@ class Supervisor:
     def everyone(self) -> list[Child]:
         return [*self.coordinators, *self.shards]
 
-    # Birth
+    # Starting a child
 
     async def _fork(self, child: Child) -> None:
         if not self.relinker.repair_directory():
@@ -649,7 +660,7 @@ class Supervisor:
                 logger.info("%s is ready again (pid %d)", child.name, child.pid)
         return None
 
-    # Death
+    # Exits and restarts
 
     def _died(self, child: Child) -> None:
         process = child.process
@@ -677,7 +688,7 @@ class Supervisor:
             keys, used = (page.shard(child.index, name) for name in ("keys", "limited_memory"))
             page.clear_shard(child.index)
             self.plan.status_board.counts.clear(child.index)
-            if child.joined:  # its replacement will need as much
+            if child.joined:  # keep its memory counted towards maxmemory, for its replacement
                 page.set_shard(child.index, "limited_memory", used)
         child.changed.set()
         self.plan.locate_files()
@@ -690,7 +701,7 @@ class Supervisor:
             logger.info("%s exited for a planned restart (pid %d)", child.name, pid)
         elif code == 0 and not (child.has_successor and child.joined):
             logger.info("%s exited (pid %d): no longer needed", child.name, pid)
-        # Otherwise it has logged the reason.
+        # A shard that fails the initial load has already logged the reason.
         elif not child.unloadable or child not in self._beginning:
             logger.warning(
                 "%s exited unexpectedly (pid %d, epoch %d, %s)",
@@ -718,7 +729,7 @@ class Supervisor:
         self.spawn(self._restart(child) if child.has_successor else self._settle_leave())
 
     async def _restart(self, child: Child) -> None:
-        if child.restarting:  # its removal was cancelled
+        if child.restarting:  # already pending, as when a worker's removal is cancelled
             return
         child.restarting = True
         # Restart immediately after the first crash, and back off after repeated ones.
@@ -726,7 +737,7 @@ class Supervisor:
             delay = min(BACKOFF_FIRST_SECONDS * 2 ** (child.failures - 2), BACKOFF_SECONDS_MAX)
             await asyncio.sleep(delay)
         if child.role is Role.SHARD:
-            await DATA_DISK.drain()  # it must not load the files of a half-finished commit
+            await DATA_DISK.drain()  # the shard must not load files that are being replaced
         while not self.stopping and child.has_successor and child.process is None:
             try:
                 await self._fork(child)
@@ -738,7 +749,10 @@ class Supervisor:
             self._forget_gone()
 
     def _link_closed(self, child: Child, epoch: int) -> None:
-        """Kill a process that outlives its control link, since it can no longer be managed."""
+        """Kill a child that is still alive LINK_GRACE_SECONDS after its control connection closed.
+
+        The router cannot manage the child without that connection.
+        """
 
         def kill_if_alive() -> None:
             if child.epoch == epoch and child.process is not None:

@@ -1,10 +1,11 @@
 """Checks the heartbeats of child processes (actors/ipc/vitals), and kills stuck ones.
 
-A process whose event loop has not run for SILENT_MS is *busy* if it is still active, as with one
-long command, and *stuck* if it is not: it is stopped, say, or waits for a disk.
+A process whose event loop has not run for SILENT_MS is *busy* if it is still active, for example in
+one long command. Otherwise it is *stuck*, for example after SIGSTOP or on a hung disk.
 
 `worker-stuck-timeout` and `shard-stuck-timeout` say when a stuck process is killed and restarted.
-A worker owns no data, but may hold locks; a shard without persistence has its keys in memory only.
+They are separate because the stakes differ. A worker owns no data but may hold locks, whereas
+killing a shard without persistence loses its keys.
 """
 
 from __future__ import annotations
@@ -24,18 +25,24 @@ from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 
 SILENT_MS: Final = 1500
-"""Chosen so that a stuck process is detected within two seconds."""
+"""A process without a heartbeat for this long is busy or stuck.
+
+The value lets the watchdog detect a stuck process within two seconds.
+"""
 INACTIVE_MS: Final = 1000
 REPLACEMENT_SECONDS_MAX: Final = 10
-"""A worker that stays stuck this long past its timeout cannot or must not be killed."""
+"""A worker that is still stuck this long after worker-stuck-timeout makes the server unhealthy.
+
+Either killing it has failed, or the timeout is 0, which disables killing.
+"""
 
 
 class Record:
-    """What the watchdog has already logged about one process, and already reported to it."""
+    """Remembers what the watchdog has logged about a process or sent to it, to avoid repeats."""
 
     def __init__(self, child: Child) -> None:
         self.epoch = child.epoch
-        self.is_logged = False  # as stuck
+        self.is_logged = False  # the process has been logged as stuck
         self.stuck: list[int] = []  # the stuck shards last reported to this worker
 
 
@@ -43,9 +50,10 @@ class Record:
 class Watchdog:
     """Monitors the children's health, and kills stuck ones.
 
-    `timeouts` returns, by role, the seconds after which a stuck process is killed (0 for never).
-    `grace` returns the seconds that a fault may last before the server reports it. `holds_requests`
-    says whether the router has paused commands, as for a slot cutover.
+    `_timeouts` returns, by role, the seconds after which a stuck process is killed (0 for never).
+    `_grace` returns the seconds that a process may be inactive before the server counts as
+    unhealthy. `_holds_requests` returns whether the router has paused commands, as it does while a
+    migrating slot changes owner.
     """
 
     _supervisor: Supervisor
@@ -61,7 +69,10 @@ class Watchdog:
         self._fault = ""
 
     async def run(self) -> None:
-        """Check the children's health periodically. Faults are reported only while this runs."""
+        """Check the children's health periodically.
+
+        The server can be reported as unhealthy (actors/ipc/health) only while this runs.
+        """
         self._health.vitals.started(ROUTER, os.getpid())
         self._is_running = True
         try:
@@ -119,7 +130,7 @@ class Watchdog:
         elif record.is_logged and child.health == "up":
             record.is_logged = False
             logger.warning("%s (pid %d) is responding again", child.name, child.pid)
-        if child.health != before or child.health == "busy":  # it may be in a script by now
+        if child.health != before or child.health == "busy":  # it may have become busy in a script
             self._supervisor.health_changed.set()
 
     def _resumed(self, child: Child, heartbeat: asyncio.Future[Any]) -> None:
@@ -133,7 +144,10 @@ class Watchdog:
             self._tell_workers()
 
     def _tell_workers(self) -> None:
-        """Notify the workers of stuck shards, so that no more commands wait for them."""
+        """Send the workers the list of stuck shards if it has changed.
+
+        The workers refuse new commands for those shards instead of letting them wait.
+        """
         stuck = [shard.index for shard in self._supervisor.shards if shard.is_stuck]
         for worker in self._supervisor.coordinators:
             record = self._records.get(worker)
