@@ -38,11 +38,11 @@ from sessions.net.tls_context import TlsError
 
 REPORT_SECONDS: Final = 0.25
 RESTART_SECONDS_MAX: Final = 10.0
-"""How long a command waits for a bus process that is down."""
+"""How long a command waits for the bus process to restart."""
 CHANGE_SECONDS_MAX: Final = 60.0
 """How long a reply waits for the workers and shards to apply the command's outcome."""
 QUERY_SECONDS_MAX: Final = 2.0
-"""The wait limit for queries, and inside EXEC, whose locks may be blocking a role change."""
+"""Replaces CHANGE_SECONDS_MAX for queries, and inside EXEC, whose locks may block a role change."""
 UNAVAILABLE: Final = b"CLUSTERDOWN The cluster bus is not running"
 NOT_FROM_SCRIPT: Final = b"ERR This Redis command is not allowed from script"
 
@@ -65,9 +65,10 @@ class Bus:
         role.on_change = self._report_now
 
     async def start(self, served_until: float) -> None:
-        """Start the bus, and wait until the node's view and role are known. Raises StartError.
+        """Start the bus process, and wait until the node's cluster view and role are known.
 
-        served_until: after an upgrade, the monotonic time at which the old server stopped serving.
+        After an upgrade, `served_until` is the monotonic time at which the old server stopped
+        serving. Raises StartError.
         """
         self._listen()
         self.status = BusStatus(served_at=self.status.served_at or int(served_until * 1000))
@@ -100,12 +101,12 @@ class Bus:
 
     async def _adopt_keys(self) -> None:
         slots = []
-        with contextlib.suppress(CommandError):  # a shard has crashed since
+        with contextlib.suppress(CommandError):  # a shard has crashed since it loaded its data
             slots = [slot for slot, keys in enumerate(await self.data.key_counts()) if keys]
         self._notify({"op": "adopt", "populated_slots": slots})
 
     async def stop(self) -> None:
-        """Release the port and the nodes file. `start` may follow."""
+        """Stop the bus process, and release the bus port and nodes file. `start` may follow."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -113,8 +114,9 @@ class Bus:
             listener.close()
 
     def _boot(self, control: socket.socket) -> BusBoot:
-        # A new process knows nothing of a manual failover or of overdue pings. It inherits the
-        # lease only if that cannot matter, and otherwise rejoins like a restarted node.
+        # A new bus process knows nothing of a manual failover or of overdue pings. So it continues
+        # the lease (the time limit for serving keys) only if no manual failover is pausing writes
+        # and the bus is not crashing repeatedly. Otherwise it rejoins like a restarted node.
         inherits = self.process.failures <= 1 and not self._role.is_pausing
         served_at = self.status.served_at if inherits else 0
         plan, values = self._supervisor.plan, self._values()
@@ -149,7 +151,7 @@ class Bus:
         self._notify({"op": "configure", "values": self._values(), "reload_tls": reload_tls})
 
     def sleep(self, seconds: float) -> None:
-        """Silence the bus at once for `seconds`, as DEBUG SLEEP does in Redis."""
+        """Stop the bus from sending packets for `seconds`, as DEBUG SLEEP does in Redis."""
         if 0 < seconds < math.inf:
             self._wakes_at = time.monotonic() + seconds
             self._report_now()
@@ -173,7 +175,7 @@ class Bus:
         call = Call(args, caller.get("resp", 2), caller.get("tls", self._config["tls-cluster"]))
         is_query = call.name in queries.HANDLERS
         wait = QUERY_SECONDS_MAX if is_query or caller.get("exec") else CHANGE_SECONDS_MAX
-        if caller.get("script"):  # its shard can apply nothing until it has the reply
+        if caller.get("script"):  # the script's shard can apply no change until it has the reply
             if not is_query:
                 raise CommandError(NOT_FROM_SCRIPT)
             wait = 0
@@ -216,13 +218,14 @@ class Bus:
     async def _report(self) -> None:
         """Keep exchanging status with the bus process, and kill it if it stops answering.
 
-        The limit is worker-stuck-timeout.
+        It has worker-stuck-timeout seconds to answer.
         """
         while await self.process.ready.wait():
             if self.process.link is None:
                 continue
             answer = self.process.link.start_request(self._report_message())
-            waited = 0  # counted, so that a suspended machine does not look like a stuck bus
+            # Count timeouts, not clock time, so a suspended machine does not look like a stuck bus.
+            waited = 0
             while not (await asyncio.wait([answer], timeout=1))[0]:
                 waited += 1
                 if waited == self._config["worker-stuck-timeout"]:
@@ -251,7 +254,7 @@ class Bus:
         await self._supervisor.to_its_end(self._role.apply(Assignment(view, *fields)))
         if self.process.link is not None and not self.process.ready.is_set():
             self.process.ready.set()
-            if self._role.is_loaded:  # the last process may have died before ordering a deletion
+            if self._role.is_loaded:  # the previous bus may have died with deletions pending
                 self._supervisor.to_its_end(self._adopt_keys())
         return self._server_status()
 

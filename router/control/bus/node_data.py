@@ -25,11 +25,14 @@ from sessions.cluster.view import ClusterView
 RETRY_SECONDS: Final = 0.1
 REORDER_SECONDS: Final = 0.001
 FLUSH_WAIT_SECONDS: Final = 2.0
-"""After this, a flush continues in the background. It may be waiting for the caller's EXEC."""
+"""How long `flush` waits. The limit avoids a deadlock with an EXEC that has caused the flush."""
 
 
 class NodeData:
-    """Publishes views, deletes lost slots and relays pub/sub. Set `to_bus` before serving."""
+    """Publishes cluster views, deletes the keys of lost slots, and relays pub/sub messages.
+
+    Before serving, set `to_bus` to a function that sends pub/sub messages to the bus.
+    """
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
         self.shared_view = SharedView()
@@ -64,7 +67,10 @@ class NodeData:
         return are_ready and all(has_keys is False for has_keys in answers[: len(shards)])
 
     async def key_counts(self, slots: list[int] | None = None) -> Sequence[int]:
-        """Count the keys in each of these slots, or all. Raises CommandError if a shard is down."""
+        """Return the number of keys in each of `slots`, or in every slot if `slots` is None.
+
+        Raises CommandError if a shard is down.
+        """
         shards = [shard for shard in self._supervisor.shards if shard.joined]
         if not all(shard.ready for shard in shards):
             raise CommandError(LOADING)
@@ -78,10 +84,11 @@ class NodeData:
 
     async def delete_slots(self, slots: Iterable[int]) -> None:
         """Start deleting the keys of slots that the published view assigns to other nodes."""
-        self._start_deletion(list(slots))  # the bus does not renew the lease while it waits
+        # Do not wait: until we reply, the bus does not renew this node's lease for serving keys.
+        self._start_deletion(list(slots))
 
     async def flush(self) -> None:
-        """Delete all keys."""
+        """Delete all keys. After FLUSH_WAIT_SECONDS, the deletion continues in the background."""
         await asyncio.wait([self._start_deletion(None)], timeout=FLUSH_WAIT_SECONDS)
 
     def _start_deletion(self, slots: list[int] | None) -> asyncio.Task[None]:
@@ -117,15 +124,20 @@ class NodeData:
         await supervisor.ask(shards[:1], message, patient=False)
 
     def relay(self, messages: list[tuple[int, Published]]) -> None:
-        """Queue a shard's pub/sub messages for the bus, in order with those of the other shards."""
+        """Queue a shard's pub/sub messages for the bus.
+
+        Each comes with its publication time in nanoseconds, which orders it among the other shards'
+        messages.
+        """
         self._outgoing += messages
         if self._sender is None or self._sender.done():
             self._sender = asyncio.create_task(self._send_outgoing())
 
     async def _send_outgoing(self) -> None:
         while self._outgoing:
-            # Whatever preceded these messages has been written to some link already. The loop
-            # polls all links between two timers, however late the first one fires.
+            # Any message published before these has already been written to some shard's control
+            # link. Sleep twice to receive it: the event loop polls all links between two timers,
+            # however late the first one fires.
             newest = max(time_ns for time_ns, _ in self._outgoing)
             for _ in range(2):
                 await asyncio.sleep(REORDER_SECONDS)

@@ -80,7 +80,7 @@ class BusProcess:
     async def _reap(self) -> int | None:
         """Kill the bus process, and wait until it has released the port and the nodes file.
 
-        Return its exit code, or None if there is none.
+        Return its exit code, or None if no process was running or the code is unknown.
         """
         self.ready.clear()
         self.kill()

@@ -19,9 +19,9 @@ from router.control.replication.role import Replication
 from sessions.cluster.view import ClusterView
 
 POLL_SECONDS: Final = 0.4
-"""The offset polling interval.
+"""The interval for polling the replication offset.
 
-It is below the election delay, so replicas rank by final offsets.
+It is shorter than the delay before a failover election, so replicas are ranked by final offsets.
 """
 HURRIED_POLL_SECONDS: Final = 0.01
 FAILOVER: Final = "cluster failover"
@@ -31,7 +31,7 @@ class NodeRole:
     def __init__(self, data: NodeData, replication: Replication) -> None:
         self.data = data
         self.is_loaded = False
-        self.on_change: Callable[[], None] = lambda: None  # the bus is waiting for this status
+        self.on_change: Callable[[], None] = lambda: None  # sends `status` to the bus at once
         self._replication = replication
         self._applying = asyncio.Lock()  # a dead bus's last assignment may still be in progress
         self._is_replica = False
@@ -43,7 +43,8 @@ class NodeRole:
         self._poll_due = asyncio.Event()
         self._pause_until = 0
         self._draining: asyncio.Task[None] | None = None
-        self._final: tuple[int, list[tuple[str, int]]] | None = None  # offset, synced replicas
+        # Once a manual failover has stopped all writes: (final offset, synced replicas).
+        self._final: tuple[int, list[tuple[str, int]]] | None = None
 
     @property
     def is_pausing(self) -> bool:
@@ -106,7 +107,8 @@ class NodeRole:
     async def apply(self, assignment: Assignment) -> None:
         """Apply the role, cluster view and write pause that the bus has assigned to this node.
 
-        Clients are redirected before a demotion, and admitted only after a promotion.
+        A demotion publishes the view first, so that clients are redirected before the role changes.
+        A promotion publishes it last, so that clients are served only once the node is a primary.
         """
         async with self._applying:
             if assignment.is_replica:
@@ -157,7 +159,8 @@ class NodeRole:
     async def _hand_over(self, seconds: float) -> None:
         """Pause writes for `seconds` for a manual failover, and report to the bus until cancelled.
 
-        The bus gets the final replication offset and the replicas that are synced to this history.
+        The bus gets the final replication offset, and the addresses of the replicas that have
+        synced with this server's current replication ID.
         """
         replication = self._replication
         replication.writes.hold(FAILOVER, seconds)

@@ -14,8 +14,9 @@ from router.control.durability.aof.location import AofLocation
 def stripe_new_node(config: Config, place: AofLocation) -> None:
     """Store a slot map that interleaves a new cluster node's slots across its shards.
 
-    Any slot range that the node gets then uses all shards. Do nothing if there is an AOF, which
-    depends on the map that it was written with. Raises LayoutError, OSError.
+    Any slot range that the node is assigned then uses all shards. Do nothing if a map for this
+    shard count exists, or if there is an AOF, which depends on the map that it was written with.
+    Raises LayoutError, OSError.
     """
     shards = config["shards"]
     if not is_cluster_node(config.values) or shards == 1 or place.has_aof:
