@@ -15,7 +15,10 @@ from router.control.group.state import SharedState
 from router.control.supervisor.supervisor import Supervisor
 
 LINK_SPACING_SECONDS: Final = 1.5
-"""Between disconnecting two replicas, so that the first is back and writes need not stop."""
+"""The delay between disconnecting two replicas.
+
+It lets the first one reconnect, so that min-replicas-to-write does not stop writes.
+"""
 ASK_SECONDS_MAX: Final = 5.0
 
 Pairs = list[tuple[bytes, bytes]]
@@ -25,7 +28,8 @@ Pairs = list[tuple[bytes, bytes]]
 class Applier:
     """Applies the group's users, settings and scripts to this server.
 
-    `send_users` updates the other processes. `configure` is CONFIG SET, and raises SetError.
+    `send_users` sends changed ACL users to the other processes. `configure` runs CONFIG SET with
+    the given (name, value) pairs, and raises SetError.
     """
 
     _state: SharedState
@@ -37,16 +41,16 @@ class Applier:
         self.rejected: set[str] = set()  # the group's settings that this server cannot apply
         self._settings_lock = asyncio.Lock()
         self._scripts_lock = asyncio.Lock()
-        self._shards: set[tuple[int, int]] = set()  # index and epoch of those that have the scripts
+        self._shards: set[tuple[int, int]] = set()  # (index, epoch) of shards that have all scripts
         self._dropping: asyncio.Task[None] | None = None
         self._has_revoked_links = False
 
     async def apply_users(self, caller: int, *, was_stale: bool) -> None:
         """Apply the group's pending ACL changes, and disconnect clients whose password is revoked.
 
-        `caller` is the ID of the client that caused this. `was_stale` means that this server's
-        users were out of date and may have let anyone in, so all clients of the changed users are
-        disconnected.
+        `caller` is the ID of the client whose command led to this call, or 0. `was_stale` means
+        that this server's users were out of date and may have let anyone in, so all clients of the
+        changed users are disconnected.
         """
         if (message := self._state.adopt_users()) is None:
             return
@@ -57,9 +61,9 @@ class Applier:
             await self._ask_holders({"op": "kill", "filters": filters, "caller": caller})
 
     async def end_sessions(self, caller: int) -> dict[int, str]:
-        """Close the clients whose password is revoked, except replicas.
+        """Disconnect clients whose password is revoked, except replicas and the client `caller`.
 
-        Return the addresses of those replicas, by client ID.
+        Return the addresses of the replicas whose password is revoked, by client ID.
         """
         answers = await self._ask_holders({"op": "revoke", "caller": caller})
         links = {client: address for answer in answers for client, address in answer or ()}
@@ -69,8 +73,9 @@ class Applier:
     def drop_revoked_links(self, members: Collection[str]) -> None:
         """Start disconnecting the replicas whose password is revoked, except the group's members.
 
-        `members` has the members' link addresses. A member behind NAT is not recognized, so do
-        nothing until masteruser and masterauth are valid and would let it log in again.
+        `members` has the source addresses of the members' replication links. A member behind NAT
+        does not match its address, and is disconnected too. So do nothing until masteruser and
+        masterauth are valid and would let it log in again.
         """
         is_idle = self._dropping is None or self._dropping.done()
         if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):
@@ -119,7 +124,7 @@ class Applier:
         return ""
 
     async def apply_scripts(self) -> None:
-        """Send script changes to the shards, and all scripts to a restarted or new one."""
+        """Send script changes to the shards, or all scripts if a shard is new or has restarted."""
         async with self._scripts_lock:
             state, supervisor = self._state, self._supervisor
             due, shards = state.due, [one for one in supervisor.shards if one.ready]

@@ -1,14 +1,14 @@
 """Implements the ledger: a map of the users, settings and scripts that a sentinel group shares.
 
-Each server (member) has a copy. The last writer wins, so copies converge in whatever order they
-merge. No I/O. The keys and their values are:
+Each server (member) has a copy. Every entry has a timestamp (`stamp`), and the last writer wins, so
+copies converge in whatever order they merge. No I/O. The keys and their values are:
 
 set NAME          a directive's value
 user NAME FACET   one part of an ACL user; see users.py
 login HASH        a masteruser and masterauth that members have used
 script SHA1       a script's text
 flush             the last SCRIPT FLUSH, which removes all earlier scripts
-edit KEY          a fingerprint of the value that the last edit to a file gave KEY
+edit KEY          a hash of the value that KEY got in the last edit of a config or ACL file
 settled           all members have stored the changes up to this entry's timestamp
 """
 
@@ -28,21 +28,24 @@ EDIT: Final = "edit "
 SETTLED: Final = "settled"
 
 REMOVED: Final = "~"
-"""A tombstone. It sorts after the values of a user's facets, and so wins a tie."""
+"""A tombstone. It sorts after every live value of a user's entries, so it wins a timestamp tie."""
 EXPENDABLE: Final = "~~"
-"""The tombstone of a user that is in no file, and so cannot return at a restart."""
+"""The tombstone of a deleted user that is in no config or ACL file.
+
+It may be dropped eventually, because a restart cannot bring that user back.
+"""
 EXISTS: Final = "exists"
 WEAK: Final = 0
-"""The stamp of a value from a file, which loses to every change."""
+"""The lowest timestamp. Initial values from files get it, so that any change overrides them."""
 
 STAMP_MAX: Final = 1 << 53
 LOGINS_MAX: Final = 8
 DELETED_USERS_KEPT: Final = 2000
-"""Older ones are forgotten once all members know of their deletion."""
+"""How many deleted users are always remembered. Older ones are dropped once all members know."""
 DELETED_USERS_MAX: Final = 10_000
 SCRIPTS_MAX: Final = 2000
 SCRIPT_CHARACTERS_MAX: Final = 4 << 20
-"""For all scripts together. Beyond these limits, the oldest entries are dropped."""
+"""The limit for all scripts together. Beyond any of these limits, older entries are dropped."""
 
 
 class Entry(NamedTuple):
@@ -80,7 +83,8 @@ def parse_entries(data: object) -> Entries:
 class Ledger:
     """One member's copy of the shared last-writer-wins map.
 
-    `clock` returns seconds. It only orders changes that were made unaware of each other.
+    `clock` returns the time in seconds. It only decides the order of concurrent changes: a change
+    always overrides those that its member had already seen.
     """
 
     def __init__(self, clock: Callable[[], float], entries: Mapping[str, Entry]) -> None:
@@ -117,7 +121,7 @@ class Ledger:
         self.entries[key], self._digest = Entry(self.highest, value), ""
 
     def suggest(self, key: str, value: str) -> None:
-        """Set a key if it has no entry, with a stamp so low that any real change overrides it."""
+        """Set `key` if it has no entry, with the lowest timestamp, so any change overrides it."""
         if key not in self.entries:
             self.entries[key], self._digest = Entry(WEAK, value), ""
 
@@ -133,11 +137,14 @@ class Ledger:
         return [(key, entry) for entry, key in sorted(found, reverse=True)]
 
     def index(self) -> Entries:
-        """The entries, with fingerprints in place of their values."""
+        """Return a copy of the entries with each value replaced by its hash, for `compare`."""
         return {key: Entry(one.stamp, fingerprint(one.value)) for key, one in self.entries.items()}
 
     def compare(self, theirs: Mapping[str, Entry]) -> tuple[Entries, list[str]]:
-        """Given another copy's index, return the entries to send it, and the keys to ask for."""
+        """Compare this copy with `theirs`, the result of another copy's `index`.
+
+        Return (the entries to send to that copy, the keys to request from it).
+        """
         ours = self.index()
         return self.select(_ahead(ours, theirs)), _ahead(theirs, ours)
 
@@ -145,7 +152,10 @@ class Ledger:
         return {key: self.entries[key] for key in keys if key in self.entries}
 
     def trim(self) -> None:
-        """Enforce the limits, and drop flushed scripts. Every copy makes the same choice."""
+        """Drop flushed scripts, and the entries beyond the size limits.
+
+        The choice is deterministic, so every copy drops the same entries.
+        """
         dropped = [key for key, _ in self.newest_first(LOGIN)[LOGINS_MAX:]]
         flushed = self.entries.get(FLUSH, Entry(WEAK, "")).stamp
         count, room = 0, SCRIPT_CHARACTERS_MAX

@@ -25,10 +25,10 @@ from router.control.sentinels.decision import Address, info_fields
 from router.control.sentinels.queries import LoginError, Queries, QueryError
 
 FIELD: Final = "shared_config"
-"""The INFO field of a member that has SHARDIS SHARE. No other server is sent that command."""
+"""The INFO field that shows support for SHARDIS SHARE. Servers without it never get the command."""
 REPLY_BYTES_MAX: Final = 60 << 20
 GRACE_SECONDS: Final = 1.0
-"""How long a change waits for a member that it does not need."""
+"""How long a change waits for the members whose reply it does not need."""
 WAIT_SECONDS_MAX: Final = 4.0
 DENIALS: Final = ("NOPERM", "ERR unknown", "ERR This server is not")
 REJECTS: Final = "it rejects masterauth"
@@ -38,7 +38,7 @@ class Kind(Enum):
     UNKNOWN = auto()
     OWN = auto()  # this server
     MEMBER = auto()
-    DENYING = auto()  # it answers, but denies the command
+    DENYING = auto()  # it answers, but denies INFO or SHARDIS SHARE
     OLDER = auto()
     STRANGER = auto()  # it has no sentinel-group
 
@@ -56,12 +56,12 @@ class Peer:
     tried: int = 0
     answered: int = 0
     stored: int = 0
-    stored_digest: str = ""  # of this member's ledger in that round
+    stored_digest: str = ""  # the digest of our ledger in round `stored`
     is_primary: bool = False
     link: str = ""  # the source address of its replication link
     is_slow: bool = False
     error: str = ""
-    differences: list[str] = field(default_factory=list)  # keys of the view
+    differences: list[str] = field(default_factory=list)  # users and settings that differ from ours
     task: asyncio.Task[None] | None = None
 
     @property
@@ -71,9 +71,13 @@ class Peer:
 
 @dataclass(eq=False, repr=False)
 class Peers:
-    """Exchanges the ledger with the other members, in rounds.
+    """Exchanges the ledger with the other members of the sentinel group named `group`.
 
-    A *round* is an exchange with every other member that begins after the round was started.
+    Exchanges run in numbered *rounds*. A round has one exchange with each other member, and an
+    exchange counts for a round only if it began after that round was started.
+
+    `receive` merges the ledger entries that a member has sent. `is_changing` returns whether this
+    server is in the middle of applying a change.
     """
 
     _state: SharedState
@@ -100,8 +104,8 @@ class Peers:
     def size(self) -> int:
         """The number of other members.
 
-        Until this server has recognized its own address, one listed address is assumed to be its
-        own.
+        Until this server has found its own address in the list, or every address has answered, one
+        address is assumed to be its own.
         """
         others = self.others
         has_own = len(others) == len(self._peers) and not all(one.answered for one in others)
@@ -151,7 +155,8 @@ class Peers:
         while peer.tried < self.round and peer.kind is not Kind.OWN:
             round, had_answered = self.round, not peer.error
             await self._visit(peer, round)
-            if peer.error and had_answered:  # a revocation may have closed the connection
+            # Retry once, because revoking a password may have closed the connection.
+            if peer.error and had_answered:
                 await self._visit(peer, round)
             peer.tried = round
             self.on_progress()
@@ -182,7 +187,7 @@ class Peers:
     async def _identify(self, peer: Peer) -> bool:
         """Read the peer's INFO, and return whether it is another member that has SHARDIS SHARE.
 
-        If not, record in `peer` what it is instead.
+        If not, set `peer.kind` and `peer.error` to say what kind of server it is.
         """
         info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
         peer.is_primary = info.get("role") == "master"
@@ -212,7 +217,7 @@ class Peers:
             peer.differences = []
         elif not (was_changing or reply["is_changing"]):
             theirs = dict(reply.get("view", view))
-            # Another version may have other directives.
+            # Ignore a directive that only one side has, since the peer may run another release.
             keys = {key for key in view.keys() ^ theirs.keys() if key.startswith(USER)}
             keys.update(key for key in view.keys() & theirs.keys() if view[key] != theirs[key])
             peer.differences = sorted(keys)

@@ -18,7 +18,10 @@ FORMAT: Final = 1
 MODE: Final = 0o600
 
 View = dict[str, str]
-"""Users and settings under their keys in the ledger. Settings at their default are left out."""
+"""The users and settings in a server's config and ACL files, by ledger key (see ledger.py).
+
+Settings that have their default value are left out.
+"""
 
 
 @dataclass(slots=True)
@@ -28,12 +31,13 @@ class Record:
     The summaries distinguish a file that an operator edited from one that is merely out of date.
     """
 
-    monitors: Sequence[str]  # the group's name at each of its sentinels and servers
+    monitors: Sequence[str]  # "GROUP at ADDRESS" for each sentinel and server; identifies the group
     entries: Entries = field(default_factory=dict)
-    at_start: View = field(default_factory=dict)  # a deployment may regenerate these files
-    current: View = field(default_factory=dict)  # as last loaded or written
-    writing: View | None = None  # while CONFIG REWRITE or ACL SAVE is in flight
-    as_of: int = 0  # the ledger's highest stamp when `current` last changed
+    # The files as they were at startup. A deployment may regenerate them, which is not an edit.
+    at_start: View = field(default_factory=dict)
+    current: View = field(default_factory=dict)  # the files as last loaded or written
+    writing: View | None = None  # what a CONFIG REWRITE or ACL SAVE in flight is writing
+    as_of: int = 0  # the ledger's highest timestamp when `current` last changed
 
     def encode(self) -> str:
         fields = {name: getattr(self, name) for name in self.__slots__}
@@ -66,5 +70,8 @@ def _is_view(view: dict[str, object]) -> bool:
 
 
 def write(path: Path, text: str) -> None:
-    """Replace the file, which holds passwords. Raises OSError."""
+    """Durably replace the file at `path` with `text`. Raises OSError.
+
+    Only the owner can read the file, because it holds passwords.
+    """
     durable.put_in_place(durable.write_beside(path, text, MODE), path)

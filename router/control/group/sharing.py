@@ -40,16 +40,22 @@ from router.control.supervisor.tasks import Tasks
 TICK_SECONDS: Final = 0.1
 ROUND_SECONDS: Final = 2.0
 URGENT_ROUND_SECONDS: Final = 0.5
-"""While this member or another is out of date."""
+"""The interval between ledger exchanges while this member or another may be out of date."""
 DISCOVERY_SECONDS: Final = 5.0
 START_SECONDS_MAX: Final = 1.0
 MEETING_SECONDS_MAX: Final = 2.0
 LISTED_MEETING_SECONDS_MAX: Final = 8.0
-"""After a partition, an earlier exchange with that member may have to time out first."""
+"""How long `meet_primary` waits if the primary's address is that of a known member.
+
+It is long because, after a partition, an earlier exchange with that member may have to time out.
+"""
 APPLY_SECONDS_MAX: Final = 1.0
 FENCE_SLACK_SECONDS: Final = 1.5
 NEED_CHECKS: Final = frozenset({"maxclients", "save"})
-"""These claim descriptors or the data directory, so they wait until the server runs."""
+"""Shared settings that are applied only once the server is running.
+
+They need file descriptors or the data directory.
+"""
 
 CUT_OFF: Final = (
     b"NOREPLICAS This change needs another member of the group, and too few answer. To make it "
@@ -81,16 +87,16 @@ class Sharing:
         stored = self._read()
         self._had_record = stored is not None
         self.state = SharedState(config, acl, stored, time.time, is_rewritten=_has_mark(config))
-        self._is_informed = False  # it has learnt what the group changed while it was down
-        self._joined_in = 0  # the first round after it got a role
-        self._changes = 0  # in flight
+        self._is_informed = False  # this member has fetched the changes made while it was down
+        self._joined_in = 0  # the first exchange round after this member got a role, or 0
+        self._changes = 0  # the number of changes in flight
         self._stored: tuple[Path, object] | None = None
         self._store_error = ""
         self._tasks = Tasks()
         self._on_change: Callable[[], None] = lambda: None
         self.fields: list[tuple[str, str]] = [(FIELD, "syncing")]
 
-    # Start
+    # Startup
 
     async def open(self, *, is_upgrade: bool) -> None:
         """At startup, apply the ACL users and settings that this group's servers share.
@@ -121,7 +127,7 @@ class Sharing:
         state.adopt_users()
         due = {name: x for name, x in state.due_settings().items() if name not in NEED_CHECKS}
         for name, text in due.items():
-            with contextlib.suppress(SetError):  # it stays due, and is reported later
+            with contextlib.suppress(SetError):  # the setting stays pending, and is retried later
                 config.commit(config.prepare([(name.encode(), bytes_of(text))], upgrading=True))
         if due:
             logger.info("The group's settings override the config file: %s", labels(due))
@@ -138,9 +144,9 @@ class Sharing:
         queries: Queries,
         on_change: Callable[[], None],
     ) -> None:
-        """Connect to the running server's components.
+        """Connect this object to the running server's components.
 
-        `on_change` is called when `fields` changes.
+        `on_change` is called when `fields`, the INFO fields, or the server's readiness changes.
         """
         self._applier, self._replication, self._on_change = applier, replication, on_change
         self._connect(queries, self._receive)
@@ -148,7 +154,10 @@ class Sharing:
         replication.awaits_group = not self._is_informed or bool(self.state.due.scripts)
 
     async def run(self) -> None:
-        """Keep exchanging and applying the ledger. Call whenever the dataset has been loaded."""
+        """Keep exchanging the ledger with the other members, and applying their changes.
+
+        Call this after each load of the dataset.
+        """
         state, replication, next_round = self.state, self._replication, 0.0
         if not self._config["sentinel-servers"]:
             self._tasks.spawn(self._discover())
@@ -194,15 +203,15 @@ class Sharing:
 
     @property
     def _members(self) -> list[Peer]:
-        """The other members, without any non-member replicas that the sentinels know."""
+        """The other members, excluding discovered replicas that do not set sentinel-group."""
         is_listed = bool(self._config["sentinel-servers"])
         return [one for one in self.peers.others if is_listed or one.kind is not Kind.STRANGER]
 
     @property
     def _is_unverified(self) -> bool:
-        """Whether no other member has accepted this one's login since it started.
+        """Whether this member is still waiting for another member to accept its login.
 
-        If so, its passwords may have been revoked.
+        Until one does, this member may still accept passwords that the group has revoked.
         """
         others = self.peers.others
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
@@ -210,9 +219,9 @@ class Sharing:
     def _has_heard_enough(self) -> bool:
         """Whether enough members have answered for this server to know every confirmed change.
 
-        An answer from the primary is enough. Otherwise, a confirmed change is stored on two
-        members, so one member may be missing. This server counts as heard only if it kept its
-        stored ledger.
+        An answer from the primary is enough. Otherwise all members but one are needed, because a
+        confirmed change is stored on two. This server counts as one of them only if it found its
+        stored ledger at startup.
         """
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
@@ -284,9 +293,10 @@ class Sharing:
         return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
 
     def _needs_quorum(self, is_script: bool) -> bool:
-        """Whether this change needs a quorum. A script needs one only with min-sync-replicas.
+        """Whether a shared change needs a quorum. `is_script` means SCRIPT LOAD or SCRIPT FLUSH.
 
-        Clients reload a lost script by themselves, and are stuck if that is refused.
+        Those need one only with min-sync-replicas. Clients reload a lost script by themselves, and
+        would be stuck if SCRIPT LOAD were refused.
         """
         config = self._config
         is_wanted = self._wants_quorum and (config["min-sync-replicas"] or not is_script)
@@ -296,8 +306,8 @@ class Sharing:
     def _refusal(self, round: int, is_strict: bool) -> bytes:
         """Return the error reply if this member must not make a shared change, else b"".
 
-        It must not if the other members reject its login, or if `is_strict` requires a quorum and
-        exchange round `round` did not reach one.
+        It must not if the other members reject its login. With `is_strict`, it also must not unless
+        a quorum has answered in exchange round `round` or later.
         """
         if any(one.error == REJECTS for one in self._members):
             if not any(map(self.state.accepts, self.state.logins())):
@@ -327,9 +337,12 @@ class Sharing:
         """Wrap a command that changes shared users, settings or scripts. Raises CommandError.
 
         On entry, fetch the other members' changes. On exit, record the command's change and send it
-        to them. `settings` are the shared directives that the command sets. If it revokes
-        masterauth, the members switch to one of `passwords`. If `client` has a "user", fail when
-        the fetched changes revoke that user's access.
+        to them.
+
+        `client` describes the caller. If it has a "user", fail when the fetched changes revoke that
+        user's access. `settings` are the shared directives that the command sets. `passwords` are
+        the passwords that it adds: if the command revokes masterauth, the members switch to one of
+        them. `is_script` means SCRIPT LOAD or SCRIPT FLUSH.
         """
         state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
         before, was_informed = state.facets(user), self._is_informed
@@ -366,16 +379,17 @@ class Sharing:
         if self._copies(round) < 2:
             if is_strict and needs_quorum():
                 raise CommandError(UNCONFIRMED)
-        elif not client.get("exec"):  # that suspends all clients, including the sentinels
+        elif not client.get("exec"):  # waiting in EXEC would block all clients, even sentinels
             with command_waits():
                 await self._outlast_primary(round, stamp)
 
     async def _outlast_primary(self, round: int, stamp: int) -> None:
-        """If access was revoked after ledger stamp `stamp`, wait until no primary still grants it.
+        """After a change that revokes access, wait until no primary can still grant that access.
 
-        That is when the primary has answered in exchange round `round` or later, or must have
-        stopped serving. A primary that is cut off accepts revoked passwords on primary-port until
-        min-replicas-max-lag has passed.
+        `stamp` is the ledger's highest timestamp before the change, and `round` is the exchange
+        round that sent the change. The wait ends when the primary has answered in that round or
+        later, or must have stopped serving. A primary that is cut off accepts revoked passwords on
+        primary-port until min-replicas-max-lag has passed.
         """
         config = self._config
 
@@ -389,7 +403,8 @@ class Sharing:
         if has_arrived() or not (config["primary-port"] and config["min-replicas-to-write"]):
             return
         if users.has_restricted(self.state.ledger, stamp):
-            # The lag is counted in whole seconds. Meanwhile, `run` keeps exchanging the ledger.
+            # Add slack, because replica lag is counted in whole seconds. During the wait, `run`
+            # keeps exchanging the ledger.
             deadline = time.monotonic() + config["min-replicas-max-lag"] + FENCE_SLACK_SECONDS
             while time.monotonic() < deadline and not has_arrived():  # noqa: ASYNC110
                 await asyncio.sleep(TICK_SECONDS)
@@ -404,7 +419,7 @@ class Sharing:
         logger.warning("The ACL users now reject masterauth, so members cannot connect. Set it")
 
     def has_confirmed(self, key: str) -> bool:
-        """Whether the ledger has this key, and another member has stored it too."""
+        """Whether the ledger has `key`, and this member and another have both stored the ledger."""
         ledger = self.state.ledger
         has_copy = any(one.stored_digest == ledger.digest for one in self._members)
         return key in ledger.entries and has_copy and not (self._store_error or self._changes)
@@ -426,9 +441,9 @@ class Sharing:
     # Other members
 
     async def meet_primary(self, address: Address) -> None:
-        """Exchange the ledger with the primary. Call before PSYNC.
+        """Exchange the ledger with the primary at `address`. A replica calls this before PSYNC.
 
-        A new primary must have the confirmed changes before it can serve.
+        This ensures that a newly promoted primary has every confirmed change before it can serve.
         """
         peers = self.peers
         round = peers.begin_round()
@@ -444,8 +459,8 @@ class Sharing:
     async def answer(self, data: bytes, caller: int) -> bytes:
         """Handle another member's SHARDIS SHARE request, and return the JSON reply.
 
-        Merge the ledger entries that it sends, and return those that it asks for. Raises
-        CommandError.
+        `data` is the JSON request, and `caller` the sender's client ID. Merge the ledger entries
+        that it sends, and return those that it asks for. Raises CommandError.
         """
         state, reply = self.state, dict[str, Any]()
         try:
@@ -458,7 +473,9 @@ class Sharing:
         if is_trusted:
             with command_waits():
                 await self._receive(entries, caller)
-        else:  # a real member has sent the current login, with which this one can fetch the rest
+        else:
+            # The sender may have used a revoked password, so do not merge its entries. A real
+            # member's entries include the current login, with which we can fetch them ourselves.
             state.hint_logins(entries)
             self.peers.begin_round()
         if request.get("digest", state.ledger.digest) != state.ledger.digest:
@@ -480,7 +497,8 @@ class Sharing:
     async def _apply(self, caller: int) -> None:
         """Apply the ledger's pending users, settings and scripts.
 
-        Users change before the first await, so no command sees them lag behind the ledger.
+        `caller` is the ID of the client whose command led to this call, or 0. The router's ACL is
+        updated before the first await, so no command sees it lag behind the ledger.
         """
         applier = self._applier
         self._changes += 1
@@ -491,7 +509,7 @@ class Sharing:
         finally:
             self._changes -= 1
 
-    # The file
+    # Storing the ledger on disk
 
     @property
     def _path(self) -> Path:
@@ -535,9 +553,10 @@ def _has_mark(config: Config) -> bool:
 
 
 async def _resolve_blocking(deadline: float, host: str) -> str:
-    """Return a host's IP address, or an empty string on failure, blocking the event loop.
+    """Return a host's IP address, or "" on failure or after the monotonic time `deadline`.
 
-    Before the first fork there is no worker to ask, and the router must not start threads.
+    This blocks the event loop. Before the first fork there is no worker to ask, and the router must
+    not start threads.
     """
     with contextlib.suppress(OSError, ValueError):
         if time.monotonic() < deadline:

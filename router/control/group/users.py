@@ -1,8 +1,8 @@
 """Converts ACL users to and from entries of the ledger, a sentinel group's shared map. No I/O.
 
-A user is stored as *facets*: its existence, its on/off flag, its permissions and each password. A
-change writes only the facets that it alters, so one made on a stale copy cannot undo a revocation.
-A user that has any entry is defined by the ledger alone.
+A user is stored as separate entries, called *facets*: its existence, its on/off flag, its
+permissions and each password. A change writes only the facets that it alters, so a change made on a
+stale copy cannot undo a revocation. Once a user has any entry, the ledger alone defines that user.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def facets_of(definition: Sequence[str] | None) -> Facets:
 
 
 def definition_of(facets: Facets) -> list[str] | None:
-    """The rules that recreate a user, or None if it was deleted. Raises ValueError."""
+    """Return the ACL rules that recreate a user, or None if it was deleted. Raises ValueError."""
     facets = live(facets)
     if EXISTS not in facets:
         return None
@@ -66,7 +66,7 @@ def by_user(items: Iterable[tuple[str, str]]) -> dict[str, Facets]:
 
 
 def users_in(ledger: Ledger) -> dict[str, Facets]:
-    """The facets of every user in the ledger, with tombstones."""
+    """Return the facets of every user in the ledger, by username, including tombstones."""
     return by_user((key, entry.value) for key, entry in ledger.entries.items())
 
 
@@ -83,7 +83,7 @@ def loses_access(before: Facets, after: Facets) -> bool:
 
 
 def has_restricted(ledger: Ledger, stamp: int) -> bool:
-    """Whether a change after `stamp` may have revoked an existing user's permissions or login."""
+    """Whether a change after timestamp `stamp` may have reduced an existing user's access."""
     changes = by_user((key, one.value) for key, one in ledger.entries.items() if one.stamp > stamp)
     return any(
         facet == RULES or value == "off" or value.startswith(REMOVED)
@@ -98,8 +98,8 @@ def record_change(
 ) -> None:
     """Write a command's change of the user `name`, from `before` to `after`, to the ledger.
 
-    `known` is the ledger's current data for the user. If the user is deleted but `is_in_file`, the
-    deletion is kept permanently.
+    `known` is the ledger's current data for the user. `is_in_file` means that a config or ACL file
+    defines the user, so the tombstone of a deletion must be kept permanently.
     """
     old = live(known) if known else before
     for facet, value in old.items():
@@ -119,10 +119,12 @@ def record_edit(
     after: Mapping[str, str],
     edited: Collection[str],
 ) -> bool:
-    """Write an operator's edit of a user in a config or ACL file to the ledger.
+    """Write an operator's edit of the user `name` in a config or ACL file to the ledger.
 
-    `edited` names the parts of the user that changed. Return False if the password changes were
-    ignored, because they would restore a revoked password or remove the need for one.
+    `known` is the ledger's current data for the user. `before` and `after` are the file's old and
+    new versions of the user, and `edited` names the facets that changed. Return False if the
+    password changes were ignored, because they would restore a revoked password or remove the need
+    for one.
     """
     if not after:
         if EXISTS in edited:
