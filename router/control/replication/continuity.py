@@ -28,7 +28,7 @@ from router.control.supervisor.supervisor import Supervisor
 SHUTDOWN: Final = "shutdown"
 POLL_SECONDS: Final = 0.005
 SETTLE_SECONDS_MIN: Final = 1.0
-"""The minimum wait for commands in flight, even if replicas are not waited for."""
+"""The time that commands in flight get to finish, even if shutdown does not wait for replicas."""
 
 
 @dataclass(eq=False, repr=False)
@@ -41,8 +41,8 @@ class Continuity:
 
     def __post_init__(self) -> None:
         self._final: Status | None = None
-        self._marked: Position | None = None  # where the AOF ended
-        self.deadline: float | None = None  # while it waits for replicas; monotonic
+        self._marked: Position | None = None  # the position at which the AOF ended, from the marker
+        self.deadline: float | None = None  # monotonic time; set only while waiting for replicas
 
     @property
     def is_damaged(self) -> bool:
@@ -99,7 +99,8 @@ class Continuity:
             self.deadline = deadline
             replication.replicator.tell(orders.RequestAcks())
             status = await replication.status(drain=False)
-        first, end = self._final, status.offset  # a follower needs the GETACK too, to resume later
+        # A continuous backup client (follower) must also receive the GETACK, to resume later.
+        first, end = self._final, status.offset
         while _is_behind(status, first) or _follower_lags(status, end):
             if time.monotonic() >= deadline or interrupt.is_set():
                 break
@@ -114,7 +115,11 @@ class Continuity:
         self._replication.writes.release(SHUTDOWN)
 
     async def stop_processes(self, timeout_seconds: float, *, at_once: bool = False) -> None:
-        """Stop the workers and shards, then record the position at which their AOF ends."""
+        """Stop the workers and shards, then record the replication position at which the AOF ends.
+
+        Processes still running after `timeout_seconds` are killed, and no position is recorded.
+        With `at_once`, workers do not finish their commands in flight.
+        """
         final, rewriter = self._final, self._rewriter
         is_synced = (
             final is not None and rewriter.is_on and await rewriter.is_complete(SETTLE_SECONDS_MIN)
@@ -140,9 +145,10 @@ def _follower_lags(status: Status, offset: int) -> bool:
 
 
 def _is_behind(status: Status, final: Status) -> bool:
-    """Return whether any replica has yet to reach the offset in `final`.
+    """Return whether any replica in `status` has yet to reach the offset in `final`.
 
-    If the replication ID has changed since `final`, replicas that have not reconnected count too.
+    `final` is the status from when writes stopped. If the replication ID has changed since then,
+    replicas that have not reconnected count as behind too.
     """
     has_ended = final.has_backlog and status.replid != final.replid
     is_missing = has_ended and len(status.replicas) < len(final.replicas)

@@ -15,7 +15,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 @dataclass(eq=False, repr=False)
 class DataLoss:
-    """Applies `shard-loss-policy`, so that a loss does not spread to other servers."""
+    """Applies `shard-loss-policy`, so that a data loss does not spread to other servers."""
 
     _config: Config
     _supervisor: Supervisor

@@ -47,7 +47,7 @@ class Failover:
     def _crashes(self) -> int:
         """The number of shard and replicator crashes so far.
 
-        If it increases during a failover, PSYNC FAILOVER is no longer sent.
+        After such a crash, a failover in progress cannot send PSYNC FAILOVER.
         """
         replicator = self._replication.replicator.child
         return self._replication.crashes + (0 if replicator is None else replicator.restarts)

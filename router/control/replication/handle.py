@@ -29,10 +29,11 @@ class ReplicatorHandle:
         self._on_status = on_status
         self._starting = asyncio.Lock()
         self._orders_sent = 0
-        self.defers_end: Callable[[], bool] = bool  # see StepDown.begin
+        # After a shard crash, returns True if a step-down will end the history (StepDown.begin).
+        self.defers_end: Callable[[], bool] = bool
         self.ready = asyncio.Event()
         self.status = Status()
-        self.next_start = shared_offset()  # see History
+        self.next_start = shared_offset()  # the offset at which a restarted replicator begins
         self.checkpoint = Checkpoint()
 
     @property
@@ -47,9 +48,10 @@ class ReplicatorHandle:
         await self.ready.wait()
 
     async def stop_if_unused(self, is_needed: Callable[[], bool]) -> None:
-        """Stop the replicator if nothing uses it, so that cross-shard writes need no locks again.
+        """Stop the replicator if nothing uses it. Cross-shard writes need locks while it runs.
 
-        `is_needed` reports uses that the replicator may not know about yet when it replies.
+        `is_needed` returns True if the router has a use for the replicator, which the replicator
+        may not know about yet when it reports its status.
         """
         async with self._starting:
             if not self.ready.is_set() or is_needed():
@@ -61,9 +63,10 @@ class ReplicatorHandle:
                 await self._supervisor.end_replicator()
 
     async def order(self, order: orders.Order) -> Status:
-        """Send an order to the replicator, and return its status.
+        """Send an order to the replicator, and return the status that it replies with.
 
-        Raises ControlClosed if it is not running or dies, and ControlFailure.
+        Raises ControlClosed if the replicator is not running or dies, and ControlFailure if the
+        order fails.
         """
         link = self.child.link if self.child is not None else None
         if link is None:
@@ -97,10 +100,10 @@ class ReplicatorHandle:
         return self.status
 
     async def locate(self, path_of: Callable[[str, int], str]) -> str:
-        """Wait until the replicator runs, and return the path of one of its sockets.
+        """Wait until the replicator is running, and return the path of one of its Unix sockets.
 
-        `path_of` builds that path from the socket directory and the replicator's epoch. Raises
-        ControlClosed, ControlFailure.
+        `path_of` builds that path from the socket directory and the replicator's epoch, which
+        changes at each restart. Raises ControlClosed, ControlFailure.
         """
         await self.ready.wait()
         if not self._supervisor.relinker.repair_directory():
@@ -110,13 +113,14 @@ class ReplicatorHandle:
         return path_of(self._supervisor.plan.directory.path, self.child.epoch)
 
     def receive(self, fields: dict[str, Any]) -> Status:
-        """Decode and return a status, and store it if it is the newest from a live replicator.
+        """Decode and return the replicator status in `fields`, and cache it unless it is outdated.
 
-        An answer can be processed after a later report, or after the sender has died.
+        It can be outdated because a reply may be processed after a newer status report, or after
+        the replicator that sent it has died.
         """
         status = Status.decode(fields)
         if status.version > self.status.version and self.ready.is_set():
-            # Counts for WAIT hold only for the caller that asked for them.
+            # The counts for WAIT are valid only for the request that they answer.
             self.status = Status.decode({**fields, "acked_replicas": 0, "fsynced_replicas": 0})
             self._on_status()
         return status

@@ -16,15 +16,15 @@ class LostReplicas:
         self._online: set[str] = set()
 
     def observe(self, replicas: Sequence[ReplicaStatus]) -> None:
-        """Update the lost replicas from the list of connected ones.
+        """Update the list of lost replicas, given the `replicas` that are connected.
 
-        A new address replaces the oldest lost one, because a restarted container gets a new
-        address.
+        A replica with an unknown address is taken to replace the oldest lost one, because a
+        restarted container gets a new address.
         """
         online = {
             f"{one.ip}:{one.port}"
             for one in replicas
-            if one.state == "online" and one.port  # tools announce no port
+            if one.state == "online" and one.port  # skip tools, which announce no port
         }
         replacements = len(online - self._online - set(self.addresses))
         lost = [address for address in self.addresses if address not in online]

@@ -34,7 +34,8 @@ class Damage:
         self._config = config
         self._paths = {Path(config["dir"]) / DAMAGE_FILE}  # CONFIG SET dir can add another
         self.reason = ""
-        self.awaited: set[int] = set()  # it ends if all these shards load a complete AOF after all
+        # The damage is undone if each of these shards later loads a complete AOF.
+        self.awaited: set[int] = set()
 
     def follow_rename(self, rename: Rename) -> None:
         self._paths = set(map(rename, self._paths))
@@ -75,7 +76,10 @@ class Damage:
 
 
 class Replicated:
-    """Records in a marker file whether replicas may sync from this server, to survive a restart."""
+    """Keeps a marker file that exists while this server takes part in replication.
+
+    After a restart, the file tells a primary to expect replicas.
+    """
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -102,7 +106,10 @@ class Replicated:
 
 
 def write_position(directory: Path, config: Config, position: Position) -> None:
-    """Record the position at which the AOF ends, after all shards have exited. Raises OSError."""
+    """Write the replication position at which the AOF in `directory` ends to a marker file.
+
+    Call this after all shards have exited. Raises OSError.
+    """
     fields = {**position._asdict(), "files": _fingerprint(directory, config)}
     durable.replace_file(directory / POSITION_FILE, json.dumps(fields) + "\n")
 
@@ -134,16 +141,17 @@ def _matches(recorded: object, found: dict[str, list[int | str]]) -> bool:
     for name, entry in recorded.items():
         match entry:
             case [size, int()] if size == found[name][0]:
-                pass  # earlier releases recorded a modification time
+                pass  # an earlier release's format, with an mtime instead of a fingerprint
             case _ if entry != found[name]:
                 return False
     return True
 
 
 def _fingerprint(directory: Path, config: Config) -> dict[str, list[int | str]]:
-    """Return the size and fingerprint of each AOF file.
+    """Return the size and fingerprint of each AOF file, by path relative to `directory`.
 
-    They reveal a restored backup, a truncation, or a run of a version that ignores the record.
+    They show whether the AOF has changed since the position was stored: by a restored backup, a
+    truncation, or a run of a release that ignores the marker file.
     """
     return {
         str(path.relative_to(directory)): [path.stat().st_size, fingerprint(path)]
@@ -153,7 +161,7 @@ def _fingerprint(directory: Path, config: Config) -> dict[str, list[int | str]]:
 
 def _write_damage(path: Path, reason: str) -> None:
     try:
-        _create_empty(path)  # first: it is quick, and a full disk usually has room for it
+        _create_empty(path)  # an empty file is quick to create, and usually fits on a full disk
     except OSError as error:
         logger.warning("Cannot create %s: %s. A restart will hide the loss", path, error)
     try:

@@ -18,14 +18,18 @@ from router.control.replication.role import Replication
 
 TICK_SECONDS: Final = 0.1
 NO_ROUTE_SECONDS_MAX: Final = 3.0
-"""Longer than a replica takes to turn to a new primary."""
+"""How long the port stays open without a route to a primary.
+
+This is longer than a replica needs to switch to a new primary.
+"""
 
 
 @dataclass(eq=False, repr=False)
 class PortGate:
-    """Opens primary-port while it leads to a primary, and closes it otherwise. It starts closed.
+    """Keeps primary-port open only while it leads to a primary. The port starts closed.
 
     `set_port` opens or closes the port, and returns False if that failed and must be retried.
+    `on_ready` is called once, when the server's readiness stops depending on the port.
     """
 
     _replication: Replication
@@ -67,7 +71,7 @@ class PortGate:
                 self.is_open = wanted
                 if not has_route:
                     logger.warning("Closed primary-port, because it leads to no primary")
-            # A primary without the port must not keep its replicas from becoming ready.
+            # A replica must become ready even if its primary has no primary-port to relay to.
             if replication.awaits_port and (self.is_open or (was_link_up and not can_relay)):
                 replication.awaits_port = False
                 self._on_ready()

@@ -1,7 +1,7 @@
 """Manages the server's replication role, and which commands are refused because of it.
 
-`follow` and `promote` only record the role, so they are safe inside EXEC. One task then puts the
-latest role in force, with writes paused:
+`follow` and `promote` only record the role, so they are safe inside EXEC. A background task then
+applies the latest role, with writes paused:
 
     demotion   finish commands in flight, unblock clients, stop expiry, drain the stream, connect
     promotion  finish applying the primary's current batch, switch replication IDs, start the
@@ -39,7 +39,11 @@ from router.control.supervisor.supervisor import Supervisor
 TICK_SECONDS: Final = 0.1
 DRAIN_IN_EXEC_SECONDS: Final = 0.01
 SETTLE_SECONDS_MAX: Final = 5.0
-"""After this long a snapshot goes ahead without a position: a round may be waiting for it."""
+"""The limit for waits that could otherwise deadlock or hang.
+
+For example, a snapshot goes ahead without a replication position after this long, because the
+replicator may be applying commands that are themselves waiting for the snapshot.
+"""
 ROLE_CHANGE: Final = "role change"
 READ_ONLY: Final = b"READONLY You can't write against a read only replica."
 LINK_DOWN: Final = (
@@ -52,7 +56,10 @@ DAMAGED: Final = (
 ASKING: Final = b"NOPRIMARY This server is waiting for the sentinels to assign its role."
 AWAITS_GROUP: Final = b"NOPRIMARY This server is waiting for the configuration of its group."
 UNKNOWN_PRIMARY: Final = ("?", 0)
-"""While it asks the sentinels, a server is a replica of this, so its data cannot change."""
+"""A placeholder for the primary's address, until the sentinels assign this server a role.
+
+Meanwhile the server is a replica that connects to no primary, so its data cannot change.
+"""
 
 Address = tuple[str, int]
 
@@ -83,33 +90,34 @@ class Replication:
         host, _, port = self._config["replicaof"].rpartition(" ")
         self.primary: Address | None = (host, int(port)) if port else None
         self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
-        # For the elections of min-sync-replicas.
+        # Callbacks for the elections of min-sync-replicas (sentinels/elections.py).
         self.on_demotion: Callable[[], None] = lambda: None
-        self.on_loss: Callable[[], None] = lambda: None  # data may be gone
+        self.on_loss: Callable[[], None] = lambda: None  # data may have been lost
         self.on_configure: Callable[[], None] = lambda: None
-        self.awaits_catch_up = False  # until then, it does not count in an election
-        self.awaits_group = False  # it may have missed changes to the group's ACL users
-        self.crashes = 0  # shard crashes
+        self.awaits_catch_up = False  # this server must catch up before it counts in an election
+        self.awaits_group = False  # this server may lack changes to the group's users or scripts
+        self.crashes = 0  # the number of shard crashes so far
         self._has_sentinels = bool(self._config["sentinel-group"])
-        self._awaits_sync = self.primary is not None  # since the start or the last demotion
-        self._has_joined = self.primary is None  # as the primary, or synced and not in a full sync
-        self.is_nominated = False  # it has the group's newest data, so it needs no sync
+        self._awaits_sync = self.primary is not None  # no sync since startup or the last demotion
+        # True once this server has been the primary or has synced. A full sync resets it.
+        self._has_joined = self.primary is None
+        self.is_nominated = False  # this replica has the newest data, so it needs no sync
         self.loaded_at: Position | None = None  # the position of the files loaded at startup
-        self.is_leaving = False  # it has sentinels, and is shutting down
-        self.is_isolated = False  # from its group, so primary-port is closed
+        self.is_leaving = False  # this server is in a sentinel group, and is shutting down
+        self.is_isolated = False  # cut off from the sentinel group, so primary-port is closed
         self.awaits_port = False  # primary-port has yet to open for the first time
-        self.is_blank = True  # as a replica: it has no keys, and has not synced with its primary
+        self.is_blank = True  # this replica has no keys, and has not synced with its primary
         self._counting: asyncio.Task[None] | None = None
-        self._in_force = self.primary  # as the workers and shards know it
+        self._in_force = self.primary  # the primary last announced to the workers and shards
         self._is_failover = False
-        self._link_has_stopped = False  # and has not been up since
-        self._has_served = False  # a replica holds our data, or has held it
+        self._link_has_stopped = False  # bad input stopped replication, and it has not resumed
+        self._has_served = False  # a replica has connected to this server at some time
         self._marker = Replicated(self._config)
         self._expects_replicas = self._marker.is_set
         self._primary_since = time.monotonic()
         self._resume_at: Position | None = None
         self._is_serving = False
-        self._is_stale = False  # the role has to be put in force again
+        self._is_stale = False  # the latest role has yet to be applied
         self._settled = asyncio.Event()
         self._settled.set()
         self._changing: asyncio.Task[None] | None = None
@@ -127,7 +135,7 @@ class Replication:
     def is_failing(self) -> bool:
         """Whether this server is leaving its group, or cannot apply the replication stream.
 
-        Such a replica misses writes, however recent its last contact.
+        Such a replica may be missing writes, even if it has just heard from its primary.
         """
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
         awaits_disk = self._refusals.has_aof_error and not ignores_disk
@@ -152,9 +160,9 @@ class Replication:
 
     @property
     def is_replicated(self) -> bool:
-        """Whether the server takes part in replication.
+        """Whether this server is a replica, has had a replica, or is expecting replicas.
 
-        After a promotion or restart, replicas are expected back for repl-backlog-ttl.
+        After a promotion or restart, replicas are expected to reconnect within repl-backlog-ttl.
         """
         if self.primary is not None or self._has_served:
             return True
@@ -207,7 +215,7 @@ class Replication:
         status = await self.replicator.refresh(
             DRAIN_SECONDS_MAX if drain and self._shards_respond else 0
         )
-        if not self._settled.is_set():  # it may still describe the previous primary
+        if not self._settled.is_set():  # `status.link` may still describe the previous primary
             return replace(status, link=LinkStatus())
         return status
 
@@ -226,7 +234,7 @@ class Replication:
     def _shards_respond(self) -> bool:
         return all(one.ready and one.health == "up" for one in self._supervisor.joined_shards)
 
-    # Start
+    # Startup
 
     def forget_role(self) -> None:
         """Discard the configured role, and wait as a replica until the sentinels assign one.
@@ -257,7 +265,7 @@ class Replication:
         await self.settled()
 
     async def run(self) -> None:
-        """Periodically update refused and paused commands, and stop an unused replicator."""
+        """Periodically update which commands are refused or paused; stop an unused replicator."""
         while True:
             if self.replicator.child is None and not self.is_replicated:
                 await self.replicator.ready.wait()
@@ -301,23 +309,24 @@ class Replication:
     async def settled_in_exec(self) -> None:
         """Wait for as much of a role change as is possible inside EXEC.
 
-        A demotion cannot complete there, because it waits for that EXEC.
+        A promotion is awaited, with a timeout. A demotion cannot complete until the EXEC ends, so
+        this only waits for blocked clients to be disconnected.
         """
         if self.primary is not None and self._in_force != self.primary:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
         elif self.primary is None and self._in_force is not None:
-            with contextlib.suppress(TimeoutError):  # a full sync may need the block's locks
+            with contextlib.suppress(TimeoutError):  # a full sync may need this EXEC's locks
                 async with asyncio.timeout(SETTLE_SECONDS_MAX):
                     await self.settled()
 
     def _set_primary(self, primary: Address | None) -> None:
-        self.is_blank |= self.primary is None  # until the keys are counted
+        self.is_blank |= self.primary is None  # assume no keys until they are counted
         self._awaits_sync |= self.primary is None
         self._has_joined |= primary is None
         self.primary = primary
         if primary is not None:
             self.on_demotion()
-        if not is_cluster_node(self._config.values):  # a node's role is in nodes.conf
+        if not is_cluster_node(self._config.values):  # a cluster node's role is in nodes.conf
             self._config.commit({"replicaof": _as_directive(primary)})
         self._pause.hold(ROLE_CHANGE)
         self.writes.announce()
@@ -379,11 +388,12 @@ class Replication:
         answers = await self._supervisor.ask(
             shards, request, SETTLE_SECONDS_MAX, late=lambda *_: self._recount()
         )
+        # For a shard that did not answer, use the last count that it wrote to shared memory.
         counts = [
-            page.shard(shard.index, "keys") if answer is None else answer  # as last published
+            page.shard(shard.index, "keys") if answer is None else answer
             for shard, answer in zip(shards, answers, strict=True)
         ]
-        if self.is_link_up:  # a shard crash may just have ended it
+        if self.is_link_up:  # a shard crash may just have closed the replication link
             await self.replicator.refresh()
         self.is_blank = not (any(counts) or self.is_link_up)
 
@@ -475,9 +485,9 @@ class Replication:
     # Crashes
 
     def accept_unsynced(self) -> bool:
-        """Let the sentinels elect this replica although it has not synced yet.
+        """Let the sentinels promote this replica although it has not synced yet.
 
-        Return whether the missing sync had barred it from election.
+        Return True if the missing sync had made it ineligible, and False if nothing changed.
         """
         was_barred = self._has_sentinels and self._awaits_sync and self.primary is not None
         if was_barred:
@@ -486,7 +496,7 @@ class Replication:
         return was_barred
 
     def forget_replicas(self) -> Awaitable[None]:
-        """Stop expecting replicas to come back. Connected ones still count."""
+        """Stop expecting disconnected replicas to return, so that `is_replicated` ignores them."""
         self._expects_replicas = self._has_served = False
         self._status_changed()
         return self._refusals.tell()
@@ -498,7 +508,10 @@ class Replication:
             self._recount()
 
     def process_exited(self, child: Child, planned: bool) -> None:
-        """Handle a child's exit. Called before its replacement is forked."""
+        """Handle the exit of a child process. Called before its replacement is forked.
+
+        `planned` is False if the child crashed.
+        """
         if child.role is Role.REPLICATOR:
             self.writes.is_frozen = False
             self.replicator.died(self.crashes)

@@ -28,7 +28,8 @@ async def step_aside(
 ) -> str:
     """Hand the primary role to a replica if a stall would make the sentinels fail over.
 
-    Return "" if the caller may now stall the server, or an error message if the handover failed.
+    `hand_over` performs the handover. Return "" if the caller may now stall the server, or an error
+    message if the handover failed.
     """
     if could_be_deposed(config, replication):
         logger.info("Handing over to a replica first")

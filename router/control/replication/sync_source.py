@@ -1,7 +1,7 @@
 """On a primary, turns the replication stream on or off, and takes snapshots for full syncs.
 
 A sync's snapshot counts as a background save until the shards have sent it. Slots cannot move
-meanwhile, and whatever aborts a background save aborts it too.
+meanwhile, and anything that aborts a background save also aborts the snapshot.
 """
 
 from __future__ import annotations
@@ -75,7 +75,8 @@ class SyncSource:
         if self._scheduler.is_ending:
             raise SaveError("the server is shutting down")
         try:
-            # Even a read-only transaction has parts, which must all be recorded or none.
+            # Pause reads too if the stream starts here. It must record either all of a cross-shard
+            # transaction's subtransactions or none, even if the transaction is read-only.
             await barrier.hold(alone=request["starts_stream"])
             self._saver.require_intact()
             epochs = barrier.epochs

@@ -30,7 +30,10 @@ from router.control.supervisor.supervisor import Supervisor
 
 POLL_SECONDS: Final = 0.05
 BRIEF_SECONDS: Final = 1.0
-"""Commands wait this long before they get LOADING, which Redis never answers for a small sync."""
+"""How long commands wait during a full sync before they get LOADING errors.
+
+Redis does not reply with that error during a small sync either.
+"""
 SHUTTING_DOWN: Final = "the server is shutting down"
 
 
@@ -59,7 +62,7 @@ class SyncTarget:
         self._barrier = self._saver.barrier
         self._in_order = asyncio.Lock()
         self._epochs: list[int] = []  # the shards' epochs when the sync began
-        self._waiting: asyncio.Task[None] | None = None  # for the scheduler
+        self._waiting: asyncio.Task[None] | None = None  # waits until the sync may begin
         self._watch: asyncio.Task[None] | None = None
         self._indexing: asyncio.Task[None] | None = None
         self._changed = False  # the dataset no longer matches the files
@@ -125,7 +128,7 @@ class SyncTarget:
                     await self._saver.files.adopt(Path(request["path"]))
                 if self._barrier.epochs == self._epochs:
                     self._on_replaced()
-                    await DATA_DISK.drain()  # the damage marker
+                    await DATA_DISK.drain()  # wait until any damage marker file is deleted
                 if not self.serves_reads and self._awaits_indexes():
                     self.refusals.awaits_indexes = True
                     self._indexing = asyncio.create_task(self._end_when_indexed())
@@ -165,7 +168,11 @@ class SyncTarget:
         await self._scheduler.begin(Operation.LOAD_SYNC)
 
     async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
-        """End the sync if the replicator dies, or if a shutdown has to save."""
+        """Watch a full sync, and end it if the replicator dies or a shutdown has to save.
+
+        `epoch` is the replicator's epoch when the sync began, and changes if it dies. After
+        BRIEF_SECONDS, this also makes commands fail with LOADING instead of waiting.
+        """
         refuses_at = time.monotonic() + BRIEF_SECONDS
         while replicator.epoch == epoch:
             if time.monotonic() > refuses_at:
@@ -206,7 +213,7 @@ class SyncTarget:
             self._on_loss("a full sync failed after the old data was flushed")
         changed, self._changed = self._changed, False
         for message in [_step("abort"), *([self._stop_log()] if changed else [])]:
-            with contextlib.suppress(SaveError):  # a shard that restarts has neither
+            with contextlib.suppress(SaveError):  # a shard that is down needs neither step
                 await self._barrier.ask_all(message, to_the_end=True)
         self._saver.is_flushed_for_sync = False
         self._scheduler.end(Operation.LOAD_SYNC)
@@ -218,7 +225,8 @@ class SyncTarget:
                 logger.warning("Failed enabling the AOF after the full sync, will retry: %s", error)
         elif changed and self._config["save"]:
             self._saver.scheduled = True
-        if self._watch is not None:  # only now: it ends the clients' wait if the above stalls
+        # Cancel this task last: if the steps above stall, it gives waiting clients LOADING errors.
+        if self._watch is not None:
             self._watch.cancel()
         await self.refusals.set_loading(False)
         self.is_active = False

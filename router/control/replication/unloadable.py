@@ -40,11 +40,11 @@ def set_aside_unloadable(
     replication: Replication,
     losses: DataLoss,
 ) -> None:
-    """Move aside the files that an exited shard cannot load, if its data may be given up.
+    """Move aside the files that the exited shard `child` cannot load, if its data is expendable.
 
-    That is allowed on a replica, which then gets a full sync, or after the operator has accepted
-    the loss. The shard restarts empty. On a replica the failure must outlast the grace period, so
-    that a transient one costs no data.
+    The data is expendable on a replica, which then gets a full sync, or after the operator has
+    accepted the loss. The shard restarts empty. On a replica the failure must outlast
+    health-grace-period, so that a transient failure costs no data.
     """
     if not child.unloadable:
         return
@@ -60,7 +60,7 @@ def set_aside_unloadable(
             losses.data_lost(f"{child.name} cannot load its AOF")
         # A damaged server already reports the loss, and a deleted AOF leaves nothing to repair.
         if gives_up or (replication.damaged and not os.path.exists(directory)):
-            replication.damage.awaited.clear()  # an empty AOF must not pass for the missing one
+            replication.damage.awaited.clear()  # loading the empty AOF must not clear the damage
             DATA_DISK.post(_replace_aof, child, directory, empty, only_deleted=not gives_up)
     elif gives_up and child.index not in plan.snapshots:  # a planned restart loads another file
         if replication.primary is not None:
@@ -85,14 +85,15 @@ def _rename_snapshot(directory: Path, name: str) -> None:
 def _replace_aof(child: Child, directory: Path, empty: Manifest, *, only_deleted: bool) -> None:
     """Move a shard's AOF aside and create an empty one, because a missing AOF would fail to load.
 
-    With `only_deleted`, do nothing if the AOF's directory still exists.
+    `empty` is the new AOF's manifest. With `only_deleted`, do nothing if `directory` still exists.
     """
     kept = directory.with_name(directory.name + SUFFIX)
     path = path_of(directory, empty.name)
     increment = directory / empty.add_increment().name
     try:
         if directory.exists():
-            # The successor may have failed while an earlier call was replacing its files.
+            # The restarted shard may have failed while an earlier call was replacing its files.
+            # Do not overwrite the AOF that was moved aside with the empty one.
             is_replaced = path.is_file() and path.read_bytes() == encoded(empty)
             if only_deleted or (is_replaced and not increment.stat().st_size):
                 return

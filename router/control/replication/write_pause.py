@@ -24,7 +24,7 @@ class WritePause:
     _supervisor: Supervisor
     _pause: ClientPause
     _replicator: ReplicatorHandle
-    is_frozen: bool = False  # as the replicator knows it
+    is_frozen: bool = False  # the replicator was told to keep PING and GETACK out of the stream
 
     def hold(self, reason: str, seconds: float | None = None) -> None:
         """Pause new writes, key expiry and replication PINGs until `release(reason)`.
@@ -41,10 +41,10 @@ class WritePause:
             self.update_freeze()
 
     async def confirm(self) -> None:
-        """Wait until the processes with clients have applied the current pause and write errors.
+        """Wait until the processes that have clients have applied the current write pause.
 
-        Unlike `finish_in_flight`, this waits for neither unresponsive processes nor commands in
-        flight.
+        They have then also seen any earlier request to refuse or abandon writes. Unlike
+        `finish_in_flight`, this waits for neither unresponsive processes nor commands in flight.
         """
         holders, message = self._supervisor.client_holders, self._pause.announcement(at_once=True)
         await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)
