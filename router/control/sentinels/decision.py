@@ -1,6 +1,6 @@
 """Decides a starting server's role from the replies of the sentinels and the other servers.
 
-No I/O, and no timeouts.
+This module does no I/O, and no decision depends on a timeout.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 from router.control.sentinels.position import PENDING, Position
 
 LINK_DOWN_FACTOR: Final = 10
-"""Sentinel's limit on a candidate's staleness, in units of down-after-milliseconds."""
+"""Sentinel skips a replica whose link has been down longer than this * down-after-milliseconds."""
 CHOOSE: Final = (
     "To choose the primary yourself, run 'shardctl accept-loss' on a replica, or send this server "
     "REPLICAOF NO ONE. The others will lose any data that it lacks"
@@ -31,15 +31,16 @@ class View:
     primary: Address
     stage: str  # the stage of the failover that this sentinel leads, or ""
     link_down_ms_max: int
-    replicas: Mapping[Address, bool]  # whether it might still elect each
-    primary_silence_ms: int  # since its last valid reply to PING
+    replicas: Mapping[Address, bool]  # True unless this sentinel considers the replica down
+    primary_silence_ms: int  # time since the primary's last valid reply to PING
 
     @classmethod
     def of(cls, id: str, group: Fields, primary: Address, replicas: Sequence[Fields]) -> View:
-        """Build a view from a sentinel's replies. Raises KeyError, ValueError.
+        """Build a view from the replies of the sentinel whose ID is `id`.
 
-        `primary` must come from GET-MASTER-ADDR-BY-NAME. Until a failover ends, SENTINEL MASTER on
-        the leading sentinel shows the new epoch with the old address.
+        `group` is its reply to SENTINEL MASTER, and `replicas` its reply to SENTINEL REPLICAS.
+        `primary` must come from GET-MASTER-ADDR-BY-NAME: until a failover ends, SENTINEL MASTER on
+        the leading sentinel shows the new epoch with the old address. Raises KeyError, ValueError.
         """
         patience_ms = LINK_DOWN_FACTOR * int(group["down-after-milliseconds"])
         return cls(
@@ -63,7 +64,8 @@ def info_fields(text: str) -> dict[str, str]:
 def named_primary(views: Sequence[View], sentinels: int) -> Address | None:
     """Return the primary's address according to the sentinel with the highest epoch.
 
-    Return None unless `views` covers a majority of `sentinels`, the total count.
+    `sentinels` is the number of sentinels in the group. Return None unless `views` has reports from
+    a majority of them.
     """
     if len({view.id for view in views}) <= sentinels // 2:
         return None
@@ -82,11 +84,12 @@ def obstacle(
     position: Position | None,
     needs_replica: bool,
 ) -> str:
-    """Return why this server, which the sentinels name as primary, must not resume; "" if it may.
+    """Return why this restarted server must not resume as the primary, or "" if it may.
 
-    It may have lost writes that its replicas have. `others` maps each other server to its INFO, or
-    to None if it did not answer. `needs_replica` means that this server would refuse writes without
-    a replica, so it also waits until another server answers.
+    The sentinels still name it as the primary, but it may have lost writes that its replicas have.
+    `others` maps each other server to its INFO, or to None if it did not answer. `has_data` and
+    `position` describe this server's dataset. `needs_replica` means that this server would refuse
+    writes without a replica, so it also waits until another server answers.
     """
     if any(view.stage not in ("", "wait_start", "select_slave") for view in views):
         return "a failover is in progress"
@@ -121,7 +124,8 @@ def is_successor(
     """Whether this replica should replace the primary that the sentinels name.
 
     It should if it has the group's newest data, and that primary has lost some. `named` is the
-    primary's INFO, and `others` has the INFO of the remaining members. False unless all answered.
+    primary's INFO, and `others` has the INFO of the remaining servers. If any of them did not
+    answer (None), return False. `has_data` and `position` describe this replica's dataset.
     """
     members = [info for info in (named, *others) if info is not None]
     if len(members) <= len(others) or named.get("sentinel_state") != "asking":
@@ -133,7 +137,7 @@ def is_successor(
         if theirs := position_in(info):
             positions.append(theirs)
         elif _has_keys(info) or "damaged" in info:
-            return False  # its data cannot be compared
+            return False  # that member has data, but no position to compare
     if position is None:
         return has_data and not positions
     theirs = position_in(named)

@@ -1,7 +1,7 @@
 """Handles the sentinels' requests to elect a new primary when min-sync-replicas is set.
 
-Elections keep a failover from losing acknowledged writes. `Elector` has the logic, and this module
-does its I/O.
+Elections keep a failover from losing acknowledged writes. Each has an epoch number. `Elector`
+(replication/election/elector.py) has the logic, and this module does its I/O.
 """
 
 from __future__ import annotations
@@ -36,13 +36,16 @@ REASON: Final = "election"
 TICK_SECONDS: Final = 0.1
 SURVEY_SECONDS: Final = 2.0
 URGENT_SURVEY_SECONDS: Final = 0.5
-"""While the guarantee is inactive."""
+"""The interval for polling the group while the guarantee of min-sync-replicas is inactive."""
 REPLY_SECONDS_MAX: Final = 0.5
-"""The sentinel's PINGs queue behind its request, so it is told to ask again."""
+"""How long `promise` waits for this server to stop before it replies TRYAGAIN.
+
+The wait must be short, because the sentinel's PINGs queue behind its request.
+"""
 STORE_SECONDS_MAX: Final = 0.5
 FLUSH_SECONDS_MAX: Final = 2.0
 FLUSH_ALL_SECONDS_MAX: Final = 0.5
-"""After this, one replica that has everything is enough."""
+"""How long a primary waits for all replicas to catch up. After that, one replica is enough."""
 POLL_SECONDS: Final = 0.005
 SUPERSEDED: Final = "STALE This server has moved on from that election"
 
@@ -53,9 +56,10 @@ class Refused(Exception):
 
 @dataclass(eq=False, repr=False)
 class Elections:
-    """Takes part in the sentinels' elections, unless min-sync-replicas is 0.
+    """Takes part in the sentinels' elections of a primary, unless min-sync-replicas is 0.
 
-    `on_change` is called when `fields` changes.
+    `on_change` is called when `fields`, the INFO fields, may have changed. `sharing_problem`
+    returns why a failover could undo changes to the group's shared configuration, or None.
     """
 
     _config: Config
@@ -73,7 +77,7 @@ class Elections:
         self._reset(Mode.DECIDING if self._config["min-sync-replicas"] else None)
         self._fencing: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
-        self.should_yield = False  # it was elected over a member with a better replica-priority
+        self.should_yield = False  # this server was elected, but another has a better priority
         self._tracker.elected_epoch = lambda: self._elector.epoch if self._leads else None
         self._replication.on_demotion = lambda: self._elector.resign()
         self._replication.on_loss = self._lose
@@ -81,7 +85,7 @@ class Elections:
 
     def _reset(self, mode: Mode | None) -> None:
         self._elector, self._survey = Elector(), Survey(self._supervisor.plan.run_id)
-        self._mode = mode  # None: the directive is off
+        self._mode = mode  # None if min-sync-replicas is 0
         self._is_informed = self._is_chosen = False
         self._fenced_for = 0
         self._reason: str | None = "this server has not asked its group yet"
@@ -133,10 +137,11 @@ class Elections:
             lease_ms=config["sync-replicas-timeout"],
         )
         ballot = self._elector.ballot(stored, self._point(status))
-        # No replica may confirm a write before the epoch is in force and on disk.
+        # Do not appear as the elected primary until the promotion is complete and its epoch is on
+        # disk. No replica may confirm a write before then.
         return replace(ballot, since=NONE) if _is_running(self._promoting) else ballot
 
-    # Whether the rules apply
+    # Deciding whether elections are enforced
 
     async def run(self) -> None:
         """Keep polling the group's servers and sentinels, and tracking the election epoch.
@@ -167,7 +172,8 @@ class Elections:
         survey.sentinels |= {address: one.problem for address, one in votes.items()}
         if votes:
             survey.sentinels_known = max(one.sentinels for one in votes.values())
-        # If this member has lost its volume, the sentinel beside it may have lost its votes.
+        # A member without a stored epoch may have lost its volume, and the sentinel on the same
+        # machine may have lost its votes too. Such a member needs a reply from every sentinel.
         needed = len(queries.sentinels) // 2 + 1 if self._tracker.epoch else len(queries.sentinels)
         if len({one.id for one in votes.values()}) >= max(needed, 1) and not self._is_informed:
             self._is_informed = True
@@ -199,10 +205,10 @@ class Elections:
         return self._elector.is_current(self._point(self._replication.replicator.status))
 
     def _keep_epoch(self) -> None:
-        """Handle a primary that was not elected.
+        """If this server is a primary that was not elected, step down or adopt an epoch.
 
-        If elections are enforced, it steps down. While the group still waits to enforce them, it
-        adopts the epoch of its stored replication position.
+        It steps down if elections are enforced. While the group is still waiting to enforce them,
+        it adopts the epoch of its stored replication position.
         """
         replication, position = self._replication, self._tracker.position
         if self._leads or _is_running(self._fencing) or not replication.is_settled:
@@ -216,9 +222,9 @@ class Elections:
             self._elector.adopt(position.epoch, status.offset)
 
     async def _catch_up(self, primary: Address) -> None:
-        """Tell the elector which epoch this replica follows, if it does not know yet.
+        """Tell the elector the epoch of this replica's primary, if it does not know it yet.
 
-        This covers a replication link that was made before min-sync-replicas was turned on.
+        That happens if the replication link was made before min-sync-replicas was turned on.
         """
         replication, elector = self._replication, self._elector
         known = self._survey.servers.get(primary)
@@ -265,7 +271,8 @@ class Elections:
     def accept_loss(self) -> bool:
         """Allow this server to be elected without a quorum, at the risk of losing writes.
 
-        Return False, and change nothing, unless it needs an election and is waiting for a primary.
+        Return True if that was done. It is done only if elections are enforced and this server is a
+        replica with no link to a primary.
         """
         replication = self._replication
         if not self.is_binding or replication.primary is None or replication.is_link_up:
@@ -274,15 +281,23 @@ class Elections:
         self._is_chosen = True
         return True
 
-    # Following
+    # Replicating from a primary
 
     def accepts(self, primary: Fields | None) -> bool:
-        """Whether this INFO is that of a primary which this server may follow."""
+        """Whether this server may replicate from the server whose INFO is `primary`.
+
+        That server must be an elected primary, and this server must not have joined a later
+        election.
+        """
         offer = _offer_in(primary)
         return offer is not None and self._is_informed and self._elector.accepts(offer.epoch)
 
     async def admit(self, request: AdmitPrimary) -> str:
-        """Check a replication link before and after its PSYNC. Return why to refuse it, or ""."""
+        """Return why this replica must not sync from the primary in `request`, or "" if it may.
+
+        The replicator asks both before and after PSYNC. The second time, this also records that the
+        server follows that primary.
+        """
         if self._mode is None:
             return ""
         host, port = request["primary"]
@@ -312,8 +327,8 @@ class Elections:
     async def promise(self, epoch: int, leader: str, *, flush: bool) -> Ballot:
         """Stop accepting and acknowledging writes for the election of `epoch`. Raises Refused.
 
-        Return this server's ballot, which tells the sentinel `leader` how recent its data is. With
-        `flush`, a primary first lets its replicas catch up.
+        `leader` identifies the sentinel that runs the election. Return this server's ballot, a
+        report of how recent its data is. With `flush`, a primary first lets its replicas catch up.
         """
         replication, elector = self._replication, self._elector
         if self._mode is None or not self._is_informed:
@@ -376,7 +391,7 @@ class Elections:
         With `should_yield`, hand the role over later to a member with a better replica-priority.
         """
         elector = self._elector
-        if not (self._leads and elector.epoch == epoch):  # else the request is repeated
+        if not (self._leads and elector.epoch == epoch):  # skip this for a repeated request
             if self._replication.damaged or not elector.lead(epoch):
                 raise Refused(SUPERSEDED)
             logger.info("Elected as the primary of epoch %d", epoch)
@@ -390,7 +405,7 @@ class Elections:
         self._update()
 
     async def _store_epoch(self) -> None:
-        """Persist the promotion, which identifies the last primary if all members crash."""
+        """Store the new epoch on disk, so that the last primary is known if all members crash."""
         await self._replication.settled()
         await asyncio.wait([self._tracker.store_promotion()], timeout=STORE_SECONDS_MAX)
 

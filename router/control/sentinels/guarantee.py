@@ -22,13 +22,14 @@ Settings = Mapping[str, Any]
 
 @dataclass(slots=True)
 class Survey:
-    """The last answer of each server and sentinel that has ever answered."""
+    """The latest reply from each server and sentinel of the group that has ever replied."""
 
-    run_id: str  # this server's
-    servers: dict[Address, Fields] = field(default_factory=dict)  # their INFO
-    sentinels: dict[Address, str] = field(default_factory=dict)  # why it cannot elect, or ""
-    sentinels_known: int = 0  # the most that one of them knows
-    strangers: list[Address] = field(default_factory=list)  # see voters.py
+    run_id: str  # this server's run ID
+    servers: dict[Address, Fields] = field(default_factory=dict)  # each server's INFO
+    sentinels: dict[Address, str] = field(default_factory=dict)  # each one's `Votes.problem`
+    sentinels_known: int = 0  # the highest count of sentinels that any sentinel reports
+    # Replicas that act as members, but are not in sentinel-servers (see voters.py).
+    strangers: list[Address] = field(default_factory=list)
 
     @property
     def others(self) -> dict[Address, Fields]:
@@ -89,7 +90,7 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
         return f"{_name(silent)} has not answered yet"
     if survey.sentinels_known > len(sentinels):
         return f"the group has {survey.sentinels_known} sentinels, more than sentinel-addresses"
-    if survey.strangers:  # it confirms nothing, but a sentinel could count its ballot
+    if survey.strangers:  # such a replica confirms no write, but an election could count it
         return f"{_name(survey.strangers[0])} acts as a member, but is not in sentinel-servers"
     if mode is not Mode.ENFORCING:
         return "this server has not caught up with the group yet"

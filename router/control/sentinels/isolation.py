@@ -21,9 +21,12 @@ from router.control.sentinels.queries import Queries
 CHECK_SECONDS: Final = 1.0
 PING_SLACK_SECONDS: Final = 1.0
 HEALTHY_SILENCE_MS_MAX: Final = 1500
-"""Sentinels ping the primary every second."""
+"""The primary counts as up if it has replied to a sentinel this recently. Pings are 1 s apart."""
 CONFIRM_SECONDS: Final = 2.0
-"""Longer than a dead primary can look healthy."""
+"""How long the isolation must last before the port is closed.
+
+This is longer than a dead primary can still look healthy to the sentinels.
+"""
 
 SetPort = Callable[[bool], Awaitable[bool]]
 """Opens or closes primary-port. Returns False if that has to be retried."""
@@ -47,7 +50,7 @@ class IsolationMonitor:
     async def check(self, now: float) -> None:
         replication = self._replication
         reason = "" if await self._is_connected(now) else await self._diagnose()
-        # The queries can take seconds, in which a failover may have ended.
+        # Check again: the queries can take seconds, and a failover may have ended meanwhile.
         if not reason or await self._is_connected(now):
             self._suspected_at = None
             if replication.is_isolated and await self._set_port(True):
@@ -75,7 +78,7 @@ class IsolationMonitor:
         return link.state in ("sync", "connected") and now - link.last_io <= silence_max
 
     async def _diagnose(self) -> str:
-        """Return why clients should try another server, or "" if they may as well wait here."""
+        """Return why this server is isolated, or "" if clients should wait here for a primary."""
         queries = self._queries
         answers, reaches_primary = await asyncio.gather(queries.views(), self._reaches_primary())
         if reaches_primary:

@@ -44,7 +44,11 @@ AWAITS_ELECTION: Final = (
 
 
 class Member:
-    """This server's membership in a sentinel group. `on_change` is called when INFO has changed."""
+    """Runs this server as a member of a sentinel group.
+
+    `set_port` opens or closes primary-port. `on_change` is called when the INFO fields have
+    changed. `sharing_problem` is passed on to `Elections`.
+    """
 
     def __init__(
         self,
@@ -60,7 +64,7 @@ class Member:
         self._replication = replication
         self._supervisor = supervisor
         self._on_change = on_change
-        self._resolver = Resolver(self._look_up, started=True)  # also needed while loading
+        self._resolver = Resolver(self._look_up, started=True)  # also used while the data loads
         queries = partial(Queries, config, supervisor.plan.run_id, self._resolve)
         self.queries = queries()
         self.new_queries = queries
@@ -70,8 +74,8 @@ class Member:
         )
         self._isolation = IsolationMonitor(config, replication, queries(), set_port)
         self._logged = ""
-        self._chosen: Address | None = None  # the primary that it follows, until it has synced
-        self._candidates: list[Address] = []  # the replicas that it shows to the sentinels
+        self._chosen: Address | None = None  # the primary that the sentinels named, until connected
+        self._candidates: list[Address] = []  # the servers that `fields` lists as replicas
 
     async def run(self) -> None:
         config = self._config
@@ -92,10 +96,10 @@ class Member:
         )
 
     def fields(self, shared: list[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return this member's INFO fields, including the `shared` ones.
+        """Return this member's INFO fields, including `shared`, those of the shared configuration.
 
-        While it waits for a role, the servers that could be promoted are listed as its replicas,
-        because sentinels discover replicas only in the INFO of the server that they name as
+        While this server waits for a role, it lists the servers that could be promoted as its
+        replicas. Sentinels discover replicas only in the INFO of the server that they name as
         primary.
         """
         candidates = self._candidates if self._replication.is_asking else []
@@ -164,9 +168,9 @@ class Member:
             logger.warning("The handover timed out")
 
     async def _take_role(self) -> str:
-        """Take the role that the sentinels assign. Return why it has to wait, or "".
+        """Take the role that the sentinels assign. Return why this server must wait, or "".
 
-        REPLICAOF can change the role at any await.
+        A REPLICAOF command can change the role during any await here.
         """
         replication, before = self._replication, self._replication.primary
         views = list((await self.queries.views()).values())
@@ -227,9 +231,10 @@ class Member:
         self._on_change()
 
     async def _announced(self, address: Address) -> Address:
-        """Return the address with its host resolved, unless this server announces a hostname.
+        """Return another server's `address` in the form in which to show it to the sentinels.
 
-        Sentinels accept hostnames only if they are configured for them.
+        Sentinels accept hostnames only if they are configured to. So the host is resolved to an IP
+        address, unless this server's own replica-announce-ip is a hostname.
         """
         (host, port), announced = address, self._config["replica-announce-ip"]
         if announced and not _is_ip(announced):
@@ -239,7 +244,8 @@ class Member:
     def _stand_in(self, views: list[View], named: Fields, others: list[Fields | None]) -> None:
         """Make this replica eligible for promotion without a sync, if it has the newest data.
 
-        `named` is the INFO of the server that the sentinels name as primary.
+        `named` is the INFO of the server that the sentinels name as primary. `others` has the INFO
+        of the remaining servers, or None for one that did not answer.
         """
         replication = self._replication
         has_data, position = not replication.is_blank, self._tracker.position
@@ -249,7 +255,7 @@ class Member:
         if replication.is_nominated and replication.primary and down_since is not None:
             down_ms = int(1000 * (time.monotonic() - down_since))
             if is_stale(down_ms, views):
-                replication.follow(*replication.primary)  # a new link has no downtime
+                replication.follow(*replication.primary)  # reconnect, to reset the link's downtime
 
     def _nominate(self, is_nominated: bool) -> None:
         if is_nominated != self._replication.is_nominated:
@@ -285,7 +291,8 @@ class Member:
             if is_own and not any(view.stage for view in views.values()):
                 return await self._request_failover([a for a in views if views[a].primary == named])
         elif info is not None and info.get("role") == "master":
-            # Until the others follow the successor, only this server keeps it from being fenced.
+            # Until the other replicas have connected to the new primary, it needs this server to
+            # satisfy min-replicas-to-write.
             if sum("state=online" in value for value in info.values()) < replicas:
                 return "waiting for the other replicas to follow the new primary"
             if len({view.epoch for view in views.values()}) == 1:

@@ -1,7 +1,8 @@
 """Defines the replication position, which says how recent a server's data is. No I/O.
 
-A position is an epoch and an offset, compared in that order. An epoch numbers one replication
-history of one primary. This module also encodes positions for storage and for INFO.
+A position is an epoch and an offset, compared in that order. Each time a primary starts a new
+replication ID, that ID gets a higher epoch. This module also encodes positions for storage and for
+INFO.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 
 HISTORIES_MAX: Final = 16
 PENDING: Final = "pending"
-"""In place of a position while the dataset loads."""
+"""What INFO shows instead of a position while the dataset is loading."""
 SHOWN: Final = re.compile(r"epoch=(\d{1,20}),offset=(\d{1,20}),confirmed=(\d{1,20}),replid=(\w+)")
 AOF_FILE: Final = re.compile(r"(?P<stem>.*)\.(?P<sequence>\d+)\.(?P<kind>base|incr)\.\w+")
 
@@ -25,11 +26,11 @@ Sizes = Mapping[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """A member's replication position.
+    """The replication position of a server in a sentinel group.
 
-    `offset` is stored only once a second, so after a crash it is a lower bound, and a replica's can
-    exceed that of a primary with more data. `confirmed` is safe to compare: it is the offset up to
-    which the primary had stored its position too.
+    `offset` is stored only once a second, so after a crash it is only a lower bound. A replica's
+    stored offset can then exceed that of a primary with more data. `confirmed` is safe to compare:
+    it is the offset up to which the primary had stored its position too.
     """
 
     epoch: int
@@ -56,19 +57,20 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The ID, epochs and replication position that a member stores on disk.
+    """The member ID, epochs and replication position that a sentinel group member stores on disk.
 
-    `checkpoint` is the position of the AOF. A snapshot needs none, as it contains its own offset.
+    `checkpoint` is the replication position of the AOF. A snapshot needs no checkpoint, because it
+    contains its own offset.
     """
 
     id: str = field(default_factory=lambda: os.urandom(20).hex())
     epochs: Mapping[str, int] = field(default_factory=dict)  # by replication ID, oldest first
     checkpoint: Position | None = None
-    files: Sizes = field(default_factory=dict)  # at the checkpoint
-    monitors: Sequence[str] = ()  # the group's name at each of its sentinels
-    led: int = 0  # the last epoch in which it was the primary
-    boot: str = ""  # the kernel's boot ID at that time, if it had an AOF
-    fsynced: bool = False  # each write, at that time
+    files: Sizes = field(default_factory=dict)  # the AOF's file sizes at the checkpoint
+    monitors: Sequence[str] = ()  # "GROUP at ADDRESS" for each sentinel; identifies the group
+    led: int = 0  # the last epoch in which this member was the primary
+    boot: str = ""  # the machine's boot ID during epoch `led`, or "" if the AOF was off
+    fsynced: bool = False  # whether every write was fsynced during epoch `led`
 
     def encode(self) -> str:
         return json.dumps({**asdict(self), "checkpoint": str(self.checkpoint or "")}) + "\n"
@@ -94,10 +96,10 @@ class Record:
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:
-        """Return a new epoch: above all known ones, and at least the current Unix time.
+        """Return a new epoch: above all known ones, and at least the Unix time `now_seconds`.
 
-        The clock lets it outrank epochs that this member has missed, or lost with its volume. An
-        elected primary of min-sync-replicas takes its election's epoch instead.
+        Using the clock puts it above epochs that this member has missed, or has lost with its
+        volume. With min-sync-replicas, an elected primary uses its election's epoch instead.
         """
         return max(max(self.epochs.values(), default=0) + 1, int(now_seconds))
 
@@ -110,23 +112,29 @@ class Record:
         return None if epoch is None else Position(epoch, offset, offset, replid)
 
     def of_aof(self, files: Sizes, end: int, *, has_keys: bool) -> Position | None:
-        """Return the replication position of the AOF with these file sizes, or None if unknown.
+        """Return the replication position of the loaded AOF, or None if it is unknown.
 
-        `end` is the offset saved by a clean shutdown, or 0. It is used even if it comes from a
-        later replication history: offsets continue through failovers, and a release that stores no
+        `files` has the AOF's file sizes at startup, and `has_keys` says whether it held any keys.
+        If the AOF has shrunk since the checkpoint, the position moves back accordingly.
+
+        `end` is the offset saved by a clean shutdown, or 0. It is used even if it belongs to a
+        later replication ID: offsets continue through failovers, and a release that stores no
         positions may have run since the checkpoint.
         """
         position, missing = self.checkpoint, _missing_bytes(self.files, files)
         if position is None or missing is None or (missing and not has_keys):
             return None
-        if missing > position.offset:  # the AOF has about the stream's bytes
+        if missing > position.offset:  # AOF bytes correspond roughly to stream bytes
             return Position(max(position.epoch - 1, 0), 0, 0, position.replid)
         offset = position.offset - missing if missing else max(position.offset, end)
         return replace(position, offset=offset, confirmed=min(position.confirmed, offset))
 
 
 def _missing_bytes(recorded: Sizes, found: Sizes) -> int | None:
-    """Return how many bytes the AOF has lost from its end; None if it was deleted or replaced."""
+    """Return how many bytes the AOF has lost from its end, or None if it was deleted or replaced.
+
+    `recorded` has the file sizes at the last checkpoint, and `found` the current ones.
+    """
     parts = [part for name in found if (part := AOF_FILE.fullmatch(name))]
     missing = 0
     for name, size in recorded.items():

@@ -32,15 +32,16 @@ class Votes(NamedTuple):
     """One sentinel's election state: its last epoch, and whether it can lead an election."""
 
     id: str
-    epoch: int = 0  # the highest that it has voted in
-    sentinels: int = 0  # that it knows
-    problem: str = ""  # why it cannot lead one
+    epoch: int = 0  # the epoch of its latest vote, or its config epoch if that is higher
+    sentinels: int = 0  # how many sentinels it knows, including itself
+    problem: str = ""  # why it cannot lead an election, or "" if it can
 
 
 class Queries:
     """Queries the sentinels and the other servers of the group.
 
-    `resolve` returns a host's IP address, or "". Only a name's first lookup may be slow.
+    `run_id` is this server's run ID. `resolve` returns a host's IP address, or "" on failure. It
+    may be slow only the first time that it looks up a name.
     """
 
     def __init__(
@@ -50,7 +51,7 @@ class Queries:
         self.run_id = run_id
         self._resolve = resolve
         self.reply_bytes_max = REPLY_BYTES_MAX
-        self.errors: dict[Address, str] = {}  # by sentinel that failed in the last `views`
+        self.errors: dict[Address, str] = {}  # the errors of the last `views` call, by sentinel
 
     @property
     def sentinels(self) -> list[Address]:
@@ -86,15 +87,15 @@ class Queries:
         return None
 
     async def ask_server(self, server: Address, *command: str) -> Any:
-        """Run a command with the credentials of replication. Raises QueryError."""
+        """Run a command on `server` as masteruser, and return the reply. Raises QueryError."""
         return (await self._call(server, "masteruser", "masterauth", [command]))[0]
 
     async def identify(self, address: Address) -> tuple[bool | None, Fields | None]:
-        """Return whether the address leads to this server, and the INFO from there or None.
+        """Return (whether `address` leads to this server, the INFO from there or None).
 
-        The run ID decides, or without a reply, whether this server announces the address. The first
-        value is None if the host cannot be resolved. Binding the address would prove nothing,
-        because ip_nonlocal_bind allows any.
+        If there is a reply, its run ID decides. Otherwise the address counts as this server's if
+        this server announces it. The first value is None if the host cannot be resolved. Trying to
+        bind the address would prove nothing, because ip_nonlocal_bind allows binding any address.
         """
         if (info := await self.info(address)) is not None:
             return info.get("run_id") == self.run_id, info
@@ -137,9 +138,9 @@ class Queries:
     async def _call(
         self, address: Address, user: str, password: str, commands: Sequence[Sequence[str]]
     ) -> list[Any]:
-        """Connect, authenticate and run commands. Raises QueryError.
+        """Connect to `address`, authenticate, run `commands` and return their replies.
 
-        `user` and `password` are the names of directives.
+        `user` and `password` name the directives that hold the credentials. Raises QueryError.
         """
         try:
             return await self._run(address, (self._config[user], self._config[password]), commands)
@@ -147,7 +148,10 @@ class Queries:
             raise LoginError(f"authentication failed, check {password}") from None
 
     async def call_as(self, server: Address, login: tuple[str, str], *command: str) -> Any:
-        """Run a command with this username and password. Raises QueryError."""
+        """Run a command on `server`, and return the reply. Raises QueryError.
+
+        `login` is the (username, password) to authenticate with.
+        """
         return (await self._run(server, login, [command]))[0]
 
     async def _run(
@@ -184,7 +188,7 @@ class Queries:
                     raise QueryError("connection closed")
                 replies += parser.feed(data)
                 if commands[0][0] == "AUTH" and replies and isinstance(replies[0], QueryError):
-                    raise LoginError  # the reply may echo the password
+                    raise LoginError  # omit the error text, which may contain the password
         finally:
             writer.transport.abort()
         return replies[: len(commands)]

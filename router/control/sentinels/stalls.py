@@ -1,9 +1,9 @@
 """Pauses all writes on a primary while one of its processes is stalled.
 
-Sentinels judge the whole server by one connection, which a single shard can hold up. Writes that
-the other shards acknowledged during the resulting failover would be lost. The failover may continue
-after the stall ends, so a server in a sentinel group resumes writes only once the sentinels have
-confirmed that it is still the primary.
+Sentinels check the whole server over one connection, so a single stalled shard can trigger a
+failover. Writes that the other shards acknowledged during that failover would be lost. The failover
+may continue after the stall ends, so a server in a sentinel group resumes writes only once the
+sentinels have confirmed that it is still the primary.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from router.control.supervisor.supervisor import Supervisor
 
 TICK_SECONDS: Final = 0.1
 STALL_SECONDS: Final = 1.0
-"""Well below any usable down-after-milliseconds."""
+"""A delay counts as a stall after this long, well below any usable down-after-milliseconds."""
 DOUBT_SECONDS_MAX: Final = 3.0
 """How long after a stall to wait for a sentinel that still has not heard from this server."""
 
@@ -34,8 +34,9 @@ DOUBT_SECONDS_MAX: Final = 3.0
 class StallFence:
     """Pauses a primary's writes while one of its processes is stalled.
 
-    `awaits_shard` says whether commands are waiting for a shard to restart. `ask` returns whether
-    the sentinels still consider this server the primary; outside a group, `ask` is None.
+    `awaits_shard` returns whether commands are waiting for a shard to restart. `ask` asks the
+    sentinels whether they still consider this server the primary. It is None outside a sentinel
+    group.
     """
 
     _config: Config
@@ -47,8 +48,8 @@ class StallFence:
 
     def __post_init__(self) -> None:
         self._ran_at = self._flowed_at = self._stalled_at = time.monotonic()
-        self._replicas = 0  # when last checked
-        self._is_checking = False  # so that a closed fence will be opened again
+        self._replicas = 0  # the number of connected replicas at the last check
+        self._is_checking = False  # `run` is calling `check`, which will end any pause
         self._confirming: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
@@ -69,7 +70,7 @@ class StallFence:
     def confirm_role(self) -> None:
         """Pause a primary's writes until the sentinels confirm that no failover is in progress.
 
-        Call this after PING has been failing, which may have triggered one.
+        Call this when the server recovers from failing PINGs, which may have triggered a failover.
         """
         if self._is_checking and self._ask is not None and self._replication.primary is None:
             self._stalled_at = time.monotonic()
@@ -88,7 +89,7 @@ class StallFence:
             self._open()
         if self._pause.is_fenced:
             if self._replicas < replicas and replication.replicator.ready.is_set():
-                self._abandon_writes()  # it may have been promoted
+                self._abandon_writes()  # the replica that left may have been promoted
             if self._pause.is_outdated:
                 self._announce()
 
@@ -98,7 +99,8 @@ class StallFence:
 
     def _find_stall(self, now: float) -> str:
         supervisor, pause = self._supervisor, self._pause
-        # These pauses already stop writes. They matter only for the failover that they can cause.
+        # These pauses already stop writes. They count as a stall only in a sentinel group, where
+        # they can cause a failover.
         is_paused = bool(pause.state[0] and (pause.mode or pause.for_block or pause.for_snapshot))
         if not (is_paused and not pause.holds and self._ask) and not self._awaits_shard():
             self._flowed_at = now
@@ -106,7 +108,8 @@ class StallFence:
             return "the router was not responding"
         if now - self._flowed_at > STALL_SECONDS:
             return "commands are held"
-        if fault := supervisor.plan.health.fault:  # a process that waits for a disk has heartbeats
+        # This also catches a process that is waiting for the disk, but still sends heartbeats.
+        if fault := supervisor.plan.health.fault:
             return fault
         if busy_scripts.running(supervisor.plan.page):
             return "a script is busy"
@@ -162,7 +165,7 @@ class StallFence:
             if self._replication.primary is not None:
                 break
             if standing.is_contested:
-                if not self._pause.holds:  # FAILOVER delivers the writes in flight
+                if not self._pause.holds:  # a planned FAILOVER replicates the writes in flight
                     self._abandon_writes()
                     if standing.successor is not None:
                         logger.warning("Following %s:%d, which has taken over", *standing.successor)

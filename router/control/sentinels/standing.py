@@ -10,20 +10,25 @@ from router.control.sentinels.isolation import HEALTHY_SILENCE_MS_MAX
 from router.control.sentinels.queries import Queries
 
 AFTER_PROMOTION: Final = ("reconf_slaves", "update_config")
-"""The stages of a failover in which its leader names the new primary. They can last for minutes."""
+"""The failover stages in which the leading sentinel already reports the new primary's address.
+
+They can last for minutes.
+"""
 
 
 class Standing(NamedTuple):
-    is_heard: bool = True  # no sentinel has missed its reply to a PING
-    is_contested: bool = False  # a failover is in progress, or has ended
-    successor: Address | None = None  # the replica that was promoted in its place
+    is_heard: bool = True  # each sentinel that answered got a recent PING reply from the primary
+    is_contested: bool = False  # a failover is in progress, or has replaced this server
+    successor: Address | None = None  # the replica that was promoted in this server's place
 
 
 class StandingQuery:
     def __init__(self, queries: Queries, replication: Replication) -> None:
         self._queries = queries
         self._replication = replication
-        self._own: Address | None = None  # a stalled server is slow to answer its own INFO
+        # This server's address as the sentinels know it. It is cached, because checking it takes an
+        # INFO query to this server, which is slow during a stall.
+        self._own: Address | None = None
 
     async def can_elect(self) -> bool:
         """Whether a majority of sentinels answer, and each sees a replica that it could promote."""

@@ -24,7 +24,11 @@ from router.control.supervisor.supervisor import Supervisor
 REASON: Final = "shard crash"
 FLUSH_SECONDS_MAX: Final = 3.0
 SECONDS_MAX: Final = 7.0
-"""Less than the stream outlasts a shard."""
+"""The time limit for stepping down.
+
+It must be below GAP_SECONDS_MAX in replication/stream/collector.pyx, the time for which the
+replication stream continues after a shard crash.
+"""
 
 
 @dataclass(eq=False, repr=False)
@@ -36,9 +40,9 @@ class StepDown:
     _task: asyncio.Task[None] | None = None
 
     def begin(self) -> bool:
-        """Start stepping down if possible, and return whether it is in progress.
+        """Start giving up the primary role if possible, and return whether that is in progress.
 
-        If so, the step-down ends the replication history, and the caller must not.
+        If it is, the step-down will end the replication history itself, so the caller must not.
         """
         if self._task is None:
             if self._supervisor.stopping or not could_be_deposed(self._config, self._replication):
@@ -60,14 +64,16 @@ class StepDown:
         finally:
             self._task = None
             replication.replicator.tell(orders.EndHistory(replication.crashes))
-            await replication.replicator.refresh()  # so that the fence is closed by now
+            # Update the replica count, so that min-replicas-to-write applies before writes resume.
+            await replication.replicator.refresh()
             if self._task is None:
                 replication.writes.release(REASON)
 
     async def _flush(self) -> bool:
-        """Flush the replication stream.
+        """Send the replicas the rest of the replication stream, and wait for their ACKs.
 
-        Return whether the replicas have every write that was acknowledged, or ever will be.
+        Return whether they have every acknowledged write. Clients with a write in flight are
+        disconnected first, so that no further write can be acknowledged.
         """
         await self._replication.writes.confirm()
         self._supervisor.plan.health.abandon_writes()

@@ -1,6 +1,7 @@
-"""Stores this server's sentinel group member ID and replication position, and reports both.
+"""Stores this server's member ID and replication position on disk, and reports them in INFO.
 
-They are kept on disk and shown in INFO. The position says how recent the data is (position.py).
+The ID identifies the server in its sentinel group. The position says how recent its data is (see
+position.py).
 """
 
 from __future__ import annotations
@@ -30,16 +31,20 @@ from router.control.sentinels.queries import Queries
 TICK_SECONDS: Final = 0.2
 CHECKPOINT_SECONDS: Final = 1.0
 URGENT_TICKS_MAX: Final = 25
-"""A new history is recorded at the first tick that can. After these, only once a second."""
+"""After the replication ID changes, try to store it at each of this many ticks, then every 1 s."""
 SETTLING_CHECKPOINTS: Final = 3
-"""After the last write. A replica needs them to see its primary's last checkpoint."""
+"""How many more times the position is updated after the last write.
+
+A replica needs these updates to learn the last position that its primary has stored.
+"""
 
 
 @dataclass(eq=False, repr=False)
 class Tracker:
     """Stores this member's replication position, and reports it for INFO.
 
-    Create it before startup changes the AOF. `on_change` is called when `fields` changes.
+    Create it before startup changes the AOF. `on_change` is called when `fields`, the INFO fields,
+    may have changed.
     """
 
     _config: Config
@@ -62,7 +67,8 @@ class Tracker:
         self._error = ""
         self._boot = boot_id().decode()
         self._storing: asyncio.Task[None] | None = None
-        self.elected_epoch: Callable[[], int | None] = lambda: None  # while it is the primary
+        # Returns the election's epoch while this server is the elected primary, otherwise None.
+        self.elected_epoch: Callable[[], int | None] = lambda: None
 
     @property
     def epoch(self) -> int:
@@ -137,7 +143,7 @@ class Tracker:
             await self._store(self._record_with(position, has_led=has_led), position, files)
 
     def store_promotion(self) -> asyncio.Task[None]:
-        """Store the epoch of an elected primary now, instead of at the next tick."""
+        """Start storing this elected primary's epoch at once, and return the task that does it."""
 
         async def store() -> None:
             status = await self._replication.status(drain=False)
@@ -185,8 +191,8 @@ class Tracker:
         """Whether the group recognizes this server as its primary.
 
         The sentinels decide. If no majority of them answers, the server must have
-        min-replicas-to-write replicas. A promotion that the group ignores must not outrank the real
-        primary's later writes.
+        min-replicas-to-write replicas. Only a recognized primary may start a new epoch, or its data
+        would rank above the real primary's later writes.
         """
         queries = self._queries
         named = named_primary(list((await queries.views()).values()), len(queries.sentinels))
@@ -203,7 +209,7 @@ class Tracker:
         if primary is not None and self._replication.is_link_up:
             info = await self._queries.info(primary)
         if info is not None and "member_id" not in info:
-            return None  # an earlier release, or a server outside the group
+            return None  # the primary runs an earlier release, or is outside the group
         theirs = None if info is None else position_in(info)
         for source in (theirs, known):
             if source is not None and source.replid == status.replid:
@@ -212,7 +218,10 @@ class Tracker:
         return known
 
     async def _store(self, record: Record, position: Position | None, files: Sizes) -> None:
-        """Write the record and position to disk, and only then show the position in INFO."""
+        """Write `record` and `position` to disk, and only then show the position in INFO.
+
+        `files` has the sizes of the AOF files at that position.
+        """
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)
         path = self._path
@@ -233,12 +242,13 @@ class Tracker:
     async def _forget(self) -> None:
         """Clear the replication position, and delete the file that stores it.
 
-        A position left over from an earlier history would make this data rank below older data.
+        Keeping the position of an earlier replication ID would make this server's data look older
+        than it is.
         """
         self._position = self._stored = None
         self._on_change()
         with contextlib.suppress(OSError):
-            await DATA_DISK.run(self._path.unlink)  # works on a full disk
+            await DATA_DISK.run(self._path.unlink)  # unlike a write, this works on a full disk
 
     @property
     def _path(self) -> Path:

@@ -23,7 +23,8 @@ RETRY_SECONDS: Final = 2.0
 class Voters:
     """Matches connected replicas to the servers in sentinel-servers.
 
-    It also runs while min-sync-replicas is off, so that turning it on refuses no write.
+    `strangers` has the addresses of the replicas without a match, by client ID. Matching also runs
+    while min-sync-replicas is off, so that no write is refused when it is turned on.
     """
 
     def __init__(
@@ -37,7 +38,10 @@ class Voters:
         self.strangers: dict[int, Address] = {}
 
     def review(self) -> None:
-        """Start checking each newly connected replica. Call this several times a second."""
+        """Start matching each newly connected replica to a server in sentinel-servers.
+
+        Also forget the replicas that have disconnected. Call this several times a second.
+        """
         is_due = self._listed and self._replication.primary is None
         replicas = self._replication.replicator.status.replicas if is_due else ()
         voters = {one.client: (one.ip, one.port) for one in replicas if one.can_promise}
