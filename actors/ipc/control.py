@@ -33,7 +33,10 @@ import msgpack
 from actors.system.redaction import redacted
 
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The message size limit, about 1,000 times the size of full command stats. More means a bug."""
+"""The message size limit. It is about 1,000 times the size of a process's full command stats.
+
+A larger message indicates a bug.
+"""
 PART_BYTES: Final = 8 * 1024 * 1024
 """The chunk size for data that may exceed FRAME_BYTES_MAX."""
 READ_BYTES: Final = 256 * 1024
@@ -55,7 +58,7 @@ OnRequest = Callable[[Any], "Any | Awaitable[Any]"]
 
 
 class ControlClosed(ConnectionError):
-    """The other process is gone; the request may or may not have been seen."""
+    """The peer process has exited or cannot be reached. It may have received the request."""
 
 
 class ControlFailure(Exception):
@@ -63,7 +66,7 @@ class ControlFailure(Exception):
 
 
 class FrameError(ValueError):
-    """The stream is not a control stream (or a message exceeds FRAME_BYTES_MAX)."""
+    """A frame is malformed, or a message exceeds FRAME_BYTES_MAX."""
 
 
 def split_chunks(data: bytes, bytes_max: int = PART_BYTES) -> deque[bytes]:
@@ -177,7 +180,8 @@ class ControlLink(asyncio.Protocol, Generic[M]):
     ) -> None:
         self._on_request = on_request
         self._on_close = on_close
-        self.before_send: Callable[[], None] = lambda: None  # may update shared memory
+        # Called before each frame is sent, so that the owner can update shared memory first.
+        self.before_send: Callable[[], None] = lambda: None
         self._frames = Frames()
         # Messages received but not yet handled. `request_now` can leave some here, and the next
         # read must not overtake them.
@@ -207,7 +211,10 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         return self._closed
 
     def start_request(self, message: M) -> asyncio.Future[Any]:
-        """Send a request now. The future gets the reply, ControlFailure or ControlClosed."""
+        """Send a request at once, and return a future for its reply.
+
+        The future can fail with ControlFailure or ControlClosed.
+        """
         if self._closed or self._transport is None:
             return _failed(ControlClosed("the control link is closed"))
         try:
@@ -244,9 +251,10 @@ class ControlLink(asyncio.Protocol, Generic[M]):
     def request_now(self, message: M, on_request: OnRequest, seconds_max: float) -> Any:
         """Send a request, block the event loop for up to `seconds_max`, and return the reply.
 
-        This is for code that cannot await. Meanwhile `on_request` handles the peer's requests.
-        Notifications, and requests for which it returns NotImplemented, are handled after the call.
-        Raises ControlClosed, ControlFailure.
+        This is for code that cannot await. While the call blocks, `on_request` handles the peer's
+        requests. Notifications, and requests for which `on_request` returns NotImplemented, go to
+        the link's regular handler afterwards. Raises ControlClosed (also on a timeout) or
+        ControlFailure.
         """
         if self._closed or self._transport is None or self._transport.get_write_buffer_size():
             raise ControlClosed("the control link is not available for a synchronous request")

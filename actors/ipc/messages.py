@@ -1,8 +1,11 @@
 """Defines the control messages between the router and its workers, shards and replicator.
 
-A message is a map with an "op", sent over a `ControlLink`. `ToChild` and `ToRouter` list all of
-them, grouped by the component that handles them. "->" marks the reply. Send a dict literal, and
-receive with `match message["op"]`: mypy checks the fields at both ends.
+A message is a map whose "op" field names it, and is sent over a `ControlLink`. The unions `ToChild`
+and `ToRouter` list all messages, grouped by the component that handles them. In the comments below,
+"->" introduces the reply, and "-> once ..." says when the reply is sent.
+
+Send a dict literal, and receive with `match message["op"]`, so that mypy checks the fields at both
+ends.
 """
 
 from __future__ import annotations
@@ -71,7 +74,8 @@ class ChangeUsers(Op[Literal["users"]]):  # see sessions/acl/accounts.py
     caller: NotRequired[int]
 
 
-class Refused(TypedDict):  # see Dispatcher.set_refusals
+# The commands to refuse, and their errors. See Dispatcher.set_refusals.
+class Refused(TypedDict):
     loading: bool
     writes: bytes
     data: bytes
@@ -87,19 +91,22 @@ class SetListeners(Op[Literal["listeners"]]):  # see actors/ipc/listening.py
     kinds: list[str]
 
 
-class Relink(Op[Literal["links"]]):  # a shard binds new links, then the worker reconnects
-    worker: NotRequired[int]  # to the shard
-    shard: NotRequired[int]  # to the worker
+# Replace the broken connection between a worker and a shard. The shard binds new sockets first, and
+# then the worker reconnects.
+class Relink(Op[Literal["links"]]):
+    worker: NotRequired[int]  # set in the message to the shard
+    shard: NotRequired[int]  # set in the message to the worker
     epoch: int
     turn: int
 
 
 class SetOpenSlots(Op[Literal["open-slots"]]):
-    slots: Sequence[Sequence[int]]  # node, slot, other node, gives
+    slots: Sequence[Sequence[int]]  # [node, slot, other node, 1 if migrating or 0 if importing]
     closing: int
 
 
-class ViewChanged(Op[Literal["cluster-view"]]):  # -> whether a shard has keys in the lost slots
+# The cluster configuration has changed. -> from a shard, whether it has keys in `lost_slots`
+class ViewChanged(Op[Literal["cluster-view"]]):
     before: list[Any]  # the previous ClusterView
     lost_slots: list[int]
 
@@ -114,7 +121,7 @@ class Drain(Op[Literal["drain"]]):  # see sessions/host/draining.py
 
 
 class Exit(Op[Literal["shutdown"]]):
-    at_once: bool  # without finishing the admitted requests
+    at_once: bool  # do not wait for the commands in flight
 
 
 class ResetLatency(Op[Literal["latency-reset"]]):
@@ -149,7 +156,7 @@ _Settings = SetTopology | SetConfig | ChangeUsers | Refuse | SetListeners | SetO
 # To any process that has clients (sessions/host/clients.py)
 
 
-class ListClients(Op[Literal["clients"]]):  # -> [[id, line], ...]
+class ListClients(Op[Literal["clients"]]):  # -> [[client ID, CLIENT LIST line], ...]
     kind: str | None
     ids: list[int] | None
 
@@ -159,11 +166,13 @@ class Kill(Op[Literal["kill"]]):  # -> the number of clients closed
     caller: int
 
 
-class Revoke(Op[Literal["revoke"]]):  # -> [id, address] of replicas, which stay connected
-    caller: int  # the other clients whose password is revoked are closed
+# Disconnect the clients that logged in with a password that is no longer valid, except replicas.
+# -> the [client ID, address] of each such replica
+class Revoke(Op[Literal["revoke"]]):
+    caller: int  # the ID of a client that must stay connected
 
 
-class Unblock(Op[Literal["unblock"]]):  # -> whether the client was blocked here
+class Unblock(Op[Literal["unblock"]]):  # -> whether this process had that blocked client
     id: int
     error: bool
 
@@ -171,13 +180,15 @@ class Unblock(Op[Literal["unblock"]]):  # -> whether the client was blocked here
 class Pause(Op[Literal["pause"]]):  # -> once no command that the pause forbids is running
     mode: str
     until: float
-    at_once: NotRequired[bool]  # do not wait
-    for_block: NotRequired[bool]  # do not wait for commands that ask to run an admin block
+    at_once: NotRequired[bool]  # reply without waiting for the commands in flight
+    for_block: NotRequired[bool]  # do not wait for other EXECs that contain admin commands
 
 
-class HoldSlots(Op[Literal["hold-slots"]]):  # -> True once no running command may need them
-    slots: bytes | None  # a mask; None resumes. With WRITES_HELD the reply is immediate
-    shard: int  # their shard, or -1 for several
+# Pause the commands on some slots, for a slot migration. -> True once no running command may need
+# those slots, or at once if only writes are paused (WRITES_HELD)
+class HoldSlots(Op[Literal["hold-slots"]]):
+    slots: bytes | None  # one byte per slot, non-zero if it is paused; None resumes all slots
+    shard: int  # the shard that owns the slots, or -1 for several shards
 
 
 class HandoverStep(Op[Literal["handover"]]):  # see router/worker/blocking/handover.py
@@ -187,16 +198,19 @@ class HandoverStep(Op[Literal["handover"]]):  # see router/worker/blocking/hando
     shards: NotRequired[list[int]]
 
 
-class Regroup(Op[Literal["regroup"]]):  # -> like "settle", after switching to these key groups
+# Switch to these key groups. -> True once the commands in flight have finished
+class Regroup(Op[Literal["regroup"]]):
     groups: str
     generation: int
 
 
-class LeaveShard(Op[Literal["leave-shard"]]):  # -> once nothing is outstanding on it
+class LeaveShard(Op[Literal["leave-shard"]]):  # -> once this process awaits no reply from `shard`
     shard: int
 
 
-class RedirectTo(Op[Literal["redirect-to"]]):  # -> its invalidation socket; None if not here
+# Find the client that CLIENT TRACKING REDIRECT names. -> the path of the socket on which this
+# process receives invalidations, or None if the client is not connected to this process
+class RedirectTo(Op[Literal["redirect-to"]]):
     id: int
     directory: str
 
@@ -218,26 +232,32 @@ class SetStuck(Op[Literal["stuck"]]):
     shards: list[int]
 
 
-class Leave(Op[Literal["leave"]]):  # exit after the last client, unless "stay" follows
+# Stop accepting clients. Exit when the last one has disconnected, or disconnect the rest after
+# `seconds`. A "stay" message cancels this.
+class Leave(Op[Literal["leave"]]):
     seconds: float
 
 
-class MoveKeys(Op[Literal["move-keys"]]):  # -> MIGRATE's raw reply; b"" if not migrating there
+# Move keys between shards. -> MIGRATE's raw reply, or b"" if their slots are not migrating from
+# `source` to `target`
+class MoveKeys(Op[Literal["move-keys"]]):
     keys: list[bytes]
     source: int
     target: int
     replace: bool
 
 
-class GatherSlot(Op[Literal["gather-slot"]]):  # -> False if a shard is down
+# Move a slot's keys between shards. Stop after about `most` keys, unless that is None.
+# -> False on an error, or if a shard is down
+class GatherSlot(Op[Literal["gather-slot"]]):
     slot: int
     source: int
     target: int
     most: int | None
 
 
-class DeleteSlots(Op[Literal["cluster-delete"]]):  # -> True when done
-    slots: list[int] | None  # None: all
+class DeleteSlots(Op[Literal["cluster-delete"]]):  # -> whether the slots' keys were deleted
+    slots: list[int] | None  # None deletes all keys
 
 
 class GiveOrder(Op[Literal["replication-order"]]):  # see replication/orders.py
@@ -245,7 +265,9 @@ class GiveOrder(Op[Literal["replication-order"]]):  # see replication/orders.py
     fields: dict[str, Any]
 
 
-class Cut(Op[Literal["stream-cut"]]):  # with all shards paused -> the position; None: cancelled
+# Tell the replicator that all shards are paused for the snapshot that goes to the socket at `path`.
+# -> (replication ID, offset, selected database), or None if that snapshot is unknown or has failed
+class Cut(Op[Literal["stream-cut"]]):
     path: str
 
 
@@ -257,9 +279,12 @@ _Worker = Resolve | SetStuck | Leave | MoveKeys | GatherSlot | DeleteSlots | Giv
 # To shards: snapshots (shards/durability/saving.py)
 
 
-class Hold(Op[Literal["hold"]]):  # -> once writes are paused, with no transaction half done
-    alone: bool  # reads too
-    position: NotRequired[int]  # in the global order; "seek-hold" follows once it is taken
+# Pause writes for a snapshot. -> once they are paused, and no transaction is partly applied
+class Hold(Op[Literal["hold"]]):
+    alone: bool  # pause reads too
+    # Pause at this position in the request order that all shards share. The router sends
+    # "seek-hold" once that order has reached it.
+    position: NotRequired[int]
 
 
 class Release(Op[Literal["release"]]):
@@ -270,15 +295,19 @@ class Save(Op[Literal["save"]]):  # -> {"changes", "keys", "slots"} at the snaps
     path: str
     keep: bool  # stay paused while the file is written
     position: NotRequired[tuple[str, int, int] | None]
-    id: NotRequired[str]  # with the next three, for a file of a snapshot set
+    id: NotRequired[str]  # this and the next three fields identify the file within a snapshot
     index: NotRequired[int]
     shards: NotRequired[int]
     directory: NotRequired[str]
 
 
-class Export(Op[Literal["export"]]):  # the same for a full sync, to the socket at `path`
+# Stream a snapshot to the socket at `path`, for a full sync.
+# -> (database, keys, keys with a TTL) for each database that has keys to send
+class Export(Op[Literal["export"]]):
     path: str
-    position: tuple[str, int, int] | None  # for the one shard that sends aux fields and functions
+    # The replication position. It is None for all shards but the one that also sends the RDB aux
+    # fields and the functions.
+    position: tuple[str, int, int] | None
     only_functions: bool
 
 
@@ -346,7 +375,7 @@ Aof = (
 
 
 class OnSlots(Op[Literal["slots-await", "slots-size", "slots-drop", "slots-charge"]]):
-    slots: NotRequired[list[int]]  # "slots-charge" needs none
+    slots: NotRequired[list[int]]  # may be omitted for "slots-charge"
 
 
 class OnMask(Op[Literal["slots-awaited", "slots-blocked"]]):
@@ -399,25 +428,28 @@ class MoveStep(Op[Literal["slots-left", "slots-unseal", "slots-stay", "slots-rec
 _Transfer = LeaveSlots | ReadSlots | PutSlots | Credit | MoveStep
 Migration = OnSlots | OnMask | FitSlots | CountKeys | HaveKeys | _Transfer
 
-# To shards: the rest
+# To shards: other messages
 
 
-class Fence(Op[Literal["fence"]]):  # see router/control/supervisor/fence.py
+# Close the connections to a dead worker. See router/control/supervisor/fence.py.
+class Fence(Op[Literal["fence"]]):
     worker: int
     epoch: int
     parts: list[tuple[int, bytes]]
 
 
-class Complete(Op[Literal["complete"]]):  # execute the held parts of these transactions
-    transactions: list[tuple[int, int]]  # ID, number
-    times: list[tuple[int, int]]  # ID, ms
+# Execute this shard's pending parts of transactions whose coordinating worker has died.
+class Complete(Op[Literal["complete"]]):
+    transactions: list[tuple[int, int]]  # (transaction ID, transaction number)
+    times: list[tuple[int, int]]  # (transaction ID, commit time in ms on the other shards)
 
 
-class EndTransactions(Op[Literal["end-transactions"]]):  # release their locks
+class EndTransactions(Op[Literal["end-transactions"]]):  # release these transactions' locks
     transactions: list[int]
 
 
-class BeginRegroup(Op[Literal["regroup-begin"]]):  # -> "" once it has switched, or the error
+# Switch to these key groups. -> "" on success, or an error message
+class BeginRegroup(Op[Literal["regroup-begin"]]):
     groups: str
     generation: int
 
@@ -426,7 +458,8 @@ class DropSlots(Op[Literal["dropped-slots"]]):
     slots: bytes | None
 
 
-class Deliver(Op[Literal["cluster-deliver"]]):  # from other nodes, for local subscribers
+# Deliver pub/sub messages from other cluster nodes to this server's subscribers.
+class Deliver(Op[Literal["cluster-deliver"]]):
     messages: list[Published]
 
 
@@ -434,7 +467,7 @@ class Survey(Op[Literal["survey"]]):  # -> router.control.stats.stats.SurveyFigu
     slots: bool
 
 
-class TakeSample(Op[Literal["sample"]]):  # -> the recent requests, and this many random keys
+class TakeSample(Op[Literal["sample"]]):  # -> a sample of recent requests, and `keys` random keys
     keys: int
     tick: float
 
@@ -444,30 +477,35 @@ class ExportScripts(Op[Literal["cached-scripts"]]):
 
 
 class CacheScripts(Op[Literal["cache-scripts"]]):
-    scripts: Sequence[tuple[bytes, bool]]  # text, is evictable
+    scripts: Sequence[tuple[bytes, bool]]  # (source, whether the script may be evicted)
 
 
-class LoadScripts(Op[Literal["load-scripts"]]):  # -> (digest, error) for each
+class LoadScripts(Op[Literal["load-scripts"]]):  # -> (SHA1, b"") or (b"", error) for each script
     texts: list[bytes]
     flush: bool
 
 
-class Switch(Op[Literal["stream-switch"]]):  # start or stop recording; relayed from the replicator
+# Start or stop recording writes for the replication stream. The replicator sends this message to
+# the router, which relays it to the shards.
+class Switch(Op[Literal["stream-switch"]]):
     on: bool
 
 
 SyncStage = Literal["count", "begin", "flush", "stop-log", "commit", "abort"]
 
 
-class SyncStep(Op[Literal["resync"]]):  # -> the number of keys
+class SyncStep(Op[Literal["resync"]]):  # one step of a replica's full sync -> the number of keys
     step: SyncStage
-    libraries: NotRequired[list[bytes]]  # and search indexes: see persistence/rdb/definitions
+    # Function libraries and search index definitions (persistence/rdb/definitions).
+    libraries: NotRequired[list[bytes]]
 
 
 class Rebind(Op[Literal["rebind"]]): ...
 
 
-class RegroupStep(Op[Literal["regroup-step"]]): ...  # -> the relinked keys; None until done
+# Do one step of moving keys to their slots under the new key groups.
+# -> None until all is done, and then the number of keys moved
+class RegroupStep(Op[Literal["regroup-step"]]): ...
 
 
 class ShardTask(Op[Literal["join", "hand-back", "purge", "libraries", "has-definitions"]]): ...
@@ -497,14 +535,14 @@ Caller = TypedDict(
         "resp": int,
         "user": bytes,
         "monitors": bool,
-        "exec": bool,  # an EXEC or a script, which holds locks
+        "exec": bool,  # the command comes from an EXEC or a script, which holds locks
         "script": bool,
         "tls": bool,
-        "node": int,  # the shard whose own port the client is on
+        "node": int,  # the shard's index, if the client is connected to a shard's own port
         "primary-port": bool,
         "relayed": bool,
         "replica": bool,
-        "process": Any,  # the sender, which the router adds
+        "process": Any,  # the Child that sent the request; the router adds this field
     },
     total=False,
 )
@@ -515,22 +553,25 @@ class RunAdmin(Op[Literal["admin"]]):  # -> {"reply": RESP bytes}
     args: list[bytes]
 
 
-class BeginBlock(Op[Literal["begin-admin-block"]]):  # -> sessions.host.admin_blocks.Grant
+# Suspend all other clients for an EXEC that contains the admin commands `names`.
+# -> sessions.host.admin_blocks.Grant
+class BeginBlock(Op[Literal["begin-admin-block"]]):
     names: list[str]
 
 
 class SectionsRequest(Op[Literal["info"]]):  # -> router.common.info.Sections
     sections: list[str]
-    since: int  # stats must not predate this, in monotonic ns
-    shards_since: int  # applies to shards that have answered a command since then
-    own_since: int  # applies to the requesting worker
+    since: int  # the stats must not be older than this time, in monotonic ns
+    shards_since: int  # a further limit for shards that have sent replies since their last stats
+    own_since: int  # a further limit for the stats of the requesting worker
 
 
-class FindClient(Op[Literal["find-client"]]):  # -> as for "redirect-to"
+class FindClient(Op[Literal["find-client"]]):  # -> the "redirect-to" reply of the client's process
     id: int
 
 
-class Broken(Op[Literal["broken"]]):  # a worker has left this live shard, which sent invalid data
+# A worker has disconnected from a running shard that sent it a malformed message.
+class Broken(Op[Literal["broken"]]):
     shard: int
 
 
@@ -538,12 +579,13 @@ class SlotSamples(Op[Literal["slot-samples"]]):
     samples: list[list[int]]
 
 
-class OthersKeys(Op[Literal["others-keys"]]):  # -> which the open slot's other node has
+# Ask about keys of a migrating slot. -> one byte per key: 1 if the migration's other node has it
+class OthersKeys(Op[Literal["others-keys"]]):
     slot: int
     keys: list[bytes]
 
 
-class Relay(Op[Literal["cluster-relay"]]):  # for other nodes
+class Relay(Op[Literal["cluster-relay"]]):  # pub/sub messages to send to other cluster nodes
     messages: list[tuple[int, Published]]  # each with its monotonic time in ns
 
 
@@ -552,10 +594,11 @@ class Flushed(Op[Literal["flushed"]]):
 
 
 class AofProblem(Op[Literal["log-problem"]]):
-    error: str  # "" once it is over
+    error: str  # "" once the AOF can be written again
 
 
-class RecoveryResult(Op[Literal["recovered"]]):  # from shard 0 -> the outcome
+# Shard 0 has recovered all AOFs. -> the same reply that the other shards get to "recover"
+class RecoveryResult(Op[Literal["recovered"]]):
     generation: Sequence[Any]
     released: bool
     serial: int
@@ -566,14 +609,16 @@ class Together(Op[Literal["together"]]):  # -> once all shards have finished the
     step: str
 
 
-class ReportStatus(Op[Literal["replication-report"]]):  # a change that the router acts on
+# The replicator reports a status change that the router must act on.
+class ReportStatus(Op[Literal["replication-report"]]):
     status: dict[str, Any]  # replication.status.Status
 
 
-class AdmitPrimary(Op[Literal["admit-primary"]]):  # -> why not to follow it, or ""
+# Ask whether this replica may replicate `primary`. -> the reason to refuse, or "" if it may
+class AdmitPrimary(Op[Literal["admit-primary"]]):
     primary: list[Any]  # host, port
-    resync: NotRequired[list[Any]]  # after PSYNC: is full, replication ID, offset
-    at: NotRequired[list[Any]]  # likewise: the replica's own ID and offset
+    resync: NotRequired[list[Any]]  # only after PSYNC: [is a full sync, replication ID, offset]
+    at: NotRequired[list[Any]]  # only after PSYNC: this replica's own [replication ID, offset]
 
 
 class Notices(Op[Literal["cluster-notices"]]):  # see cluster/bus/commands/replicated.py
@@ -587,20 +632,21 @@ ResyncStep = Literal[
 
 class ResyncRequest(Op[Literal["resync"]]):  # -> ResyncAnswer
     step: ResyncStep
-    serves_reads: NotRequired[bool]  # begin
-    libraries: NotRequired[list[bytes]]  # commit
-    path: NotRequired[str]  # commit: the RDB file to keep as the snapshot, or ""
-    loaded_bytes: NotRequired[int]  # progress
-    total_bytes: NotRequired[int]  # progress; 0: unknown
+    serves_reads: NotRequired[bool]  # for "begin"
+    libraries: NotRequired[list[bytes]]  # for "commit"
+    path: NotRequired[str]  # for "commit": the RDB file to keep as the snapshot, or ""
+    loaded_bytes: NotRequired[int]  # for "progress"
+    total_bytes: NotRequired[int]  # for "progress"; 0 if unknown
 
 
 class ResyncAnswer(TypedDict):
     error: str
-    result: bool  # is-empty, fsync, has-aof-error
+    result: bool  # for the steps "is-empty", "fsync" and "has-aof-error"
 
 
-class SnapshotRequest(Op[Literal["stream-snapshot"]]):  # -> endpoint.SnapshotReply
-    path: str  # the socket that the shards send it to
+# Request a snapshot for a full sync. -> replication.stream.endpoint.SnapshotReply
+class SnapshotRequest(Op[Literal["stream-snapshot"]]):
+    path: str  # the socket that the shards send the snapshot to
     diskless: bool
     only_functions: bool
     starts_stream: bool
