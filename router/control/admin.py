@@ -1,6 +1,6 @@
-"""Runs ADMIN commands, which concern the whole server, in the router process.
+"""Runs the commands that concern the whole server (Place.ADMIN) in the router process.
 
-The handlers are in router/control/commands. They run one at a time per caller.
+The handlers are in router/control/commands. Each client runs only one of them at a time.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Call:
 
     @property
     def in_exec(self) -> bool:
-        """Whether the caller is an EXEC or a script, and so holds locks."""
+        """Whether the command comes from an EXEC or a script, which is holding key locks."""
         return bool(self.caller.get("exec"))
 
     @property
@@ -94,7 +94,7 @@ class Admin:
             figures[2] += 1
             self._error(reply, wrong_count(command.name.encode()).message)
             return {"reply": reply.take()}
-        # The session has only checked the permission for the alias.
+        # The client's process has checked the ACLs only for the alias, not for the real command.
         if aliased and not self.acl.permits(caller["user"], args):
             figures[2] += 1
             self._deny(reply, caller, command.name.lower())
@@ -116,7 +116,8 @@ class Admin:
         except Exception:
             logger.exception("%s failed", command.name)
             self._error(reply, b"ERR internal error")
-        figures = self.stats.commands.setdefault(command.name.lower(), [0, 0, 0, 0])  # if reset
+        # Look the stats up again, in case CONFIG RESETSTAT has cleared them meanwhile.
+        figures = self.stats.commands.setdefault(command.name.lower(), [0, 0, 0, 0])
         figures[0] += 1
         elapsed = max(time.perf_counter_ns() - begun - waits.ns, 0)
         figures[1] += elapsed // 1000
@@ -135,9 +136,10 @@ class Admin:
         return {"reply": reply.take()}
 
     def _rename_refusal(self, name: str) -> bytes | None:
-        """Return an error if this SHARDIS subcommand would bypass `rename-command`, else None.
+        """Return an error if the command `name` would bypass `rename-command`, or else None.
 
-        That applies if its counterpart, BGSAVE or SHUTDOWN, is renamed and SHARDIS is not.
+        Some SHARDIS subcommands also have an older spelling under BGSAVE or SHUTDOWN. Such a
+        subcommand is refused if that older command is renamed and SHARDIS is not.
         """
         former = FORMER_COMMANDS.get(name)
         if former and is_renamed(self.config, former) and not is_renamed(self.config, "shardis"):
@@ -169,9 +171,10 @@ class Admin:
 
 
 def aliased_command(config: Config, table: CommandTable, args: list[bytes]) -> list[bytes] | None:
-    """Return the SHARDIS command that `args` is an older spelling of, or None.
+    """If `args` is an older spelling of a SHARDIS subcommand, return the args of that subcommand.
 
-    Renaming SHARDIS disables the aliases, which would otherwise bypass the rename.
+    Otherwise return None. Renaming SHARDIS disables these aliases, so that they cannot bypass the
+    rename.
     """
     found = resolve_alias(args)
     if found is None or "SHARDIS" not in table or is_renamed(config, "shardis"):

@@ -1,7 +1,7 @@
-"""Builds the components of the control process, each from those built before it.
+"""Builds the components of the control process, in dependency order.
 
-Events flow in the opposite direction: from the supervisor to components that are built after it.
-They go through the methods at the end of `Assembly`, which are only called once everything is
+Some components, such as the supervisor, must notify others that are built after them. They do so
+through the callback methods at the end of `Assembly`, which are only called once everything is
 built.
 """
 
@@ -116,12 +116,12 @@ class Assembly(Components):
     program: Program
     acl: Acl
     startup: Startup
-    renames: object  # from rename-command
-    sharing: Sharing | None  # with sentinel-group
+    renames: object  # parsed from the rename-command directives
+    sharing: Sharing | None  # None unless sentinel-group is set
     member: Member | None = None  # likewise
     elections: Elections | None = None  # likewise
-    gate: PortGate | None = None  # with primary-port as well
-    bus: Bus | None = None  # with cluster-member server
+    gate: PortGate | None = None  # None unless both sentinel-group and primary-port are set
+    bus: Bus | None = None  # None unless cluster-member is "server"
     node_data: NodeData | None = None  # likewise
 
     def __post_init__(self) -> None:
@@ -166,7 +166,7 @@ class Assembly(Components):
         plan.aof_board.may_roll_back = startup.predecessor.lives
         supervisor = self.supervisor = Supervisor(plan)
         self.scheduler, self.fanout = Scheduler(), Fanout(supervisor)
-        self.core = config, supervisor, self.scheduler  # what every maintenance operation needs
+        self.core = config, supervisor, self.scheduler  # needed by every maintenance operation
         self.refusals, self.feed = Refusals(supervisor), MonitorFeed(supervisor)
         self.stats = ServerStats(config, program.table, self.fanout)
         self.dashboard = Dashboard(config)
@@ -285,10 +285,10 @@ class Assembly(Components):
         requests = Requests(Admin(self), self, self.recovery, colocator, self.node_data, blocks)
         self._publisher = Publisher(self, self.program, requests.answer)
 
-    # Events
+    # Callbacks
 
     def _boot_settings(self) -> dict[str, Any]:
-        """Return the state that a process inherits when it is forked."""
+        """Return the configuration and router state that a child process gets when it is forked."""
         rewriter, files = self.rewriter, self.saver.files
         return {
             **self.config.snapshot(),
@@ -352,7 +352,8 @@ class Assembly(Components):
             self._publish()
 
     async def _set_primary_port(self, is_open: bool) -> bool:
-        async with self.scheduler.run(Operation.SET_PRIMARY_PORT):  # drained workers must stay so
+        # Wait for any restart or upgrade, so that drained workers do not accept clients again.
+        async with self.scheduler.run(Operation.SET_PRIMARY_PORT):
             is_stopping = self.shutdown.begun.is_set()
             return not is_stopping and await self.endpoint.set_primary_port(is_open)
 
@@ -364,11 +365,11 @@ class Assembly(Components):
     def _resume_after_upgrade(self) -> None:
         """Reacquire the data directory and ports after a failed upgrade."""
         plan, shards, place = self.supervisor.plan, len(self.supervisor.shards), self.startup.place
-        with contextlib.suppress(OSError, LayoutError):  # the restart reports it
+        with contextlib.suppress(OSError, LayoutError):  # the next start reports the error
             place.find()
             store_if_unusable(place.path, plan.slots, shards, plan.shards)
         plan.shards = shards  # the AOFs are now named for this count
-        self.recovery.begin_anew()  # the successor may have written to the AOFs
+        self.recovery.begin_anew()  # the new version may have written to the AOFs
         self.startup.members.go_on(self.config, plan.slots)
         self.dashboard.open()
         write_pidfile(self.startup.pidfile)

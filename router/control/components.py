@@ -1,9 +1,11 @@
 """Lists the parts of the control process that admin commands and INFO sections can use.
 
-A command handler or INFO section function has one parameter for each component that it uses, with
-the name and type given here, which a unit test checks. `inject` passes the components:
+A command handler or INFO section function declares one parameter for each component that it uses,
+and `inject` passes the components by name:
 
     async def last_save(call: Call, saver: Saver) -> None: ...
+
+A unit test checks that the names and types of these parameters match `Components`.
 """
 
 from __future__ import annotations
@@ -83,16 +85,17 @@ class Components:
     losses: DataLoss
     resync: SyncTarget
     failover: Failover
-    elections: Elections | None  # with sentinel-group
+    elections: Elections | None  # None unless sentinel-group is set
     sharing: Sharing | None  # likewise
-    bus: Bus | None  # with cluster-member server
-    supervised_by: str  # "no", or the init system that answered at startup
+    bus: Bus | None  # None unless cluster-member is "server"
+    supervised_by: str  # the init system that supervises the server, or "no"
 
 
 def inject(function: Callable[..., T], components: object, **given: object) -> T:
-    """Call `function`, taking each argument by name from `given`, or else from `components`.
+    """Call `function`, and return its result. Each argument is looked up by its parameter's name.
 
-    A parameter named `components` gets all of them.
+    The value comes from `given` if it is there, and otherwise from the attributes of `components`.
+    A parameter named `components` gets that object itself.
     """
     given["components"], names = components, _parameters(function)
     return function(*(given[x] if x in given else getattr(components, x) for x in names))

@@ -67,7 +67,11 @@ class Configurator:
     async def set_directives(
         self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
     ) -> None:
-        """Run a client's CONFIG SET. Raises CommandError, SetError."""
+        """Run a client's CONFIG SET of the (name, value) `pairs`. Raises CommandError, SetError.
+
+        In a sentinel group, changes to shared directives also go to the other members. `local`
+        means that the client is on this machine.
+        """
         in_exec = bool(caller.get("exec"))
         named = ((lookup(text_of(name).lower()), value) for name, value in pairs)
         shared = {one.name: value for one, value in named if one and one.name in SHARED}
@@ -87,11 +91,13 @@ class Configurator:
         *,
         keeps_users: bool = False,
     ) -> None:
-        """Run CONFIG SET atomically. The caller may reply +OK on return. Raises SetError.
+        """Set the directives in `pairs` atomically, in all processes. Raises SetError.
 
-        Changes are serialized, so all processes see them in the same order. `local`: the client is
-        on this machine. `in_exec`: the client's EXEC is holding locks. `keeps_users`: requirepass
-        does not change the default user.
+        Changes are serialized, so all processes see them in the same order. The caller may reply
+        +OK once this returns.
+
+        `local` means that the client is on this machine, and `in_exec` that its EXEC is holding
+        locks. With `keeps_users`, setting requirepass does not change the default user's password.
         """
         for may_wait in (True, False):
             async with self.scheduler.run(Operation.CONFIGURE):
@@ -102,15 +108,18 @@ class Configurator:
             await self.scheduler.wait_for(Resource.DATASET)  # without blocking other CONFIG SETs
 
     async def rewrite_file(self, all_values: bool = False) -> None:
-        """Write the values to the file, if there is one. Raises CommandError."""
+        """Run CONFIG REWRITE. Raises CommandError if it fails, or if there is no config file.
+
+        With `all_values`, also write the directives that have their default values.
+        """
         config, acl = self.config, self.acl
         if not config.file:
             raise CommandError(b"ERR The server is running without a config file")
         try:
             async with self.users.writing_files():
-                # With an ACL file, users are stored only there.
+                # If there is an ACL file, users are stored there instead of in the config file.
                 lines = [] if config["aclfile"] else map(text_of, acl.lines())
-                # Other clients may change both while the file is written.
+                # Use copies, as other clients may change the config and users during the write.
                 copied, definitions = copy.deepcopy(config), acl.definitions()
                 await CONFIG_DISK.run(copied.rewrite, all_values, list(lines))
                 config.loaded = copied.loaded
@@ -126,7 +135,8 @@ class Configurator:
     async def reload_certificates(self) -> None:
         """Make every process reload the TLS files. Raises TlsError if they are invalid.
 
-        Unlike CONFIG SET, this marks no directive as changed, so an upgrade carries no value over.
+        Unlike CONFIG SET, this does not mark any directive as changed at run time. An upgrade
+        therefore has no extra value to pass on to the new version.
         """
         async with self.scheduler.run(Operation.CONFIGURE):
             same = {"tls-cert-file": self.config["tls-cert-file"]}
@@ -143,7 +153,7 @@ class Configurator:
             await self.fanout.broadcast({"op": "config", "changes": same})
 
     async def remove_shard(self, number: int, in_exec: bool) -> None:
-        """Remove the given shard. Raises ResizeError, SetError."""
+        """Start removing the shard with index `number`. Raises ResizeError, SetError."""
         async with self.scheduler.run(Operation.CONFIGURE):
             count = self.resizer.choose(number)
             try:
@@ -214,7 +224,7 @@ class Configurator:
         await self.fanout.broadcast({"op": "config", "changes": changes})
         await self.endpoint.hand_over(staged)
         if changes.get("appendfsync") == "always" and self.config["appendonly"]:
-            # From now on, no write may depend on one that another shard has not fsynced.
+            # Fsync all AOFs, so that no later write depends on an unsynced write of another shard.
             await self.supervisor.ask(
                 self.supervisor.shards, {"op": "sync-all-logs"}, patient=False
             )

@@ -1,8 +1,8 @@
-"""Follows the data directory when it, or one of its parents, is renamed.
+"""Keeps file paths valid when the data directory, or one of its parents, is renamed.
 
 As in Redis, `dir` is the working directory, even after a rename. But our processes exchange
-absolute paths. So before the router uses the files, it checks the directory's current path, and
-translates the paths that it has stored.
+absolute paths. So before the router uses the data files, it checks the directory's current path,
+and updates the paths that it has stored.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def follow_rename(parts: Components) -> None:
     config, supervisor = parts.config, parts.supervisor
     try:
         directory = os.getcwd()
-    except OSError:  # it was deleted; saves report that, until it is created again
+    except OSError:  # the directory was deleted; saves report that until it is recreated
         return
     if directory == config["dir"]:
         return

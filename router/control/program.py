@@ -17,7 +17,11 @@ AnswerSections = Callable[[Child, SectionsRequest], Awaitable[Sections]]
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The main functions of the child processes. Tests substitute small ones."""
+    """The code that the router runs: the child processes' main functions and the command table.
+
+    Tests substitute small stand-ins. `info_sections` builds the handler of the workers' requests
+    for INFO sections.
+    """
 
     worker_main: Callable[[Boot], None]
     shard_main: Callable[[Boot], None]

@@ -39,9 +39,9 @@ class Publisher:
         self._state: object = None
 
     def answer(self, child: Child, message: ToRouter) -> Any:
-        """Return the reply to a child's request, or an awaitable of it.
+        """Return the reply to a child process's request, or an awaitable of the reply.
 
-        Invalidate the workers' cached INFO if the request may change it.
+        If the request may change what INFO shows, also invalidate the INFO text that workers cache.
         """
         op = message["op"]
         if message["op"] == "info" and self._sections is not None:
@@ -50,7 +50,7 @@ class Publisher:
             return self._answer(child, message)
         self.invalidate()
         answer = self._answer(child, message)
-        if op != "admin":  # whose task has not started yet
+        if op != "admin":  # an admin command runs in a task, which has not started yet
             self.refresh()
         if isinstance(answer, asyncio.Future):
             answer.add_done_callback(lambda _: self.invalidate())
@@ -85,7 +85,10 @@ class Publisher:
         self._board.changed_at[0] = time.monotonic_ns()
 
     def _info_state(self) -> object:
-        """Return the INFO state, other than stats, that can change without an admin command."""
+        """Return a value that changes whenever INFO's status fields change.
+
+        It covers the fields that can change without an admin command, but not the processes' stats.
+        """
         parts = self._parts
         saver, rewriter, resync, bus = parts.saver, parts.rewriter, parts.resync, parts.bus
         return (

@@ -1,4 +1,4 @@
-"""Routes requests from workers and shards to the control process component that answers them."""
+"""Routes requests from the child processes to the router component that answers them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ class Requests:
     blocks: AdminBlocks
 
     def answer(self, child: Child, message: ToRouter) -> Any:
-        """Return the reply, or an awaitable of it. Raises ValueError for an unknown operation."""
+        """Handle a message from `child`, and return the reply or an awaitable of the reply.
+
+        Raises ValueError for an unknown operation.
+        """
         parts = self.parts
         supervisor, saver, rewriter = parts.supervisor, parts.saver, parts.rewriter
         match message["op"]:

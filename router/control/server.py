@@ -1,4 +1,4 @@
-"""The control process: runs its components from startup until shutdown or upgrade."""
+"""Runs the components of the control process, from startup until shutdown or upgrade."""
 
 from __future__ import annotations
 
@@ -41,7 +41,10 @@ from sessions.acl.renames import RenameError, renames_of
 DRAIN_SECONDS_MAX: Final = 10.0
 """How long an exiting router waits for its pending file operations."""
 STUCK_REPLICATOR_SECONDS: Final = 3
-"""On a group's primary. Its successor delivers the writes that a failover would lose."""
+"""How long the replicator of a sentinel group's primary may be stuck before it is killed.
+
+The limit is short, so that a new replicator sends the pending writes before a failover loses them.
+"""
 LONG_START_SECONDS: Final = 2.0
 """If startup takes this long, the dashboard starts early to show the loading progress."""
 
@@ -76,7 +79,11 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
 
 
 async def _run(server: Assembly) -> int:
-    """Start the child processes, serve, and stop them."""
+    """Start the child processes, serve clients until a shutdown or upgrade, and stop them.
+
+    Return the exit code, REPLACED after an upgrade, or GO_ON if an upgrade failed and the server
+    must start again.
+    """
     config, startup, supervisor = server.config, server.startup, server.supervisor
     logger.info("Server initialized")
     if not await _prepare(server):
@@ -99,7 +106,8 @@ async def _run(server: Assembly) -> int:
             return 1
         server.rewriter.begin_serving()
         supervisor.plan.directory.set_loading(None)
-        # Clients are already being served, so a script may keep a shard from answering this.
+        # Clients are already being served, so a busy script can block this step. Run it as a task
+        # that a shutdown can cancel.
         starting = asyncio.ensure_future(_begin_serving(server))
         await asyncio.wait([starting, stopping], return_when=asyncio.FIRST_COMPLETED)
     if starting.done():
@@ -160,8 +168,8 @@ async def _begin_serving(server: Assembly) -> None:
 def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
     """Return the background coroutines that run for as long as the server serves clients.
 
-    Their components are built here, and subscribe to events here, because they must not act during
-    a load and must start afresh after a failed upgrade.
+    Some of their objects are built and hooked up here instead of in `Assembly`. They must not act
+    while the data is loading, and must start afresh after a failed upgrade.
     """
     config, supervisor, replication = server.config, server.supervisor, server.replication
     holds, shape = server.moves.holds, (server.reshaper, server.regrouping)
@@ -208,7 +216,8 @@ async def _stop(server: Assembly) -> int:
         return await server.upgrade.hand_over()
     server.startup.supervision.tell(STOPPING)
     logger.info("Closing client connections, then stopping workers and shards")
-    for listener in server.startup.listeners.sockets:  # refuse new clients, or they would wait
+    # Refuse new clients, which would otherwise hang in the listen backlog.
+    for listener in server.startup.listeners.sockets:
         listener.close()
     at_once = (shutdown.gives_up and server.supervisor.end_scripts()) or shutdown.saved
     await shutdown.continuity.stop_processes(shutdown.timeout_seconds, at_once=at_once)

@@ -32,11 +32,11 @@ class RouterSettings:
         if is_replica != self._is_replica:
             self._is_replica = is_replica
             log.set_role("S" if is_replica else "M")
-            with contextlib.suppress(OSError):  # logged
+            with contextlib.suppress(OSError):  # already logged
                 self.adjust_oom_score(self._config.values)
 
     def apply(self, changes: dict[str, Any]) -> None:
-        """Apply changed directives, all or none. Raises SetError."""
+        """Apply the directives in `changes` to the router, all or none. Raises SetError."""
         causes = [name for name in changes if name in DESCRIPTORS]
         if causes:
             settings = {**self._config.values, **changes}
@@ -72,7 +72,10 @@ class RouterSettings:
         apply_diagnosis(changes)
 
     def adjust_oom_score(self, values: dict[str, Any]) -> None:
-        """Apply `oom-score-adj` to all processes. Raises OSError, having logged it."""
+        """Set the OOM score of all processes from the directives in `values`.
+
+        On failure, log the error and raise OSError.
+        """
         mode, numbers = (
             BY_NAME[name].kind.show(values[name])
             for name in ("oom-score-adj", "oom-score-adj-values")

@@ -1,4 +1,4 @@
-"""Applies changed ACL users or shared settings to all processes, and across the sentinel group."""
+"""Sends ACL changes to all processes, and shares users and settings within a sentinel group."""
 
 from __future__ import annotations
 
@@ -23,25 +23,29 @@ class UserChanges:
         settings: Collection[str] = (),
         passwords: Iterable[bytes] = (),
     ) -> AbstractAsyncContextManager[None]:
-        """Return a context that shares the changes made in it with the other group members.
+        """Return a context manager that shares the changes made in it with the sentinel group.
 
-        Outside a group it does nothing. Raises CommandError.
+        `settings` names the shared directives that `caller` is setting, and `passwords` are the new
+        passwords in its command. Outside a group, the context manager does nothing. It raises
+        CommandError if the change cannot be shared.
         """
         if self.sharing is None:
             return contextlib.nullcontext()
         return self.sharing.change(caller, settings, passwords)
 
     def writing_files(self) -> AbstractAsyncContextManager[None]:
-        """Return the context to hold while writing the config file or the ACL file.
+        """Return a context manager to wrap a write of the config file or the ACL file.
 
-        In a group, it keeps the next start from mistaking the write for an operator's edit.
+        In a sentinel group, it records the write, so that the next start does not mistake the new
+        file for an operator's edit.
         """
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
-        """Send a command's ACL change to all processes, and record it for the group.
+        """Send a command's ACL change to all processes, and record it for the sentinel group.
 
-        `named` lists further users to record, which may exist only on other members.
+        `named` lists further users to record as changed. ACL DELUSER needs it, because a deleted
+        user may exist only on other members of the group.
         """
         if self.sharing is not None:
             self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])

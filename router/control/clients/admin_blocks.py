@@ -1,13 +1,14 @@
-"""Runs an EXEC that contains admin commands while nothing else runs in the server.
+"""Runs an EXEC that contains admin commands (an "admin block") while nothing else runs.
 
-Admin commands change or read state that key locks do not cover. So before such a MULTI/EXEC block
-takes its locks, the router suspends all other clients, expiry and the primary's replication stream,
-and waits for the commands in flight. Suspended commands are checked again afterwards, against the
-pause, role, ACLs and configuration that the block has left. The side that serves the clients is in
-sessions/host/admin_blocks.
+Admin commands change or read state that key locks do not cover. So before such an EXEC takes its
+locks, the router suspends all other clients, key expiry and the replication stream from the
+primary, and waits for the commands in flight. The suspended commands are checked again afterwards,
+because the EXEC may have changed the pause, role, ACLs or configuration. The counterpart in the
+processes that serve clients is sessions/host/admin_blocks.
 
-A block that only reads state, such as one from a monitoring client, must not delay other clients
-much. Such blocks are spaced out, and give up their isolation when a process is slow.
+An EXEC whose admin commands only read state, such as one from a monitoring client, must not delay
+other clients much. The router therefore enforces a gap between such EXECs, and ends their isolation
+early if a process is slow.
 """
 
 from __future__ import annotations
@@ -37,10 +38,16 @@ OBSERVING: Final = frozenset(
     | {"SHARDIS|KEY-GROUPS", "SHARDIS|MOVES", "SHARDIS|SHARDS", "SHARDIS|SLOT-KEYS"}
     | {"SHARDIS|RESTARTS", "SHARDIS|UPGRADE-STATUS", "LATENCY", "MEMORY", "SLOWLOG"}
 )
-"""Commands that change nothing but stats, or containers of only such subcommands."""
+"""The "observing" admin commands, which change nothing but stats.
+
+A container command, such as LATENCY, stands for all of its subcommands.
+"""
 SPACING_FACTOR: Final = 4
 SPACING_SECONDS_MAX: Final = 1.0
-"""After an observing block, the next one waits SPACING_FACTOR times its duration, up to this."""
+"""The longest gap enforced between two EXECs whose admin commands are all in OBSERVING.
+
+Below this limit, the gap is SPACING_FACTOR times the duration of the first EXEC.
+"""
 NOT_SETTLED: Final = b"TRYAGAIN Timed out waiting for commands in flight"
 
 
@@ -59,10 +66,11 @@ class Block:
 
 @dataclass(eq=False, repr=False)
 class AdminBlocks:
-    """Gives each admin block (an EXEC with admin commands) exclusive use of the server in turn.
+    """Gives one EXEC with admin commands at a time exclusive use of the server.
 
-    `check_scripts` raises CommandError while a script is past busy-reply-threshold.
-    `is_configuring` reports a CONFIG SET in progress, which may be waiting for the block.
+    `_drain_stream` waits until all writes so far are in the replication stream. `_check_scripts`
+    raises CommandError while a script is past busy-reply-threshold. `_is_configuring` returns
+    whether a CONFIG SET is in progress, which may be waiting for the EXEC.
     """
 
     _supervisor: Supervisor
@@ -79,13 +87,14 @@ class AdminBlocks:
     async def begin(self, process: Child, names: Collection[str]) -> Grant:
         """Try to suspend all other clients for an EXEC that contains the admin commands `names`.
 
-        Return whether that was granted, or an error for the client. Requests never queue: after a
-        refusal, the process must check the EXEC again and retry.
+        The result says whether the EXEC may run, and may hold an error for its client. Requests are
+        never queued. After a refusal without an error, `process`, which serves that client, must
+        check the EXEC again and retry.
         """
         observes, now = all(map(_only_observes, names)), self._pause.clock()
         is_early = observes and now < self._next_observer_at
         if self._block is not None or is_early or self._awaits_config(names):
-            if self._pause.for_block != EXCLUSIVE:  # nothing keeps the client from asking again
+            if self._pause.for_block != EXCLUSIVE:  # the client is not paused, so slow its retries
                 await asyncio.sleep(RETRY_SECONDS)
             return Grant(granted=False, error=b"")
         block = self._block = Block(process, process.epoch, observes, now)
@@ -111,9 +120,12 @@ class AdminBlocks:
     async def _settle(self, block: Block, *, must: bool) -> None:
         """Tell all processes to suspend their clients, and wait for the commands in flight.
 
-        Stop waiting after a timeout, or if a process is stuck: a failover then needs REPLICAOF
-        most. With `must`, no write may follow, so a timeout raises CommandError instead. So does a
-        busy script.
+        Return early after a timeout, or if a process is stuck, because that is when a failover most
+        needs its EXEC with REPLICAOF to run.
+
+        `must` is for an EXEC with CLIENT PAUSE, after which no write may still complete. The wait
+        is then not cut short for a stuck process, and a timeout raises CommandError. A busy script
+        raises CommandError with or without `must`.
         """
         supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
         message: Pause = {**self._pause.announcement(), "for_block": True}
@@ -131,13 +143,14 @@ class AdminBlocks:
             if not must and (is_late or any(one.is_stuck for one in supervisor.everyone)):
                 return
             await asyncio.wait([settled], timeout=POLL_SECONDS)
-        await self._drain_stream()  # so that the offset covers those commands
+        await self._drain_stream()  # so that the replication offset includes those commands
 
     def _watch(self, block: Block) -> None:
-        """Poll a running admin EXEC, and end it if its process has died.
+        """Poll a running EXEC with admin commands, and end its pause if its process has died.
 
-        If a script or process is busy or stuck, let other clients resume, so that PING, SCRIPT KILL
-        and reads of healthy shards get through. Writes stay paused unless the EXEC only observes.
+        If any script or process is busy or stuck, let other clients resume, so that PING, SCRIPT
+        KILL and reads from healthy shards get through. Writes stay paused, unless all of the EXEC's
+        admin commands are in OBSERVING.
         """
         if block.process.epoch != block.epoch or block.process.link is None:
             self._release(block)

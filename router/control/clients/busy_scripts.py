@@ -9,7 +9,7 @@ from typing import NamedTuple
 from actors.ipc.page import ROOM_FOR_WORKERS, SharedPage
 from protocol.errors import BUSY, CommandError
 
-SCRIPT, FUNCTION, HAS_WRITTEN = 1, 2, 4  # actors/ipc/page.pxd, ScriptState
+SCRIPT, FUNCTION, HAS_WRITTEN = 1, 2, 4  # the ScriptState flags of actors/ipc/page.pxd
 
 
 class Running(NamedTuple):

@@ -16,18 +16,19 @@ INDEFINITE_SECONDS: Final = 365 * 86400.0
 
 @dataclass(slots=True)
 class ClientPause:
-    """The pause's mode and end time. A second pause can only make it longer or stricter.
+    """The state of CLIENT PAUSE and of the server's internal pauses.
 
-    Each process ends the pause by itself when it expires, since all share the same clock.
+    A second CLIENT PAUSE can only make the pause longer or stricter. Each process ends a pause by
+    itself when it expires, since all processes share the same clock.
     """
 
     mode: str = ""
     until: float = 0.0  # in seconds, by `clock`
     clock: Callable[[], float] = time.monotonic
     holds: dict[str, float] = field(default_factory=dict)  # internal pauses: reason -> end time
-    for_block: str = ""  # the mode that an EXEC with admin commands needs while it runs
-    for_snapshot: bool = False  # the dataset must stay at its replication offset
-    fenced_until: float = 0.0  # see router/control/sentinels/stalls
+    for_block: str = ""  # the pause mode that a running EXEC with admin commands needs, or ""
+    for_snapshot: bool = False  # writes are paused to keep the replication offset for a snapshot
+    fenced_until: float = 0.0  # end of the write pause during a stall (sentinels/stalls.py), or 0
     block_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _announced: tuple[str, float] = "", 0.0
 
@@ -49,7 +50,8 @@ class ClientPause:
     def fence(self, is_fenced: bool) -> None:
         """Pause all writes except PUBLISH if `is_fenced`, and otherwise end that pause.
 
-        PUBLISH is exempt because the sentinels' PINGs would queue behind their hello messages.
+        A primary uses this while one of its processes is stalled. PUBLISH is exempt because
+        sentinels publish hello messages, and their PINGs would queue behind a paused one.
         """
         self.fenced_until = self.clock() + INDEFINITE_SECONDS if is_fenced else 0.0
 
@@ -79,19 +81,20 @@ class ClientPause:
     def announcement(self, *, at_once: bool = False) -> Pause:
         """Return the control message with the current pause state, and record that state as sent.
 
-        A process answers the message `at_once`, or else once its commands in flight have finished.
+        A process replies to the message once its commands in flight have finished, or immediately
+        if `at_once` is set.
         """
         mode, until = self._announced = self.state
         return {"op": "pause", "mode": mode, "until": until, "at_once": at_once}
 
     async def after_block(self) -> None:
-        """Wait until the running EXEC with admin commands, if any, ends. Later ones are ignored."""
+        """Wait until the EXEC with admin commands that is running now, if any, has ended."""
         if self.for_block:
             self.block_ended.clear()
             await self.block_ended.wait()
 
     def extend(self, mode: str, seconds: float) -> None:
-        """Pause in this mode for `seconds` from now, never shortening or relaxing a pause."""
+        """Pause in `mode` for `seconds` from now, without shortening or relaxing a pause."""
         before, until = (self.mode, self.until) if self.until > self.clock() else ("", 0.0)
         self.mode = max(before, mode, key=PAUSE_MODES.index)
         self.until = max(until, self.clock() + seconds)

@@ -1,14 +1,15 @@
-"""MONITOR: merges the commands of all processes into one chronological stream.
+"""Merges the commands of all processes into one chronological stream, for MONITOR.
 
 Each process buffers its own MONITOR lines (sessions/stats/feed). While a MONITOR client is
 connected and there are lines, the router repeats these steps, called a round:
 
 1. All processes send their lines, which include everything that ran before the round began.
-2. The lines are merged by time. Those from after the start of the round wait for the next one.
-3. The processes with MONITOR clients send them the lines, and report how many they have.
+2. The lines are merged by time. Lines from after the start of the round wait for the next round.
+3. The merged lines go to the processes that have MONITOR clients. Each forwards them, and replies
+   with its number of such clients.
 
-The order therefore holds however late a process answers. The round does not wait for a process that
-is stuck or running a busy script.
+The lines are therefore in order even if a process is slow to reply. A round does not wait for a
+process that is stuck or running a busy script.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ class MonitorFeed:
 
     def __init__(self, supervisor: Supervisor) -> None:
         self.supervisor = supervisor
-        self.on = False  # inherited by processes that start meanwhile
+        self.on = False  # whether MONITOR is active; new processes inherit this
         self.due = asyncio.Event()
         self.viewers: set[Child] = set()  # processes with MONITOR clients
         self.begun = 0  # the number of MONITOR commands so far
         self._rest = b""  # merged lines from after the start of the last round
-        self._late: list[tuple[Child, Any]] = []  # answers to earlier rounds
+        self._late: list[tuple[Child, Any]] = []  # replies that arrived after their round
         self._changing = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
@@ -117,6 +118,9 @@ class MonitorFeed:
             self.due.set()
 
     async def _rest_of(self, process: Child, parts: int) -> bytes | None:
-        """Fetch the remaining parts of a long answer. Return None if the process has died."""
+        """Fetch the remaining `parts` chunks of a process's MONITOR lines, and join them.
+
+        Return None if a chunk is lost, for example because the process has died.
+        """
         found = await self.supervisor.ask([process] * parts, {"op": "feed-rest"})
         return None if None in found else b"".join(found)

@@ -7,7 +7,11 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 async def find_client(supervisor: Supervisor, client: int) -> str | None:
-    """Return the invalidation socket of a client's process, or None if there is no client."""
+    """Find the process that serves the client with ID `client`, for CLIENT TRACKING REDIRECT.
+
+    Return the path of the socket on which that process receives invalidations. Return None if there
+    is no such client, or if the socket directory is unusable.
+    """
     if not supervisor.relinker.repair_directory():
         return None
     processes = [one for one in supervisor.client_holders if one is not supervisor.replicator]

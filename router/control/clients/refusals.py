@@ -1,10 +1,10 @@
 """Decides which commands all processes must currently refuse.
 
-All commands are refused while data loads, and writes are refused after a disk error. The
+Most commands are refused while data loads, and writes are refused after a disk error. The
 replication state can rule out further commands.
 
-When a single shard restarts, only commands on its keys are refused. The published topology takes
-care of that.
+A restart of a single shard is not handled here. Workers learn of it from the topology that the
+router publishes, and refuse only the commands on that shard's keys.
 """
 
 from __future__ import annotations
@@ -27,18 +27,21 @@ NOT_SAVED: Final = (
 
 
 def aof_write_error(error: str) -> bytes:
-    """Return the error for writes while the AOF cannot be written, or b"" without an error."""
+    """Return the MISCONF error reply for the AOF write error `error`, or b"" if that is empty."""
     return MISCONF_AOF + error.encode() if error else b""
 
 
 @dataclass(frozen=True, slots=True)
 class Restrictions:
-    """The error replies that the replication state imposes, by kind of command; b"" allows it."""
+    """The error replies that the replication state imposes on each kind of command.
+
+    An empty reply means that such commands are allowed.
+    """
 
     writes: bytes = b""
     data: bytes = b""  # for commands without the STALE flag
     ping: bytes = b""
-    saving: bool = False  # the dataset must not replace the files on disk
+    saving: bool = False  # true if saving is refused, to protect the files on disk
 
 
 class Refusals:
@@ -49,8 +52,9 @@ class Refusals:
         self._told: Refused | None = None
         self.supervisor = supervisor
         self.restrictions = Restrictions()
-        self.on_recovery: Callable[[], None] = lambda: None  # before the last disk error is lifted
-        self._loading = self._loads_async = False  # a snapshot from the primary
+        # Called when the last disk error has been cleared, before the processes accept writes.
+        self.on_recovery: Callable[[], None] = lambda: None
+        self._loading = self._loads_async = False  # loading a snapshot from the primary
         self._loads_briefly = False
         self.awaits_indexes = False  # that snapshot is loaded, but its search indexes are not built
         self._announced_loaded = False
@@ -76,7 +80,8 @@ class Refusals:
             "loading": loading or self._loading or self.awaits_indexes,
             "writes": disk_error or restrictions.writes,
             "data": restrictions.data,
-            "ping": restrictions.ping or disk_error or loading_ping,  # so that monitors notice
+            # PING fails after a disk error, so that health checks notice it.
+            "ping": restrictions.ping or disk_error or loading_ping,
             "loads_async": self._loads_async,
             "loads_briefly": self._loads_briefly or (loading and self._holds_commands),
         }
@@ -120,7 +125,10 @@ class Refusals:
         await self.tell()
 
     async def refuse_writes(self, reason: str, message: bytes) -> None:
-        """Refuse writes with this error, or clear this reason if `message` is b""."""
+        """Make all processes refuse writes with the error reply `message`.
+
+        `reason` identifies the cause, such as "aof 0". An empty `message` clears that cause.
+        """
         if message:
             self._writes[reason] = message
         elif self._writes.pop(reason, None) and not self._writes:

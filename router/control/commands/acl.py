@@ -168,7 +168,8 @@ async def acl_load(
 ) -> None:
     """Reload the ACL file atomically: any error leaves the users unchanged.
 
-    Clients of removed users are disconnected; before Redis 7.4, all but the default user's.
+    Clients of removed users are disconnected. If the server reports a Redis version before 7.4, the
+    clients of all users but "default" are disconnected.
     """
     if not config["aclfile"]:
         raise CommandError(NO_FILE)
@@ -229,7 +230,7 @@ async def acl_genpass(call: Call) -> None:
 
 
 async def _describe_clients(fanout: Fanout, log: AclLog) -> None:
-    """Fill in the client details of log entries for which a shard knew only the client ID."""
+    """Fill in the client details of ACL LOG entries for which a shard knew only the client ID."""
     unknown = [entry for entry in log.entries if b" addr=" not in entry.client]
     if not unknown:
         return
@@ -266,7 +267,7 @@ async def acl_log(
 
 
 def reply_with_log(log: AclLog, args: list[bytes], reply: Reply) -> None:
-    """Answer ACL LOG from a log that is up to date."""
+    """Write the reply to ACL LOG. `log` must already include the denials of all processes."""
     if len(args) == 3 and args[2].lower() == b"reset":
         log.entries.clear()
         reply.ok()

@@ -163,7 +163,10 @@ async def client_unblock(call: Call, fanout: Fanout) -> None:
 
 
 async def _apply_pause(fanout: Fanout, pause: ClientPause, caller: Caller) -> None:
-    """Send the pause state to all processes. Inside EXEC do nothing: it is sent when EXEC ends."""
+    """Send the pause state to all processes, and wait until they have applied it.
+
+    Inside EXEC, do nothing, because the state is sent when the EXEC ends.
+    """
     if not caller.get("exec"):
         await fanout.broadcast(pause.announcement())
 

@@ -52,7 +52,7 @@ def ids_of(supervisor: Supervisor) -> list[bytes]:
 def node_to_change(config: Config, caller: Caller) -> int:
     """Return the index of the node whose slots the caller wants to change. Raises CommandError.
 
-    Scripts are refused, because a shard cannot apply a change while it runs one.
+    A call from a script is refused, because a shard cannot apply the change while it runs a script.
     """
     if caller.get("script"):
         raise CommandError(NOT_FROM_SCRIPT)
@@ -65,7 +65,7 @@ async def addslots(call: Call, config: Config, claims: SlotAssignment) -> None:
     """Assign slots to this node. O(their keys)"""
     node = node_to_change(config, call.caller)
     slots = claims.require(node, _slots_in(call.args), dropped=True)
-    # An EXEC holds the shard, so no slot can move there until it ends.
+    # An EXEC keeps the shard locked, so no slot can move there until the EXEC ends.
     await claims.claim(node, slots, later=call.in_exec)
     call.reply.ok()
 
@@ -91,7 +91,7 @@ async def slot_stats(
 ) -> None:
     """Return the key counts of this node's slots, or of all slots on the main port. O(slots)
 
-    SLOTSRANGE first last, or ORDERBY key-count [LIMIT n] [ASC | DESC].
+    The arguments are SLOTSRANGE first last, or ORDERBY key-count [LIMIT n] [ASC | DESC].
     """
     node_of(config, call.caller)
     node = call.node
@@ -109,7 +109,11 @@ Choose = Callable[[Sequence[int], Iterable[int]], list[int]]
 
 
 def chosen_slots(args: list[bytes]) -> Choose:
-    """Parse SLOT-STATS into a function that selects and orders slots. Raises CommandError."""
+    """Parse the args of CLUSTER SLOT-STATS. Raises CommandError.
+
+    Return a function that takes the key count of every slot and the candidate slots, and returns
+    the slots to report, in order.
+    """
     by = args[2].upper()
     if by == b"SLOTSRANGE" and len(args) == 5:
         first, last = slot_of(args[3]), slot_of(args[4])
@@ -177,7 +181,7 @@ async def setslot(
 ) -> None:
     """Mark a slot as migrating, importing or stable, or set its owner. O(processes)"""
     myself = node_of(config, call.caller)
-    if call.in_exec:  # it waits for commands in flight, including this EXEC
+    if call.in_exec:  # SETSLOT waits for the commands in flight, which include this EXEC
         raise CommandError(INSIDE)
     slot = slot_of(call.args[2])
     owner = open_slots.owners[slot]

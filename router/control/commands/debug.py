@@ -87,7 +87,7 @@ async def debug(
     """Run a server-wide DEBUG subcommand. The worker has already checked its arity."""
     subcommand = word(call.args[1])
     if subcommand in (b"LOADAOF", b"RELOAD", b"RESHAPE") and call.in_exec:
-        raise CommandError(INSIDE % subcommand)  # they would wait for this EXEC
+        raise CommandError(INSIDE % subcommand)  # they would deadlock with this EXEC
     if subcommand in (b"LOADAOF", b"RELOAD") and could_be_deposed(config, replication):
         raise CommandError(STALLS_PRIMARY % subcommand)
     if subcommand == b"LOG":

@@ -21,7 +21,7 @@ KEY_NAMES_BY: Final = (b"SCAN", b"0")
 async def info(call: Call, components: Components) -> None:
     """Return statistics about the server and its processes."""
     chosen, acl = chosen_sections(call.args[1:]), components.acl
-    # In EXEC or a script, the user may be unknown.
+    # Omit key names inside EXEC or a script too, where the real user may be unknown.
     if chosen & NAMES_KEYS and (call.in_exec or not acl.permits(call.caller["user"], KEY_NAMES_BY)):
         chosen -= NAMES_KEYS
     stats, replication, drain = components.stats, components.replication, not call.in_exec

@@ -51,13 +51,14 @@ async def shardis_key_groups(
     call: Call, config: Config, supervisor: Supervisor, rewriter: Rewriter, regrouping: Regrouping
 ) -> None:
     """Return the key groups in effect, those of the next start and its disk needs, as JSON."""
-    used = supervisor.plan.page.total("used_memory")  # the files are rarely larger
+    used = supervisor.plan.page.total("used_memory")  # the data files are rarely larger than this
     directory, needed = Path(config["dir"]), used
-    if config["appendonly"]:  # the pieces and the new base files exist together
+    # Converting the AOFs needs room for both the temporary RDB files and the new base files.
+    if config["appendonly"]:
         directory = rewriter.place.path
         needed = 2 * used + AOF_RESERVE_BYTES * config["shards"]
     try:
-        is_regrouping = regrouping.is_active  # before the rules are read
+        is_regrouping = regrouping.is_active  # read this first, as it may change during the awaits
         status = {
             "active": active_groups().encode(),
             "next": (await DATA_DISK.run(_next_groups, config)).encode(),
@@ -119,11 +120,12 @@ async def _store(
 ) -> None:
     """Store the key groups for the next start. Raises RegroupError.
 
-    They go to the config file if `key-group` is set, and otherwise to the data directory.
-    `is_pending` means that the running server is not adopting them.
+    They go to the config file if the `key-group` directive is set, and otherwise to the data
+    directory. `is_pending` means that the running server keeps its current key groups until then.
     """
     had_pending = regrouping.has_pending
-    regrouping.has_pending = is_pending and groups != active_groups()  # before the server learns
+    # Set this before the write, so that the server learns no key groups of its own meanwhile.
+    regrouping.has_pending = is_pending and groups != active_groups()
     try:
         if config.requested(DIRECTIVE):
             await _rewrite_directive(config, groups)
@@ -150,7 +152,10 @@ def _next_groups(config: Config) -> KeyGroups:
 
 
 async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
-    """Replace the `key-group` lines of the config file, if that is where the rules come from."""
+    """Replace the `key-group` lines of the config file with `groups`.
+
+    Raises RegroupError if the current rules come from elsewhere, or were edited in the file.
+    """
     in_file = value_in(await CONFIG_DISK.run(read_text, config.file)) if config.file else ""
     if DIRECTIVE in config.options or in_file != config.requested(DIRECTIVE):
         raise RegroupError(
@@ -158,7 +163,8 @@ async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
             f"was edited. Set it to '{groups}' there and restart the server"
         )
     lines = GroupRules().rewrite(DIRECTIVE, str(groups), "")
-    config.derived[DIRECTIVE] = str(groups)  # first, for a CONFIG REWRITE that arrives meanwhile
+    # Set this before the write, so that a concurrent CONFIG REWRITE stores the new rules too.
+    config.derived[DIRECTIVE] = str(groups)
     try:
         await CONFIG_DISK.run(rewrite_file, config.file, [(DIRECTIVE, lines)])
     except OSError:
@@ -167,7 +173,7 @@ async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
 
 
 def _is_container_command() -> bool:
-    """Whether this process is a container's main command: PID 1, or run by an init that is."""
+    """Whether this process is a container's main command, as PID 1 or under an init process."""
     if os.getpid() == 1:
         return True
     try:

@@ -47,14 +47,14 @@ class Event:
         self.by_second: dict[int, int] = {}
 
     def add(self, highest: int, samples: Samples) -> None:
-        """Merge in the samples of one process."""
+        """Merge in the samples of one process, and its all-time `highest` latency in ms."""
         self.highest = max(self.highest, highest)
         for second, milliseconds in samples:
             self.by_second[second] = max(self.by_second.get(second, 0), milliseconds)
 
     @property
     def samples(self) -> Samples:
-        """The latest samples as (time in s, ms), oldest first."""
+        """The latest samples as (Unix time in seconds, latency in ms), oldest first."""
         return sorted(self.by_second.items())[-SAMPLES_MAX:]
 
 
@@ -107,7 +107,10 @@ async def latency_graph(call: Call, stats: ServerStats) -> None:
 
 
 def graph(name: str, event: Event, now: int) -> str:
-    """Draw the samples as bars of up to GRAPH_ROWS lines, each labelled with its age."""
+    """Draw an event's samples for LATENCY GRAPH, as bars up to GRAPH_ROWS lines high.
+
+    Each bar is labelled with its sample's age at the Unix time `now`.
+    """
     samples = event.samples
     values = [milliseconds for _, milliseconds in samples]
     low, high = min(values), max(values)

@@ -1,6 +1,7 @@
 """Forwards CLUSTER subcommands to the cluster bus process.
 
-They need `cluster-member server`, which makes the whole server one node of a Redis Cluster.
+These subcommands need `cluster-member server`, which makes the whole server one node of a Redis
+Cluster.
 """
 
 from __future__ import annotations
@@ -40,14 +41,14 @@ async def ask_bus(call: Call, config: Config, bus: Bus | None) -> None:
 
 
 def routed_to_bus(table: CommandTable) -> CommandTable:
-    """Return the command table for a cluster node, with NODES, SETSLOT etc. sent to the bus."""
+    """Return a copy of `table` in which the cluster bus handles CLUSTER NODES, SETSLOT, etc."""
     from cluster.bus.commands import HANDLERS, queries
 
     def routed(declared: Command) -> Command:
         name = declared.name.partition("|")[2].encode()
         if declared.container != "CLUSTER" or name not in HANDLERS:
             return declared
-        # Tools poll a new replica during its first sync, and the answers need no data.
+        # Allow queries while loading: tools poll a replica during its first sync.
         flags = declared.flags | F.LOADING if name in queries.HANDLERS else declared.flags
         return replace(declared, place=Place.ADMIN, handler=ask_bus, flags=flags)
 

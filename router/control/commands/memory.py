@@ -102,7 +102,7 @@ async def memory_stats(call: Call, components: Components) -> None:
             shown[f"db.{number}"] = {
                 "overhead.hashtable.main": database.table_bytes,
                 "overhead.hashtable.expires": database.expiring_table_bytes,
-                "overhead.hashtable.slot-to-keys": 0,  # there is a table for each slot
+                "overhead.hashtable.slot-to-keys": 0,  # not needed: each slot has its own table
             }
     write_value(call.reply, shown)
 

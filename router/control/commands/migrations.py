@@ -35,7 +35,10 @@ NOT_BETWEEN_SERVERS = (
 
 
 def nodes_of(config: Config, supervisor: Supervisor, bus: Bus | None, caller: Caller) -> list[int]:
-    """Return the nodes that the caller is addressing. Raises CommandError."""
+    """Return the indexes of the nodes that the caller's command applies to. Raises CommandError.
+
+    That is one node on a shard's own port, and all nodes on the main port.
+    """
     node_of(config, caller)
     if bus is not None:
         raise CommandError(NOT_BETWEEN_SERVERS)
@@ -44,7 +47,10 @@ def nodes_of(config: Config, supervisor: Supervisor, bus: Bus | None, caller: Ca
 
 
 class MigrationParser:
-    """Parses and validates MIGRATESLOTS, in Valkey's order and with its errors."""
+    """Parses CLUSTER MIGRATESLOTS, with the same errors and order of checks as Valkey.
+
+    `ids` has the IDs of all nodes, and `nodes` the indexes of the nodes that may be sources.
+    """
 
     def __init__(
         self, ids: list[bytes], moves: SlotMover, claims: SlotAssignment, nodes: list[int]
@@ -104,7 +110,10 @@ class MigrationParser:
         return found
 
     def source(self, ranges: Ranges) -> int:
-        """Return the owner of these ranges, if it can migrate them. Raises CommandError."""
+        """Return the index of the node that owns `ranges`.
+
+        Raises CommandError if the caller cannot migrate these slots.
+        """
         source = self.owners[ranges[0][0]]
         if source is None or source not in self.nodes:
             raise CommandError(b"ERR Slots are not served by this node.")
@@ -165,7 +174,7 @@ async def getslotmigrations(
 
 
 def described(migration: Migration, operation: bytes) -> dict[bytes, bytes | int]:
-    """Return one migration's entry. `operation` is EXPORT or IMPORT."""
+    """Return a migration's entry for GETSLOTMIGRATIONS. `operation` is EXPORT or IMPORT."""
     updated = int(migration.updated)
     return {
         b"name": migration.name,

@@ -57,5 +57,5 @@ async def module_unload(config: Config) -> None:
 
 
 def refuse(config: Config, reason: bytes) -> None:
-    """Raise CommandError: `reason` if enable-module-command is yes, else "not allowed"."""
+    """Raise CommandError with `reason`, or with NOT_ALLOWED unless enable-module-command is yes."""
     raise CommandError(reason if config.show("enable-module-command") == "yes" else NOT_ALLOWED)

@@ -52,7 +52,7 @@ async def save_in_background(
     """Start saving a snapshot in the background. O(1)
 
     Inside EXEC or during a slot migration, the save is scheduled instead. During an AOF rewrite,
-    that needs BGSAVE SCHEDULE.
+    plain BGSAVE fails, and BGSAVE SCHEDULE schedules the save.
     """
     if [word.upper() for word in call.args[1:]] not in ([], [b"SCHEDULE"]):
         raise CommandError(SYNTAX)
@@ -83,7 +83,7 @@ async def save_in_background(
 async def rewrite(call: Call, scheduler: Scheduler, rewriter: Rewriter) -> None:
     """Start an AOF rewrite in the background. O(1)
 
-    Inside EXEC or during another save, the rewrite is scheduled instead.
+    Inside EXEC, or during a save or a slot migration, the rewrite is scheduled instead.
     """
     if rewriter.in_background:
         if not rewriter.requesters.join(call.node):

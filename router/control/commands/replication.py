@@ -55,7 +55,10 @@ NEEDS_ELECTION = (
 NOT_POSITIVE = b"ERR value is out of range, must be positive"
 FSYNC_POLL_SECONDS = 0.05
 FSYNC_WAIT_SECONDS_MAX = 30.0
-"""After this, WAITAOF forces an fsync. With appendfsync no, it could otherwise wait forever."""
+"""How long WAITAOF waits for a periodic fsync before it forces one.
+
+With `appendfsync no`, it could otherwise wait forever.
+"""
 FSYNC_IN_EXEC_SECONDS_MAX = 5.0
 NO_LOG = b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 
@@ -71,7 +74,8 @@ async def replicaof(
 ) -> None:
     """Replicate another server, or with NO ONE become a primary.
 
-    Inside EXEC a demotion completes after the transaction; writes wait for it.
+    Inside EXEC, a primary finishes becoming a replica after the transaction. Writes wait until
+    then.
     """
     if is_cluster_node(config.values) or "node" in call.caller:
         raise CommandError(b"ERR REPLICAOF not allowed in cluster mode.")
@@ -104,9 +108,10 @@ async def replicaof(
 
 
 def _require_main_port(caller: Caller, name: bytes) -> None:
-    """Raise CommandError if the caller is on primary-port.
+    """Raise CommandError for the command `name` if the caller is connected to primary-port.
 
-    That port can lead to any server of the group, so the caller could reconfigure the wrong one.
+    That port can lead to any server of the sentinel group, so the caller could reconfigure the
+    wrong one.
     """
     if caller.get("primary-port"):
         raise CommandError(b"ERR %b is not allowed on primary-port. Use the main port" % name)
@@ -121,7 +126,7 @@ def _parse_primary(host: bytes, port: bytes) -> Address:
     number = parse_int64(port)
     if number is None or not 0 <= number <= 65535:
         raise CommandError(b"ERR Invalid master port")
-    # CONFIG REWRITE writes the name unquoted.
+    # Reject spaces and quotes, because CONFIG REWRITE writes the host name unquoted.
     if not host or any(byte <= ord(" ") or byte in b"\"'" for byte in host):
         raise CommandError(b"ERR Invalid master host")
     return text_of(host), number
@@ -196,7 +201,7 @@ async def failover(
 ) -> None:
     """Start swapping roles with a replica, or abort that.
 
-    After the reply, any client's next write is paused, or accepted again.
+    By the time of the reply, every process has paused writes, or resumed them after ABORT.
     """
     if is_cluster_node(config.values) or "node" in call.caller:
         raise CommandError(
@@ -209,7 +214,7 @@ async def failover(
         failover.abort("Failover manually aborted")
     else:
         await _begin_failover(replication, failover, elections, call.args[1:])
-    if not call.in_exec:  # the end of the block announces the pause
+    if not call.in_exec:  # inside EXEC, the processes get the pause when the EXEC ends
         await replication.writes.confirm()
     call.reply.ok()
 
@@ -277,7 +282,8 @@ async def lolwut(call: Call) -> None:
 async def wait(call: Call, replication: Replication) -> None:
     """Wait until enough replicas have acknowledged this client's writes. O(replicas)
 
-    This returns the current count. The client's process does the waiting (sessions/host/acks).
+    This handler only returns the current number of such replicas. The process that serves the
+    client does the waiting (sessions/host/acks).
     """
     if replication.primary is not None:
         raise CommandError(WAIT_ON_REPLICA)
@@ -293,7 +299,8 @@ async def waitaof(
 ) -> None:
     """Wait until this client's writes are fsynced to the AOF, here and on replicas. O(shards)
 
-    With numlocal, this forces an fsync, unless waitaof-forces-fsync is off.
+    If numlocal is 1, this forces an fsync. With waitaof-forces-fsync off, it first waits for the
+    periodic fsync, except inside EXEC.
     """
     local = int64(call.args[1])
     if not 0 <= local <= 1:
@@ -305,7 +312,8 @@ async def waitaof(
         raise CommandError(WAITAOF_ON_REPLICA)
     if local and not config["appendonly"]:
         raise CommandError(NO_LOG)
-    if call.caller.get("script"):  # its shard cannot fsync now; Redis does not check either
+    # A shard cannot fsync while it runs a script. Redis does not check for an fsync either.
+    if call.caller.get("script"):
         local = config["appendonly"] and rewriter.is_whole.is_set()
     elif local:
         seconds = timeout_ms / 1000 if timeout_ms else None
@@ -331,7 +339,8 @@ async def waitaof(
 async def _await_regular_fsync(config: Config, supervisor: Supervisor, rewriter: Rewriter) -> bool:
     """Wait until each shard's periodic fsync covers the writes so far, without forcing one.
 
-    Return whether those writes are now on disk in a complete AOF; False after a timeout.
+    Return whether those writes are now on disk in a complete AOF. Return False after a timeout, or
+    if a shard has failed or the AOF was turned off meanwhile.
     """
     deadline, epochs = time.monotonic() + FSYNC_WAIT_SECONDS_MAX, rewriter.barrier.epochs
     wanted: list[int] = []

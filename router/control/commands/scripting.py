@@ -25,7 +25,7 @@ WHILE_BUSY: dict[str, Any] = {
 }
 KILL: dict[str, Any] = {"request": Request.ALL_SHARDS, "response": Response.ONE_SUCCEEDED}
 ASK_SECONDS_MAX: Final = 1.0
-"""The timeout for a shard's reply, in case it has just started a long script."""
+"""The timeout for a shard's reply, in case the shard has just started a long script."""
 UNKILLABLE = (
     b"UNKILLABLE Sorry the script already executed write commands against the dataset. You can "
     b"either wait the script termination or kill the server in a hard way using the SHUTDOWN "
@@ -76,7 +76,10 @@ async def count_functions(supervisor: Supervisor, stats: ServerStats) -> tuple[i
 
 
 def kill_scripts(supervisor: Supervisor, kind: int) -> None:
-    """Request that busy scripts of this kind stop. Raises CommandError if none can be killed."""
+    """Ask the busy scripts of `kind`, SCRIPT or FUNCTION, to stop if they have not written.
+
+    Raises CommandError if none can be killed.
+    """
     busy = running(supervisor.plan.page)
     if not busy:
         raise CommandError(b"NOTBUSY No scripts in execution right now.")

@@ -187,7 +187,7 @@ async def shardis_accept_loss(
     was_unsynced |= elections is not None and elections.accept_loss()
     if replication.damaged:
         await losses.accept_loss()
-        await DATA_DISK.drain()  # a restart must not find the marker
+        await DATA_DISK.drain()  # reply only once the marker file is gone from disk
     elif not (has_unloadable or was_unsynced):
         raise CommandError(b"ERR The dataset is not damaged")
     call.reply.ok()
@@ -217,7 +217,7 @@ async def shardis_elect(call: Call, config: Config, elections: Elections | None)
 async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
     """Stop protecting replicas that are not connected: none will come back."""
     await replication.forget_replicas()
-    await DATA_DISK.drain()  # a restart must not find the marker
+    await DATA_DISK.drain()  # reply only once the marker file is gone from disk
     call.reply.ok()
 
 
@@ -246,7 +246,10 @@ async def shardis_help(call: Call) -> None:
 
 
 def parse_pace(options: Sequence[bytes]) -> dict[str, int]:
-    """Parse a move's RATE (bytes per second) and KEYS (per step). Raises ValueError."""
+    """Parse SHARDIS MOVE's options into keyword arguments for `SlotMover.begin`.
+
+    RATE is in bytes per second, and KEYS in keys per step. Raises ValueError.
+    """
     names = {b"RATE": "bytes_per_second", b"KEYS": "keys_at_once"}
     found: dict[str, int] = {}
     for name, number in zip(options[::2], options[1::2], strict=True):
@@ -268,7 +271,7 @@ def parse_slots(text: bytes) -> list[int]:
 def _require_own_port(config: Config, caller: Caller) -> None:
     """Raise CommandError if the caller is on the primary-port of a sentinel group's member.
 
-    After a handover, that port would lead to another server.
+    That port leads to whichever member is the primary, which may not be the intended server.
     """
     if caller.get("primary-port") and config["sentinel-group"]:
         raise CommandError(

@@ -27,7 +27,10 @@ IMPLIED: Final = (
     (b"CONFIG", b"GET", b"*"),
     (b"CONFIG", b"SET", b"requirepass", b""),
 )
-"""SHARE can do what these do, so a category grants it only to a user who may run them all."""
+"""Commands whose effects SHARDIS SHARE can also have.
+
+A user whose rules do not name +shardis|share may run it only if allowed to run all of these.
+"""
 DENIED: Final = b"NOPERM SHARDIS SHARE needs +shardis|share, or ACL SETUSER and CONFIG"
 NO_SHARD: Final = b"TRYAGAIN No shard is available"
 

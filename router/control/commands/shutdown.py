@@ -18,8 +18,8 @@ WORDS = {b"SAVE", b"NOSAVE", b"NOW", b"FORCE", b"ABORT"}
 async def shutdown(call: Call, shutdown: Shutdown) -> None:
     """Stop the server, saving first if so configured.
 
-    A successful shutdown has no reply: the connection closes, and later commands in it do not run.
-    NOW skips the wait for commands in flight.
+    A successful shutdown has no reply: the connection closes, and the client's later commands do
+    not run. NOW skips the waits for replicas and for commands in flight.
     """
     words = {word.partition(b"\0")[0].upper() for word in call.args[1:]}
     has_conflict = (b"ABORT" in words and len(words) > 1) or {b"SAVE", b"NOSAVE"} <= words

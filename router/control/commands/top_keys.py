@@ -21,14 +21,17 @@ COUNT: Final = 10
 COUNT_MAX: Final = 20
 """Each shard tracks this many keys, so the merged ranking is valid only up to this length."""
 ABOUT_KEYS: Final[dict[str, Any]] = {
-    "flags": F.ADMIN,  # they reveal key names, whatever the ACLs allow
+    "flags": F.ADMIN,  # these commands reveal key names regardless of ACL key patterns
     "tips": ("nondeterministic_output",),
 }
 MEASURES: Final = {b"MEMORY": "largest", b"LENGTH": "longest"}
 
 
 def options(args: list[bytes], *names: bytes) -> dict[bytes, bytes]:
-    """Parse name-value options into a dict with upper-case names. Raises CommandError."""
+    """Parse a subcommand's name-value options into a dict, keyed by upper-case name.
+
+    Raises CommandError if an option is repeated, has no value, or is not in `names`.
+    """
     found = {name.upper(): value for name, value in zip(args[2::2], args[3::2], strict=False)}
     if len(args) % 2 or len(found) * 2 != len(args) - 2 or not found.keys() <= {*names}:
         raise CommandError(SYNTAX)
@@ -44,7 +47,10 @@ def count_of(given: dict[bytes, bytes]) -> int:
 
 
 async def surveys(fanout: Fanout, caller: Caller) -> dict[int, SurveyFigures]:
-    """Return sampled key statistics by shard index. On a shard's own port, only that shard's."""
+    """Return each shard's sampled key statistics, by shard index.
+
+    If `caller` is on a shard's own port, include only that shard.
+    """
     answers = await fanout.ask_shards({"op": "survey", "slots": False})
     node = caller.get("node")
     return {
@@ -71,7 +77,7 @@ async def hotkeys(call: Call, fanout: Fanout) -> None:
 async def bigkeys(call: Call, fanout: Fanout) -> None:
     """Show the keys that take the most memory, or have the most elements. O(shards)
 
-    [BY MEMORY | LENGTH] [COUNT n]. Strings have no elements.
+    The options are [BY MEMORY | LENGTH] [COUNT n]. Strings count as having no elements.
     """
     given = options(call.args, b"COUNT", b"BY")
     count, by = count_of(given), given.get(b"BY", b"MEMORY").upper()

@@ -185,8 +185,8 @@ def batching(figures: Figures) -> Fields:
 
 
 def debug(figures: Figures, stats: ServerStats) -> Fields:
-    """INFO debug: event loop statistics for the server's developers."""
-    # The router runs its commands one by one.
+    """Return the fields of INFO debug: event loop statistics for the server's developers."""
+    # The router counts as one command per cycle, if it has run any.
     own = int(figures.node is None and bool(stats.commands))
     return [
         ("eventloop_duration_aof_sum", 0),  # AOF writes are part of the commands' time

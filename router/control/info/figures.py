@@ -19,21 +19,25 @@ SURVEYED: Final = frozenset({"slotstats", "topkeys"})
 
 @dataclass(slots=True)
 class Figures:
-    """The input of all INFO sections, collected with one request to each process.
+    """The stats of all processes, from which the INFO sections are built.
 
-    The answers come from a `Ledger`, so a process that is down contributes only its past counters.
+    Counters include those of earlier processes that have exited (stats/ledger.py). A process that
+    does not reply is represented by its last stats, or only by its past counters once it is being
+    replaced.
     """
 
     stats: ServerStats
     workers: list[Any]  # WorkerStats, or None if a worker has never answered
     shards: list[Any]  # ShardStats, or None
     histograms: dict[str, Histogram]  # by command; empty unless a TIMED section was asked for
-    node: int | None = None  # on a shard's own port: report only that node
-    times: list[list[tuple[int, int]] | None] = field(default_factory=list)  # for shardlatency
+    node: int | None = None  # on a shard's own port, the index of the only shard to report
+    # Each shard's latency histogram, for the shardlatency section.
+    times: list[list[tuple[int, int]] | None] = field(default_factory=list)
     surveys: list[SurveyFigures | None] = field(default_factory=list)  # for slotstats and topkeys
     replication: Status = field(default_factory=Status)
-    replicator: list[Any] = field(default_factory=list)  # its WorkerStats, if there is one
-    worker_answers: list[Any] = field(default_factory=list)  # without their predecessors' counts
+    replicator: list[Any] = field(default_factory=list)  # [WorkerStats] if a replicator has run
+    # The workers' stats as received, without the counters of workers that have exited.
+    worker_answers: list[Any] = field(default_factory=list)
     queue_waits: list[float | None] = field(default_factory=list)  # seconds, for commandlatency
     clients: list[Any] = field(init=False)  # ClientStats of workers and of shards' ports
 
@@ -64,7 +68,9 @@ async def collect(
 ) -> Figures:
     """Collect the stats that the `chosen` INFO sections need, at least as recent as `needed`.
 
-    All processes are queried concurrently, so that a busy one delays INFO only once.
+    With `drain`, the replication offset covers all acknowledged writes. `node` limits the result to
+    one shard, for INFO on that shard's own port. All processes are queried concurrently, so that a
+    busy one delays INFO only once.
     """
     if chosen <= WITHOUT_STATS:
         status = await replication.status(drain=drain) if "replication" in chosen else None
@@ -72,7 +78,7 @@ async def collect(
     status = await replication.status(drain=drain)
     supervisor, samples = stats.supervisor, stats.samples
     worker_answers: list[Any] = []
-    # The probes go first, or they would measure the requests below.
+    # Measure the queue wait first, or it would include the time of the stats requests below.
     waits = (
         await stats.fanout.ask_workers({"op": "queue-wait"}) if "commandlatency" in chosen else []
     )

@@ -34,7 +34,7 @@ def keyspace(figures: Figures) -> Fields:
 
 
 def slots(supervisor: Supervisor) -> Fields:
-    """Which shard owns which slots, one field for each range."""
+    """Return one field for each range of slots, naming the shard that owns it."""
     return [
         (f"slots_{first}-{last}", f"shard={shard}") for first, last, shard in supervisor.plan.slots
     ]
@@ -51,9 +51,10 @@ def slotstats(figures: Figures, moves: SlotMover) -> str:
 
 
 def owned_slot_lines(text: bytes, shard: int, owners: Sequence[int]) -> bytes:
-    """Keep only the lines about slots that the shard owns. O(lines)
+    """Return the lines of the INFO slotstats `text` whose slots belong to `shard`. O(lines)
 
-    A shard still has statistics for slots that have moved away.
+    `owners` has the owner of each slot. A shard still reports statistics for slots that have moved
+    away.
     """
     owned = (owners[int(slot)] == shard for slot in SLOT_OF_LINE.findall(text))
     return b"".join(compress(text.splitlines(keepends=True), owned))

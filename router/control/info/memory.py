@@ -70,7 +70,7 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
         ("allocator_rss_bytes", 0),
         ("rss_overhead_ratio", f"{resident / max(shard_resident, 1):.2f}"),
         ("rss_overhead_bytes", resident - shard_resident),
-        # Covers only the shards' allocators: interpreter memory would dominate on small servers.
+        # This covers only the shards' allocators. Interpreter memory would dominate a small server.
         ("mem_fragmentation_ratio", f"{active / max(allocated, 1):.2f}"),
         ("mem_fragmentation_bytes", active - allocated),
         ("mem_not_counted_for_evict", total(figures.shards, "uncounted_bytes")),
@@ -92,7 +92,11 @@ def memory(figures: Figures, config: Config, stats: ServerStats, bus: Bus | None
 
 
 def script_memory(figures: Figures) -> Fields:
-    """Return the Lua fields. Memory is summed; scripts count once, as all shards have them."""
+    """Return the Lua fields of INFO memory.
+
+    Memory is summed over the processes. The numbers of scripts, functions and libraries are not,
+    because every shard has the same ones.
+    """
     shards = figures.shards
     eval_bytes = total([*figures.workers, *shards], "lua_bytes")
     function_bytes = total(shards, "function_lua_bytes")

@@ -97,7 +97,7 @@ def append_only_sizes(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
 def loading_progress(figures: Figures, resync: SyncTarget) -> Fields:
     """Return the progress fields for the shards that are loading data."""
     parts = [shard["loading"] for shard in figures.shards if shard and shard.get("loading")]
-    if not resync.refusals.is_starting:  # only restarted shards count
+    if not resync.refusals.is_starting:  # after startup, count only the shards still loading
         parts = [part for part in parts if not part.get("is_done")]
     if resync.is_active or resync.refusals.awaits_indexes:
         parts = [resync.progress]

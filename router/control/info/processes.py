@@ -59,7 +59,7 @@ def shards(figures: Figures, config: Config, supervisor: Supervisor, reshaper: R
     for child, answer in found:
         figure = answer or {}
         keys = sum(entry[0] for entry in figure.get("databases", {}).values())
-        if config["databases"] <= ROOM_FOR_DATABASES:  # the answer may be older
+        if config["databases"] <= ROOM_FOR_DATABASES:  # shared memory has a more recent count
             keys = supervisor.plan.status_board.counts.keys(child.index)
         saving = figure.get("persistence", {}).get("saving")
         line = (

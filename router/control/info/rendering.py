@@ -1,4 +1,4 @@
-"""Renders sections of INFO: for a client, or for a worker's cache (router/worker/polls/info)."""
+"""Renders INFO sections, for a client or for a worker's cache (router/worker/polls/info)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RENDERINGS_MAX: Final = 64
 
 
 Section = Callable[..., Fields | str]
-"""Returns a section's fields, or preformatted lines if it has very many."""
+"""A function that returns an INFO section's fields, or preformatted lines for a long section."""
 
 SECTIONS: Final[dict[str, Section]] = {
     "server": server.server,
@@ -61,9 +61,10 @@ def render_sections(figures: Figures, chosen: set[str], components: Components) 
 
 
 class InfoSections:
-    """Renders INFO sections for the workers' caches.
+    """Renders INFO sections for the workers, which cache them.
 
-    The caches expire at the same time, so requests for the same sections share one rendering.
+    The workers' caches tend to expire together, so requests for the same sections share one result
+    if it is recent enough.
     """
 
     def __init__(self, components: Components) -> None:

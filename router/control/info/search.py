@@ -12,13 +12,16 @@ from router.control.stats.stats import ShardStats
 
 
 def indexed_share(shards: Iterable[ShardStats | None]) -> float | None:
-    """The mean progress of all builds, from 0 to 1. None if there is no index."""
+    """Return the mean build progress of all search indexes, from 0 to 1, or None if none exist."""
     shares = [index[4] for shard in shards if shard for index in shard.get("indexes", ())]
     return sum(shares) / len(shares) if shares else None
 
 
 def search(figures: Figures) -> Fields:
-    """Return the INFO search fields. Names are percent-encoded, as they may contain separators."""
+    """Return the fields of INFO search.
+
+    Index names are percent-encoded, because they may contain INFO's separators.
+    """
     parts = defaultdict(list)
     skipped: dict[bytes, bytes] = {}
     memory = 0

@@ -102,7 +102,7 @@ def clients(
     figures: Figures, config: Config, supervisor: Supervisor, shutdown: Shutdown, bus: Bus | None
 ) -> Fields:
     connected = total(figures.clients, "connections")
-    if figures.node is None:  # as in Redis, the primary counts and replicas do not
+    if figures.node is None:  # as in Redis, count the link to the primary, but not replicas
         status = figures.replication
         connected += (status.link.state == "connected") - len(status.replicas)
     blocked = total([*figures.shards, *figures.workers], "blocked_clients")

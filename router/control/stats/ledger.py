@@ -1,8 +1,8 @@
-"""Accumulates each process's counters across restarts, so that INFO's totals never fall.
+"""Accumulates each process's counters across restarts, so that INFO's totals never decrease.
 
-Counters are lost when their process exits, so a `Ledger` adds the last ones that a process reported
-to those of its replacement. If a live process does not answer, its last report is used. Whatever a
-process counts between its last report and its exit is lost.
+A process's counters are lost when it exits, so a `Ledger` adds its last reported counters to those
+of its replacement. If a live process does not reply, its last report is used. Whatever a process
+counts between its last report and its exit is lost.
 """
 
 from __future__ import annotations
@@ -26,27 +26,28 @@ COUNTERS: Final = PROCESSOR_TIME | {
     *("held_replies", "held_us", "held_timeouts"),
     *("denied_auth", "denied_command", "denied_key", "denied_channel", "denied_tls_cert"),
 }
-"""The stats (see stats.py) that are counters. All others are gauges, which end with the process."""
+"""The counters (see stats.py) that carry over when a process is replaced. Other stats do not."""
 
 Answer = Any
-"""A process's answer to the one request that a ledger tracks."""
+"""A process's reply to the kind of stats request that a `Ledger` accumulates."""
 
 
 @dataclass(slots=True)
 class Account:
-    """The latest stats of one worker or shard, and the totals of its predecessors at that index."""
+    """The latest stats of one worker or shard, and the totals of the processes that it replaced."""
 
     epoch: int
-    last: Answer = None  # the current process's latest answer
-    past: Answer = None  # the counters of its predecessors
+    last: Answer = None  # the latest reply of the current process
+    past: Answer = None  # the summed counters of the earlier processes
 
 
 @dataclass(eq=False, repr=False)
 class Ledger:
     """Accumulates one kind of stats for the workers or the shards, across process restarts.
 
-    `counted` extracts an answer's counters, and `add` adds past counters to an answer.
-    `refreshed` updates a stale answer with the kernel's current data on the process.
+    `_counted(reply)` extracts the counters from a process's reply, and `_add(reply, past)` adds
+    past counters to a reply. `_refreshed(reply, pid)` updates an old reply with current data from
+    the operating system.
     """
 
     _counted: Callable[[Answer], Answer]
@@ -57,9 +58,11 @@ class Ledger:
     async def complete(
         self, group: Sequence[Child], asked: Awaitable[Sequence[Answer]]
     ) -> list[Answer]:
-        """Return each process's answer, with the counters of its predecessors added. O(processes)
+        """Return the stats of each process in `group`, plus the counters of those it replaced.
 
-        If the group has shrunk, an extra answer holds the counters of the removed processes.
+        `asked` yields the processes' replies in order, with None for a missing one. If the group
+        has shrunk, an extra entry at the end holds the counters of the removed processes.
+        O(processes)
         """
         children = [(child, child.epoch) for child in group]
         found = []
@@ -98,7 +101,7 @@ class Ledger:
         return sum((past.get(figure, 0) for past in pasts), 0.0)
 
     def reset(self, kept: Callable[[Answer], Answer] = lambda answer: None) -> None:
-        """Reset all counters, except for what `kept` extracts from each answer."""
+        """Reset all counters, keeping only what `kept` extracts from each stored reply."""
         for account in self._accounts.values():
             account.last = None if account.last is None else kept(account.last)
             account.past = None if account.past is None else kept(account.past)
@@ -115,7 +118,7 @@ def counters(answer: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def added(answer: Mapping[str, Any], past: Mapping[str, Any]) -> dict[str, Any]:
-    """Add the counters of a process's predecessors to its stats."""
+    """Return a process's stats (`answer`) plus the counters of the processes that it replaced."""
     total = dict(answer)
     for name in COUNTERS & past.keys():
         total[name] = answer.get(name, 0) + past[name]
@@ -127,7 +130,7 @@ def added(answer: Mapping[str, Any], past: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def processor_time(figures: Mapping[str, Any]) -> dict[str, Any]:
-    """Extract the CPU times, which the kernel counts and CONFIG RESETSTAT therefore keeps."""
+    """Extract the CPU times from a process's stats. CONFIG RESETSTAT does not reset them."""
     return {name: figures[name] for name in PROCESSOR_TIME & figures.keys()}
 
 
@@ -154,7 +157,7 @@ def added_times(answer: Sequence[Any], past: Sequence[Any]) -> Sequence[Any]:
 
 
 class Ledgers:
-    """The ledgers that INFO needs for one group of processes, workers or shards."""
+    """The cumulative stats and latency histograms of the workers, the shards or the replicator."""
 
     def __init__(self) -> None:
         self.stats = Ledger(counters, added, refreshed)

@@ -1,8 +1,9 @@
 """Measures the total resident memory of several processes, counting shared pages once.
 
-RSS is cheap to read but includes all shared pages. PSS divides them up, but the kernel walks the
-page tables to compute it. The difference is code and interpreter state, never keys, so it changes
-slowly: it is measured now and then, and subtracted from the current RSS.
+RSS is cheap to read, but counts each shared page in full. PSS divides shared pages among the
+processes, but the kernel must walk the page tables to compute it. The difference between the two is
+code and interpreter state, never keys, so it changes slowly. It is therefore measured only
+occasionally, and subtracted from the current RSS.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ from protocol.knobs import knob
 
 REFRESH_SECONDS: Final = 10.0
 MEASURED_BYTES_MAX: Final = knob("measured-rss-bytes", 256 << 20, lowest=0)
-"""A larger process counts with its whole RSS: the walk would stall it, for a small correction."""
+"""A process with a larger RSS is counted in full, without measuring its PSS.
+
+The page table walk would stall such a process, and the correction would be relatively small.
+"""
 
 
 class ResidentMemory:
@@ -27,7 +31,10 @@ class ResidentMemory:
         self._expires_at = 0.0
 
     def total(self, processes: Iterable[Any]) -> int:
-        """Return the memory of processes, given their stats. One without stats counts as 0."""
+        """Return the total resident bytes of some processes, given the stats dict of each.
+
+        An entry of None counts as 0.
+        """
         now = time.monotonic()
         if now >= self._expires_at:
             self._excess.clear()

@@ -1,4 +1,4 @@
-"""Caches each process's latest stats, for any request that accepts data of that age."""
+"""Caches the latest stats of each process, and reuses them while they are recent enough."""
 
 from __future__ import annotations
 
@@ -18,31 +18,35 @@ Kind = Literal["stats", "histograms"]
 
 @dataclass(slots=True)
 class Freshness:
-    """The maximum age of cached stats that a request accepts, as monotonic times in ns.
+    """The earliest collection times of cached stats that a request accepts, in monotonic ns.
 
-    By default, only stats collected from now on qualify. See SectionsRequest for the fields.
+    `since` applies to all processes. By default, only stats collected from now on qualify.
+    `shards_since` also applies to a shard whose stats may have changed since they were cached, and
+    `own_since` to `own`, the requesting worker.
     """
 
     since: int = field(default_factory=time.monotonic_ns)
     shards_since: int = 0
     own_since: int = 0
     own: Child | None = None
-    oldest: int = field(default_factory=time.monotonic_ns)  # the time of the oldest answer used
+    # An output: `Samples.collect` lowers this to the request time of the oldest stats it returns.
+    oldest: int = field(default_factory=time.monotonic_ns)
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
     epoch: int
     asked_at: int
-    replies: int  # the shard's reply count at that time
+    replies: int  # how many reply messages the shard had sent at `asked_at`; 0 for a worker
     answers: asyncio.Future[list[Any]]
-    index: int  # in `answers`
+    index: int  # the position of this process's reply in `answers`
 
     @property
     def has_waiters(self) -> bool:
-        """Whether these stats are still pending, or count keys that clients are blocked on.
+        """Whether the shard had blocked clients in these stats, or has not sent the stats yet.
 
-        Such a count can become outdated when another shard replies.
+        The counts of blocked clients and keys can become outdated without any reply from this
+        shard, because another shard may serve those clients.
         """
         if not self.answers.done():
             return True

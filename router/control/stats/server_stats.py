@@ -63,7 +63,7 @@ class ServerStats:
         self.samples = Samples(fanout.ask, self.supervisor.plan.status_board.counts)
         self.resident = ResidentMemory()
         self.peak_memory = 0
-        self.functions = 0, 0  # the last counts of libraries and functions
+        self.functions = 0, 0  # the last known numbers of libraries and functions
         self.denials = Denials()  # ACL denials of aliased commands
         self.commands: dict[str, list[int]] = {}  # same format as in stats.ProcessStats
         self.errors: dict[str, int] = {}
@@ -78,7 +78,7 @@ class ServerStats:
         return await self.replicator_ledgers.stats.complete(children, asked)
 
     async def keep_stats_of(self, shard: Child) -> None:
-        """Save the counters and slow log of a shard that is being removed."""
+        """Keep the counters and slow log of a shard that is being removed, for INFO and SLOWLOG."""
         shards, ledgers = list(self.supervisor.shards), self.shard_ledgers
         ask = partial(self.fanout.ask, shards)
         await ledgers.stats.complete(shards, ask({"op": "stats"}))
@@ -90,11 +90,14 @@ class ServerStats:
         self.monitor.entries.extend(sorted(entries, key=lambda entry: entry[0]))
 
     async def sample(self) -> None:
-        """Sample the rates and peak memory for the lifetime of the server."""
+        """Sample the rates and the peak memory every SAMPLE_SECONDS, until cancelled.
+
+        Each tick also checks for a renamed data directory, and publishes the router's state.
+        """
         while True:
             await asyncio.sleep(SAMPLE_SECONDS)
             self.supervisor.plan.locate_files()
-            self.supervisor.plan.before_send()  # for changes that need no message
+            self.supervisor.plan.before_send()  # some state changes without any control message
             if self.cron_paused:
                 continue
             shards = range(len(self.supervisor.shards))
@@ -104,7 +107,7 @@ class ServerStats:
             self.peak_memory = max(self.peak_memory, self.supervisor.plan.page.total("used_memory"))
 
     async def command_histograms(self, needed: Freshness) -> dict[str, Histogram]:
-        """Return the execution times of the commands of all processes, by full name."""
+        """Return each command's latency histogram, summed over all processes, by full name."""
         supervisor = self.supervisor
         ask = partial(self.samples.collect, "histograms", needed=needed)
         workers, shards = await asyncio.gather(
@@ -115,7 +118,8 @@ class ServerStats:
             self.table.by_id[id].name.lower(): one for id, one in self.histograms.pairs().items()
         }
         merged = merged_histograms([*workers, *shards, own])
-        # A shard's part of a fan-out is included in the time that the worker has recorded.
+        # Omit the internal commands that shards run for a multi-shard command. The worker has
+        # recorded the time of the whole command.
         return {name: times for name, times in merged.items() if not name.startswith("shardis.")}
 
     async def shard_times(self) -> list[Any]:

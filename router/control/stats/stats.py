@@ -1,15 +1,14 @@
 """Defines and sums the replies of workers and shards to the {"op": "stats"} request.
 
-    shard  -> ShardStats      worker -> WorkerStats
+A shard replies with `ShardStats`, and a worker with `WorkerStats`. Counters run from the start of
+the process or the last {"op": "resetstat"}, whichever is later. Gauges (keys, connections, memory)
+are current values. A missing field counts as 0.
 
-Counters run from the start of the process or the last {"op": "resetstat"}, whichever is later.
-Gauges (keys, connections, memory) are current values. A missing field counts as 0.
-
-So that nothing is counted twice:
-- A command counts once, in the process that executed it (shard, worker for SESSION commands, router
-  for ADMIN commands); a command split over shards counts where it was split.
-- `rejected` counts where a command was refused before it ran (arity, state, ACL).
-- `errors` counts by the first word of the error, in the process that wrote the error.
+These rules ensure that nothing is counted twice:
+- A command counts in the process that executed it: a shard, a worker for SESSION commands, or the
+  router for ADMIN commands. A command that is split over shards counts where it was split.
+- A rejected call (wrong arity, server state or ACL) counts in the process that refused it.
+- An error counts under its first word, in the process that wrote the error reply.
 """
 
 from __future__ import annotations
@@ -20,7 +19,10 @@ from typing import Any, NamedTuple, TypedDict
 from protocol.error_stats import CODES_MAX, OVERFLOW
 
 CommandFigures = list[int]
-"""[calls, microseconds, rejected, failed calls], by full name in lower case ("config|get")."""
+"""One command's [calls, microseconds, rejected calls, failed calls].
+
+Dicts of these are keyed by the command's full name in lower case, such as "config|get".
+"""
 
 
 class ProcessStats(TypedDict, total=False):
@@ -32,9 +34,9 @@ class ProcessStats(TypedDict, total=False):
     cpu_system: float
     busy_us: int  # main thread time outside of sleeping and busy-polling; never reset
     spin_us: int  # busy-polling, which is part of the CPU time; never reset
-    link_messages: int  # sent on main links
-    link_reads: int  # system calls on them, including those that found nothing
-    processed: int  # commands
+    link_messages: int  # messages sent between workers and shards, except for large values
+    link_reads: int  # system calls to read such messages, including those that found nothing
+    processed: int  # the number of commands executed
     commands: dict[str, CommandFigures]
     errors: dict[str, int]
 
@@ -52,10 +54,10 @@ class ClientStats(TypedDict, total=False):
     reads: int  # system calls that returned data
     writes: int
     cycles: int  # event loop iterations
-    cycle_us: int  # their total duration; the next field is the longest
-    cycle_us_max: int
-    client_bytes: int  # buffers of clients
-    evicted_clients: int  # by maxmemory-clients
+    cycle_us: int  # the total duration of those iterations
+    cycle_us_max: int  # the duration of the longest iteration
+    client_bytes: int  # memory of the client buffers
+    evicted_clients: int  # disconnected because of maxmemory-clients
     migrate_sockets: int  # idle connections to targets of MIGRATE
     denied_auth: int  # failed attempts to authenticate
     denied_command: int  # denied by ACL rules
@@ -71,7 +73,7 @@ class ClientStats(TypedDict, total=False):
     query_limit_disconnections: int
     output_limit_disconnections: int
     paused_clients: int  # clients waiting for a CLIENT PAUSE to end
-    processed: int  # commands; a shard's own count excludes these
+    processed: int  # commands run by the connections themselves; not in a shard's own count
     commands: dict[str, CommandFigures]
     errors: dict[str, int]
 
@@ -81,7 +83,7 @@ class ShardStats(ProcessStats, total=False):
 
     messages: int  # received from workers; never reset
     used_memory: int
-    # By database: keys, keys with a TTL, average TTL in ms, and the bytes of both tables.
+    # For each non-empty database, by its number: the fields of `Database`, in order.
     databases: dict[int, list[int]]
     hits: int
     misses: int
@@ -90,21 +92,21 @@ class ShardStats(ProcessStats, total=False):
     local_expires: int  # keys that a writable replica expires itself
     expired_time_cap_reached: int
     evicted: int  # keys, for maxmemory
-    above_limit_ms: int  # time above maxmemory in the past; the next field is the current spell
-    above_limit_now_ms: int
+    above_limit_ms: int  # total length of the past periods above maxmemory
+    above_limit_now_ms: int  # length of the current period above maxmemory
     expire_cycle_us: int
     cron_us: int  # periodic work
-    commands_at_once: int  # the most executed between two polls of the links
+    commands_at_once: int  # the most commands executed between two polls for requests
     changes: int  # writes since the start
     persistence: dict[str, Any]  # from Saving.figures (shards/durability/saving)
     loading: dict[str, Any] | None  # from Loader.progress (shards/process/loader)
-    tracking: tuple[int, int, int, int]  # keys, clients in their lists, prefixes, bytes
-    # Channels, patterns and shard channels that have subscribers, wherever those are.
+    tracking: tuple[int, int, int, int]  # CLIENT TRACKING: keys, items, prefixes, bytes
+    # The numbers of channels, patterns and shard channels that have subscribers in any process.
     subscriptions: list[int]
     channel_bytes: int
     blocked_clients: int  # blocked on this shard
     blocking_keys: int  # keys with blocked clients
-    blocking_keys_on_nokey: int  # those whose deletion also unblocks a client
+    blocking_keys_on_nokey: int  # keys whose deletion also unblocks a client
     lua_bytes: int  # memory of the EVAL interpreter
     scripts: int
     evicted_scripts: int
@@ -116,14 +118,14 @@ class ShardStats(ProcessStats, total=False):
     search_bytes: int
     indexes: list[tuple[bytes, int, int, int, float]]  # name, documents, bytes, failures, progress
     skipped_indexes: list[tuple[bytes, bytes]]  # name, reason
-    transit_bytes: int  # of used_memory: copies and uncommitted changes
-    uncounted_bytes: int  # of used_memory: exempt from maxmemory
+    transit_bytes: int  # the part of used_memory for temporary copies and uncommitted changes
+    uncounted_bytes: int  # the part of used_memory that is exempt from maxmemory
     startup_memory: int  # used_memory before the first key
     allocator_allocated: int  # all memory allocated by malloc
     allocator_active: int  # malloc's resident memory
-    overhead_memory: int  # of used_memory: everything but the entries
-    table_bytes: int  # of overhead_memory: the keyspace's hash tables
-    rehashing_bytes: int  # of table_bytes: old tables that are being rehashed
+    overhead_memory: int  # the part of used_memory for key tables and other bookkeeping
+    table_bytes: int  # the part of overhead_memory for the keyspace's hash tables
+    rehashing_bytes: int  # the part of table_bytes for old tables that are being rehashed
     rehashing_tables: int
     lazyfree_pending: int
     lazyfreed: int
@@ -132,7 +134,7 @@ class ShardStats(ProcessStats, total=False):
 
 
 class SurveyFigures(TypedDict):
-    """A shard's answer to {"op": "survey"}: sampled estimates (shards/inspect/survey)."""
+    """A shard's reply to {"op": "survey"}: key statistics from sampling (shards/inspect/survey)."""
 
     seconds: float  # since sampling began
     looked_at: float  # the percentage of keys measured
@@ -147,21 +149,23 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
 
     cron_us: int  # periodic work
     hits: int  # keyspace hits of SCAN with TYPE: see protocol.scan_pages
-    cross_shard: int  # commands
-    cross_keys: list[tuple[bytes, int]]  # the most frequent keys of `dependent`, with estimates
-    cross_prefixes: list[tuple[bytes, int, int]]  # that their keys share: colons, requests
-    cross_samples: list[tuple[int, list[bytes]]]  # the requests that each represents, and its keys
-    dependent: int  # cross-shard requests that the native coordinator did not handle
+    cross_shard: int  # commands that used several shards
+    # The next three fields are estimated by sampling the requests that `dependent` counts.
+    cross_keys: list[tuple[bytes, int]]  # the most frequent keys, as (key, requests)
+    # The prefixes that all keys of a request share, as (prefix, colons in it, requests).
+    cross_prefixes: list[tuple[bytes, int, int]]
+    cross_samples: list[tuple[int, list[bytes]]]  # (requests that a sample stands for, its keys)
+    dependent: int  # requests that could not be split by shard, and EXECs on contended keys
     batches: int
-    batched: int  # requests answered by a batch
-    batch_us: int  # from each batch's lock request to its release
+    batched: int  # the dependent requests that ran in a batch
+    batch_us: int  # the time that batches spent waiting for and holding locks
     lua_bytes: int  # memory of its interpreters for cross-shard scripts
     blocked_clients: int  # blocked on keys of several shards
-    held_clients: int  # by min-sync-replicas
+    held_clients: int  # clients whose replies are waiting for min-sync-replicas
     held_bytes: int
-    held_replies: int  # released so far; those of a pipeline can count as one
-    held_us: int  # their total wait
-    held_timeouts: int  # clients that were disconnected
+    held_replies: int  # delayed replies sent so far; a pipeline's replies can count as one
+    held_us: int  # the total delay of those replies
+    held_timeouts: int  # clients disconnected because of sync-replicas-timeout
 
 
 Histogram = dict[int, int]
@@ -190,24 +194,28 @@ def percentile(histogram: Histogram, percent: float) -> int:
 
 
 def ranked(surveys: Iterable[tuple[int, Any]], measure: str) -> list[tuple[Any, ...]]:
-    """Merge one list of each (shard, SurveyFigures), highest first. Entries end in their shard."""
+    """Merge the shards' rankings of keys, highest first.
+
+    `surveys` has (shard index, SurveyFigures or None) pairs. `measure` names the ranking:
+    "largest", "longest" or "busiest". The shard index is appended to each entry.
+    """
     entries = ((*entry, shard) for shard, one in surveys if one for entry in one[measure])
     return sorted(entries, reverse=True)
 
 
 def total(answers: Iterable[Any], figure: str) -> int:
-    """Sum one stat over processes. A process without an answer counts as 0."""
+    """Sum the field `figure` over the processes' stats in `answers`. None counts as 0."""
     return sum(int(answer.get(figure, 0)) for answer in answers if answer)
 
 
 def average(answers: Iterable[Any], figure: str) -> float:
-    """Return the mean of one stat over the processes that report it, or 0 if none do."""
+    """Return the mean of the field `figure` over the stats that have it, or 0 if none do."""
     values = [float(answer[figure]) for answer in answers if answer and figure in answer]
     return sum(values) / len(values) if values else 0.0
 
 
 def largest(answers: Iterable[Any], figure: str) -> int:
-    """Return the maximum of one stat over processes."""
+    """Return the maximum of the field `figure` over the processes' stats in `answers`."""
     return max((int(answer.get(figure, 0)) for answer in answers if answer), default=0)
 
 
@@ -223,7 +231,10 @@ def merged_commands(answers: Iterable[Any]) -> dict[str, CommandFigures]:
 
 
 def merged_errors(answers: Iterable[Any]) -> dict[str, int]:
-    """Sum the error counts of processes by code, or under OVERFLOW if there are too many."""
+    """Sum the error counts of processes by error code.
+
+    If there are too many distinct codes, return a single total under the key OVERFLOW.
+    """
     merged: dict[str, int] = {}
     for answer in answers:
         for code, count in (answer or {}).get("errors", {}).items():
