@@ -1,18 +1,21 @@
 """Pauses all shards at one point in time, with no transaction half done.
 
 Workers number each batch of requests from a shared counter, and shards admit the batches in that
-order (actors/ipc/rounds). The barrier takes one position in this order. Each shard requests its
-whole-shard lock there, like a transaction that needs all shards. The barrier thus waits only for
-earlier requests, which never wait for it, so traffic can neither deadlock with it nor starve it.
+order (actors/ipc/rounds). The barrier takes one position in this order. At that position, each
+shard requests a lock on all its keys, as for a transaction that needs all shards. The barrier thus
+waits only for earlier requests, which never wait for it, so traffic can neither deadlock with it
+nor starve it.
 
 The router sends no batches itself. It announces a position far ahead of the counter instead, and
 advances the counter to that position once every shard knows it.
 
-Three mechanisms make things wait, each for a different purpose. The scheduler
-(maintenance/scheduler.py) decides which operations may run, and never affects clients. An operation
-that it has admitted can then pause clients: with this barrier, inside the shards, for a consistent
-cut of all keys; or with `SlotPauses` (topology/slot_pauses.py), before commands are routed, so that
-they can go to another shard afterwards.
+The barrier is one of three mechanisms that make work wait:
+
+- The scheduler (router/control/maintenance/scheduler) decides which maintenance operations may run.
+  It never pauses clients, but an operation that it has admitted can, in the two ways below.
+- The barrier pauses commands inside the shards, to get a consistent snapshot of all keys.
+- `SlotPauses` (router/control/topology/slot_pauses) pauses commands before they are routed, so that
+  they can go to another shard afterwards.
 """
 
 from __future__ import annotations
@@ -34,9 +37,9 @@ HOLD_SECONDS_MAX: Final = 5.0
 """How long the requests ahead of the barrier may make no progress before it gives up."""
 POLL_SECONDS: Final = 0.25
 POSITIONS_AHEAD: Final = 1 << 28
-"""More positions than the workers use while the shards are notified.
+"""How far ahead of the workers' batch counter the barrier takes its position.
 
-If not, the barrier retries.
+If the workers reach that position before all shards are notified, the barrier retries.
 """
 
 
@@ -76,9 +79,12 @@ class Barrier:
     ) -> list[Any]:
         """Pause all shards, send them each of `questions`, and return the replies to the last one.
 
-        A question may be a function, which builds the request from the previous replies. With
-        `alone`, reads are paused too. Raises SaveError, also if a shard has restarted since
-        `epochs` was read, because its new process is neither prepared nor paused.
+        A question is a request, or a function that builds one from the replies to the previous
+        request. Writes are paused, and with `alone` so are reads. `epochs` is an earlier value of
+        `self.epochs`, or None for the current one.
+
+        Raises SaveError on failure. That includes a shard restart since `epochs` was read, because
+        the new process is neither prepared nor paused.
         """
         answers: list[Any] = []
         epochs = epochs or self.epochs
@@ -126,8 +132,8 @@ class Barrier:
         hold: Hold = {"op": "hold", "alone": alone, "position": position}
         granted = asyncio.gather(*[self.ask(shard, hold) for shard in shards])
         try:
-            await asyncio.sleep(0)  # the requests above go first
-            # No client is held up yet, however long a busy shard takes to answer.
+            await asyncio.sleep(0)  # let the "hold" requests above be sent first
+            # Wait for busy shards here, while no client is paused yet.
             await self._while_progressing(self.ask_all({"op": "heartbeat"}))
             await self.pause(True)
             if not rounds.skip_to(position):
@@ -136,7 +142,7 @@ class Barrier:
             await self._while_progressing(granted)
         finally:
             _discard(granted)
-        # The successor of a process that died meanwhile is neither paused nor held.
+        # If a process died meanwhile, its replacement is not paused, so the caller must retry.
         return living == self._living
 
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
@@ -156,7 +162,11 @@ class Barrier:
             _discard(future)
 
     async def _progress(self, before: list[Any] | None) -> list[Any]:
-        """Return each shard's progress, or `before` if one is stuck or busy with a slow script."""
+        """Return a progress value for each shard, which changes as it executes earlier requests.
+
+        If a shard does not reply, for example during a slow script, return the previous result,
+        `before`, unless that is None.
+        """
         shards = self._supervisor.shards
         answers = await self._supervisor.ask(shards, {"op": "hold-progress"}, patient=False)
         return before if before is not None and None in answers else answers
@@ -177,7 +187,8 @@ class Barrier:
             return
         self.client_pause.for_snapshot = paused
         message = self.client_pause.announcement()
-        # Workers need no pause, but hear of it if anything else announces the state meanwhile.
+        # Only the shards need to pause. But the workers may receive this state with another pause
+        # announcement, so the end of the pause is sent to all processes.
         told = supervisor.shards if paused else supervisor.everyone
         supervisor.notify(told, {**message, "at_once": True})
         if replicator is not None:

@@ -4,11 +4,11 @@ from router.control.supervisor.child import Child
 
 
 class SaveError(Exception):
-    """A save or load failed. The reason has been logged."""
+    """A save, AOF rewrite or reload failed. The message says why."""
 
 
 class NotNow(SaveError):
-    """A transient failure: a command is taking too long, or a shard is down. The disk is fine."""
+    """A save failed for a reason other than the disk, such as a slow command or a dead shard."""
 
 
 class ShardDown(NotNow):

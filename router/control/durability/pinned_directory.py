@@ -11,10 +11,10 @@ from actors.system.disk_queue import DATA_DISK
 
 
 def run_pinned(directory: Path, job: Callable[[Path], None]) -> asyncio.Future[None]:
-    """Queue a disk job, and pass it a path to `directory` that stays valid across a rename.
+    """Queue `job` for the disk, and pass it a path to `directory` that survives a rename.
 
-    This works only for the working directory, which alone can be opened without waiting for the
-    disk. For any other directory, the job receives the ordinary path.
+    This works only for the working directory, because no other can be opened without waiting for
+    the disk. For any other directory, `job` receives the ordinary path.
     """
     try:
         descriptor = os.open(".", os.O_PATH) if directory == Path.cwd() else None

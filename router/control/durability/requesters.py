@@ -1,7 +1,7 @@
-"""Lets one BGSAVE or BGREWRITEAOF answer the requests sent to several shards' ports.
+"""Lets one BGSAVE or BGREWRITEAOF serve the requests that arrive on several shards' ports.
 
 Cluster clients see each shard as a node, and send these commands to every node. The first request
-already covers all shards.
+starts a job that covers all shards, so the later ones can share it.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ class Requesters:
         self._nodes = set() if node is None else {node}
 
     def join(self, node: int | None) -> bool:
-        """Let `node` share the running job that another node started, and return whether it may.
+        """Count `node` as another requester of the running job, and return True.
 
-        It may not if it has already asked, or if either request did not come from a shard's port.
+        Return False instead if `node` has already requested the job, or if this request or the
+        first one did not come from a shard's port.
         """
         if node is None or not self._nodes or node in self._nodes:
             return False

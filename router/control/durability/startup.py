@@ -31,7 +31,7 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     snapshot_set.settle(directory, name)
     names = Names(name, config["appenddirname"], log)
     root, shards = (logs, config["shards"]) if logged else (directory, 0)
-    with contextlib.suppress(manifests.ManifestError):  # the shard reports it, in Redis's words
+    with contextlib.suppress(manifests.ManifestError):  # the shard logs Redis's error for it
         for warning in validate(root, names, aof=logged, shards=shards):
             logger.warning("%s", warning)
         if logged and len(found := expected_logs(logs, names, shards)) == 1:
@@ -54,7 +54,10 @@ def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> N
 
 
 def saved_position(directory: Path, name: str) -> Position | None:
-    """Return the snapshot's replication position, or None unless all its files agree on one."""
+    """Return the (replication ID, offset, database) that the snapshot's files record.
+
+    Return None if they record none, disagree, or cannot be read.
+    """
     try:
         with snapshot_set.open_snapshot(directory, name) as files:
             positions = {read_position(file.read(HEAD_BYTES)) for file in files}

@@ -18,9 +18,9 @@ from router.control.supervisor.plan import Plan
 class AofAudit:
     """Detects data lost from the AOF of a shard that exits and restarts.
 
-    `on_loss` receives the reason, and the shard's index if restoring its files would repair the
-    loss (otherwise None). Once that shard is ready again, `on_reload` receives its index and
-    whether it loaded all its writes.
+    A loss is reported as `on_loss(reason, index)`. `index` is the shard's index if restoring its
+    files would repair the loss, and otherwise None. In the first case, `on_reload(index,
+    is_complete)` reports after the shard's restart whether it has loaded all its writes.
     """
 
     _config: Config
@@ -65,7 +65,7 @@ class AofAudit:
         if (shard := child.index) not in self._written:
             return
         record = self._plan.status_board.aof_records[shard]
-        opened = {record.sequence: record.opened_size}  # it has been appended to since
+        opened = {record.sequence: record.opened_size}  # the size before any new writes
         is_logged = child.joined and self._rewriter.is_on and self._rewriter.has_base
         has_shrunk = is_logged and self._has_shrunk(shard, opened)
         if shard in self._reported:
@@ -90,6 +90,6 @@ class AofAudit:
         except FileNotFoundError:
             return True
         except (OSError, manifest.ManifestError):
-            return False  # the successor stays down until it can read the files
+            return False  # the shard stays down until it can read the files
         sequence, size = self._written[shard]
         return (sizes | known_sizes).get(sequence, -1) < size

@@ -45,7 +45,7 @@ NOT_LOADED: Final = {
 }
 SHARED: Final = "Another server is using %s too. Give each its own directory"
 TAKE_BACK_SECONDS_MAX: Final = 3.0
-"""How long to wait for a failed successor to exit, which releases its locks."""
+"""How long to wait for the new server of a failed upgrade to exit and release its locks."""
 
 
 class AofLocation:
@@ -53,13 +53,14 @@ class AofLocation:
 
     def __init__(self, config: Config, *, is_successor: bool = False) -> None:
         self._config = config
-        self._is_inherited = is_successor  # an upgrade must not fail over a lock
+        self._is_inherited = is_successor  # in an upgrade, a locked directory is not an error
         self._elsewhere: Path | None = None
         self._nested: set[Path] = set()  # directories whose AOF is nested (persistence/aof/nesting)
         self._starts: set[Path] = set()  # directories in which the server may restart
         self._locks = DirectoryLocks()
         self.is_loaded = False  # startup loads the AOF
-        self._unloaded: tuple[DataFiles, str] | None = None  # with their fingerprint at the start
+        # The data files that startup skipped, and their fingerprint at that time.
+        self._unloaded: tuple[DataFiles, str] | None = None
 
     @property
     def base(self) -> Path:
@@ -77,7 +78,7 @@ class AofLocation:
 
     @property
     def home(self) -> Path:
-        """The directory under `dir` to which the next rewrite moves the AOF, as its new `path`."""
+        """The value that `path` will have after the next rewrite, which writes the AOF in `dir`."""
         directory = Path(self._config["dir"])
         if self._nested.isdisjoint((self.base, directory)):
             return directory
@@ -104,14 +105,14 @@ class AofLocation:
         if self.awaits_nesting and nesting.can_nest(base, self._name):
             try:
                 nesting.nest(base, self._name)
-            finally:  # it may have failed after the commit
+            finally:  # `nesting.nest` may have failed after its commit
                 self._find_nested(base)
             logger.info("The AOF files of all shards are now in %s", self.path)
 
     def unnest(self) -> None:
-        """Undo `nest`, before the shard of a single-shard server starts.
+        """Move the AOF back to Redis's layout, before the shard of a single-shard server starts.
 
-        If that fails, the AOF stays in the nested layout.
+        This undoes `nest`. If it fails, the AOF stays in the nested layout.
         """
         if self.is_loaded and (base := self.base) in self._nested:
             with contextlib.suppress(OSError):
@@ -144,9 +145,9 @@ class AofLocation:
             logger.warning(SHARED, directory)
 
     def claim_for(self, changes: Mapping[str, Any]) -> None:
-        """Lock the directory that a CONFIG SET will use. Raises DirectoryInUse.
+        """Lock the directory that a CONFIG SET with `changes` will use. Raises DirectoryInUse.
 
-        The caller must call `hold` afterwards.
+        The caller must call `hold` afterwards, which unlocks any directory that is not needed.
         """
         directory = Path(changes.get("dir", self._config["dir"]))
         if "dir" in changes or changes.get("appendonly") or changes.get("save"):
@@ -188,12 +189,13 @@ class AofLocation:
     def keep_start(self) -> None:
         """Remember the current `dir` as a directory in which the server may be restarted.
 
-        Call this when the command line or the config file names that directory.
+        Call this when the command line or the config file names that directory. If the AOF moves, a
+        pointer file there will lead to it.
         """
         self._starts.add(Path(self._config["dir"]))
 
     def find(self) -> None:
-        """Locate the AOF at startup. Raises LayoutError, OSError."""
+        """Locate the AOF at startup, and decide whether to load it. Raises LayoutError, OSError."""
         self.is_loaded = bool(self._config["appendonly"])
         self.keep_start()
         self.claim()
@@ -212,7 +214,8 @@ class AofLocation:
             self._require_restored_name()
         self._find_unloaded()
         if self.is_loaded:
-            log_layout.unmark_first_rewrite(self.path)  # it will not match the AOF after new writes
+            # An unfinished rewrite's marker would not match the AOF after new writes.
+            log_layout.unmark_first_rewrite(self.path)
             slot_files.restore_logged_map(self.path)
 
     @property
@@ -224,9 +227,9 @@ class AofLocation:
         return files.kind if files.fingerprint() == fingerprint else ""
 
     def _require_restored_name(self) -> None:
-        """Raise LayoutError if a restored AOF has other file names than this server's.
+        """Raise LayoutError if a restored AOF's file names differ from the configured ones.
 
-        A restore into an empty directory cannot know the server's names.
+        That can happen because `shardctl restore` cannot infer the names from an empty directory.
         """
         own = self._name
         if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
@@ -243,7 +246,7 @@ class AofLocation:
         if self.is_loaded:
             skipped = DataFiles(directory, RDB, str(self._config["dbfilename"]))
             is_wanted = self._has_only_snapshot(directory)
-            with contextlib.suppress(OSError, layout.LayoutError):  # the AOF loads without it
+            with contextlib.suppress(OSError, layout.LayoutError):  # the AOF loads regardless
                 is_wanted |= snapshot_set.is_restored(directory, skipped.name)
         else:
             skipped = DataFiles(self.path, AOF, str(self._config["appenddirname"]))
@@ -321,7 +324,10 @@ class AofLocation:
         return self.path, folder, file, Path(self._config["dir"]), name
 
     def stay(self, directory: Path) -> None:
-        """Keep the open AOF where it is, as `dir` is about to change to `directory`."""
+        """Keep the open AOF where it is when `dir` changes to `directory`. Call before the change.
+
+        If the AOF is not in `directory`, write a pointer file there, so that a restart finds it.
+        """
         place = self.base
         if Path(self._config["dir"]) != directory:
             self._forget_note()
@@ -334,7 +340,8 @@ class AofLocation:
 
         def forget() -> None:
             if not self._has_logs(directory):
-                with contextlib.suppress(OSError):  # a server started there would use our AOF
+                # With the pointer, another server started there would use our AOF.
+                with contextlib.suppress(OSError):
                     log_layout.remove_pointer(directory)
 
         directory = Path(self._config["dir"])
@@ -342,7 +349,7 @@ class AofLocation:
             DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
-        """Close out the AOF's files, because `appendonly` is being turned off.
+        """Finalize the AOF's files, because `appendonly` is being turned off.
 
         `is_whole` says whether the AOF contains every write so far.
         """
@@ -363,12 +370,15 @@ class AofLocation:
                 self.keep_logged_map(place)
 
     def keep_logged_map(self, place: Path) -> None:
-        """Give an AOF that is no longer written its own copy of the slot map. Raises OSError."""
+        """Give the inactive AOF in `place` its own copy of the slot map, unless it has one.
+
+        The AOF can then be loaded even after slots have moved. Raises OSError.
+        """
         if self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists():
             slot_files.keep_logged_map(place)
 
     def move(self, root: Path) -> None:
-        """Make the complete AOF copy in `root` the current AOF. Raises OSError.
+        """Make the completely rewritten AOF in `root` the current AOF. Raises OSError.
 
         `root` is the value that `home` had when the rewrite began.
         """
@@ -381,7 +391,8 @@ class AofLocation:
         self.hold()
         logger.info("Moved the AOF to %s. The AOF files in %s are obsolete", directory, before)
         for start in {before, *self._starts} - {directory}:
-            with contextlib.suppress(OSError):  # a server started there would load the old AOF
+            # Without a pointer, a server started there would load the obsolete AOF.
+            with contextlib.suppress(OSError):
                 log_layout.write_pointer(start, directory)
 
 

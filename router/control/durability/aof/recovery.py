@@ -1,15 +1,17 @@
 """Coordinates AOF recovery, which the shards carry out (shards/durability/log_recovery).
 
-Shards send these requests to the router, whose replies follow the arrows:
+Shards send these requests to the router, and -> marks its reply:
 
-    {"op": "recover"}           -> the recovery's outcome. If all shards are starting, shard 0 is
-                                   instead told to recover all AOFs, once every shard has asked
-    {"op": "recovered", ...}    shard 0's result -> the outcome
-    {"op": "together", "step"}  -> returns once all shards have finished the step
+    {"op": "recover"}           -> the recovery's outcome. If all shards are starting, the router
+                                   waits until each has asked, and then tells shard 0 to recover
+                                   all AOFs instead. This is a "joint recovery"
+    {"op": "recovered", ...}    shard 0's result of the joint recovery -> the outcome
+    {"op": "together", "step"}  -> None, once all shards have finished that step
                                    (shards/durability/resharding)
 
-A shard that restarts alone receives the outcomes of the transactions that were in flight when it
-died (persistence/commit/debts): parts to redo unless its AOF has them, and parts to discard.
+A shard that restarts on its own receives the outcomes of the transactions that were in flight when
+it died (persistence/commit/debts). It redoes its part of a committed transaction unless its AOF has
+that part, and discards its part of an aborted one.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ class Recovery:
     shards: int  # the shard count
     settlement: InDoubtResolver | None = None  # None if no process can have died
     board: AofBoard = field(default_factory=AofBoard)
-    skip_serials: Callable[[int], object] = lambda used: None  # see SharedPage
+    skip_serials: Callable[[int], object] = lambda used: None  # SharedPage.skip_serials
 
     def __post_init__(self) -> None:
         self.generation: Generation | None = None  # None: one shard, or no AOF yet
@@ -44,8 +46,12 @@ class Recovery:
         self.begin_anew()
 
     def begin_anew(self) -> None:
-        """Reset for a joint recovery of all shards. No shard that has served may still be alive."""
-        self._resolved: set[int] = set()  # transactions in the workers' notes that this decides
+        """Reset the state, so that all shards recover their AOFs together.
+
+        Every shard process that has served clients must have exited.
+        """
+        # The workers' pending transactions whose outcome the joint recovery decides.
+        self._resolved: set[int] = set()
         self._repaired: set[int] = set()  # shards that can replay their AOF as it is
         self._is_released = False  # the AOFs were in an earlier format
         self._recovered = asyncio.Event()
@@ -53,7 +59,7 @@ class Recovery:
         self._serving = False
 
     def begin_serving(self) -> None:
-        """Mark the joint recovery as finished. A shard that restarts later recovers on its own."""
+        """Mark the recovery of all shards as finished. Later, a shard recovers on its own."""
         self._serving = True
         self._recovered.set()
 
@@ -118,7 +124,7 @@ class Recovery:
     def _outcome(self, index: int) -> dict[str, Any]:
         owed = self._owed(index)
         is_repaired = index in self._repaired
-        self._repaired.discard(index)  # its successor may find a torn write
+        self._repaired.discard(index)  # if the shard dies again, its AOF may be torn
         return {
             "generation": self.generation,
             "released": self._is_released and not self._serving,

@@ -9,19 +9,20 @@ from router.control.supervisor.child import Child
 
 
 class Respawns:
-    """Records which down shards must load a particular AOF, and which may start empty.
+    """Records which of the shards that are down must load a particular AOF, or may start empty.
 
     A shard's entries are removed once it is ready again.
     """
 
     def __init__(self) -> None:
-        self.pinned: dict[int, Path] = {}  # the AOF has the only copy, though it is off by now
-        self.abandoned: set[int] = set()  # these start empty if they fail to load once more
+        # shard -> directory of a disabled AOF that has the only copy of the shard's data
+        self.pinned: dict[int, Path] = {}
+        self.abandoned: set[int] = set()  # shards that start empty if their next load fails too
 
     def pin(self, shards: Iterable[Child], place: Path) -> None:
-        """Make the shards that are down load the AOF in `place` when they restart.
+        """Make the shards that are down load the AOF in the directory `place` when they restart.
 
-        Call this when a complete AOF is switched off.
+        Call this when a complete AOF is switched off, because it has their latest data.
         """
         for shard in shards:
             if shard.joined and not shard.ready:
@@ -30,7 +31,7 @@ class Respawns:
     def abandon(self, shards: Iterable[Child]) -> bool:
         """Allow the shards that cannot load their data to start empty.
 
-        Return whether any of `shards` is in that state.
+        Return whether `shards` includes any such shard.
         """
         failing = {shard.index for shard in shards if shard.unloadable and not shard.ready}
         self.abandoned |= failing

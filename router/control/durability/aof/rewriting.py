@@ -3,20 +3,20 @@
 Each shard has its own AOF. A rewrite has these steps:
 
     prepare     each shard creates its next incr file, and adds it to its manifest
-    cut         with all shards paused: every AOF is fsynced, and each shard switches to its new
-                incr file and starts writing a base file of its current data
+    cut         the snapshot point. With all shards paused, every AOF is fsynced, and each shard
+                switches to its new incr file and starts writing a base file of its current data
     saved       the base files are on disk
     finish      each shard writes a manifest in which the new base replaces the files it covers
     commit      that manifest replaces the old one
 
 Until the commit, an AOF consists of the old base, the old incr files and the new one, so it is
 complete whenever the server stops. The cut starts a new AOF generation (persistence/aof/recovery).
-All AOFs are fsynced at the cut, so every earlier transaction is durable on all its shards, and it
-does not matter which shards have committed the rewrite.
+All AOFs are fsynced at the cut, so every earlier transaction is durable on all its shards. After a
+crash, it therefore does not matter which shards have committed the rewrite.
 
 After `appendonly` is enabled, there is no AOF until the first base is committed (`has_base`); a
-shard that dies before then loads its last snapshot. After a failed fsync, the files may be missing
-any data. In both cases WAITAOF waits for a new base (`is_whole`), and the rewrite is retried until
+shard that dies before then loads its last snapshot. After a failed fsync, any part of the AOF may
+be lost. In both cases WAITAOF waits for a new base (`is_whole`), and the rewrite is retried until
 it succeeds.
 
 After CONFIG SET dir, the new incr and base files are created in the new directory. Until all bases
@@ -75,7 +75,7 @@ FAILURES_IN_A_ROW: Final = 3
 """After this many consecutive failures, automatic rewrites back off."""
 DELAY_MINUTES_MAX: Final = 60
 START_SECONDS_MAX: Final = 30.0
-"""How long to wait for a scheduled rewrite. One that has started may take longer."""
+"""How long to wait for a scheduled rewrite to start. Once started, it may take any time."""
 BACKUPS: Final = "backups"
 """The subdirectory of `dir` that holds AOF backups."""
 UNFINISHED: Final = "temp-"
@@ -112,9 +112,9 @@ class Rewriter:
         self.failures = 0  # consecutive failures
         self.copied_bytes = 0
         self.has_base = True  # also True if the AOF is disabled
-        self.is_whole = asyncio.Event()  # everything fsynced is recoverable
+        self.is_whole = asyncio.Event()  # set unless the AOF lacks a base or an fsync failed
         self.is_whole.set()
-        self._has_stale_aof = False  # whose slot map has yet to be set aside
+        self._has_stale_aof = False  # an old AOF may still need its own copy of the slot map
         self._switched = 0  # incremented to invalidate a running rewrite
         self._wait_until = 0.0
 
@@ -137,7 +137,7 @@ class Rewriter:
             self.respawns.pinned[index] = rename(path)
 
     def begin_serving(self) -> None:
-        """End the recovery, and schedule a rewrite if one is needed. Call after the load."""
+        """End AOF recovery after the load, and schedule a rewrite if the AOF spans directories."""
         self._recovery.begin_serving()
         self._schedule_if_split()
 
@@ -172,14 +172,15 @@ class Rewriter:
         switched, second = self._switched, int(time.time())
         self._supervisor.plan.locate_files()
         try:
-            # After a merge, the AOF is still named for the count at startup.
+            # After a resize to one shard, the AOF still has the layout of the count at startup.
             if max(len(self._supervisor.shards), self._supervisor.plan.shards) > 1:
                 await self.nest(is_required=False)
             directory = self._target = self.place.home if self.has_base else self.place.path
             if not self.has_base or directory != self.place.path:
                 await self._mark_pending(directory)
             elif not self.is_on:
-                # A shard may have died during the last commit, which must not cover this rewrite.
+                # Finish the previous commit, which a shard's death may have interrupted. Otherwise
+                # its marker file would also commit this rewrite's files.
                 await _on_disk(log_layout.install_first_rewrite, directory)
             self._require_unswitched(switched)
             epochs = await self._cut(self._target, base=True)
@@ -212,9 +213,9 @@ class Rewriter:
 
         def cut(positions: list[Sequence[int] | None]) -> ToChild:
             self._require_unswitched(switched)
-            # Start the generation only now, when the cut can no longer fail early. Otherwise a
-            # shard that restarts later would be alone in the new generation, and its transaction
-            # parts would lack the other shards' parts.
+            # Start the new generation only now, after the steps that may fail. Otherwise a shard
+            # that restarts after such a failure would be the only one in the new generation, and
+            # its subtransactions would have no counterparts in the other shards' AOFs.
             return {
                 "op": "rewrite-cut",
                 "generation": self._recovery.next_generation(positions),
@@ -225,7 +226,8 @@ class Rewriter:
 
         async def switch() -> list[int]:
             # Fsync first: later writes must never be on disk without the earlier ones. Even a
-            # read-only transaction logs parts, which must all be on one side of the cut.
+            # read-only transaction writes to several AOFs, and must not straddle the switch, so
+            # reads are paused too.
             alone = len(self._supervisor.shards) > 1
             await self.barrier.ask_while_paused(
                 {"op": "settle-log"}, cut, alone=alone, epochs=epochs
@@ -249,7 +251,8 @@ class Rewriter:
         async with self._scheduler.run(Operation.MOVE_AOF):
             before = self.place.path
             try:
-                # One that is loading would miss its files. One that dies now waits for the job.
+                # A loading shard would not find its files. If a shard dies after this check, its
+                # restart waits for the disk job below.
                 if not all(shard.ready for shard in self._supervisor.shards):
                     raise SaveError("a shard is restarting")
                 await _on_disk(self.place.nest)
@@ -272,7 +275,8 @@ class Rewriter:
         async def begin() -> None:
             if switch is not None:
                 await switch()
-                await self.barrier.ask_all({"op": "sync-log"})  # the headers, before the slot map
+                # The new files' headers must reach the disk before the slot map changes.
+                await self.barrier.ask_all({"op": "sync-log"})
             elif self.is_on:
                 raise SaveError("appendonly was changed meanwhile")
 
@@ -307,7 +311,7 @@ class Rewriter:
             try:
                 await self._link_logs(directory)
             except BaseException:
-                # Its hard links would keep old AOF files on disk.
+                # The failed backup's hard links would keep old AOF files on disk.
                 await DATA_DISK.run(shutil.rmtree, directory, ignore_errors=True)
                 raise
         logger.info("Created an AOF backup in %s", directory)
@@ -387,7 +391,7 @@ class Rewriter:
         plan, shards = self._supervisor.plan, len(self._supervisor.shards)
         directory = self.place.path
         began = plan.shards if shards != plan.shards else 0
-        # The stored map will not do: it stays behind after CONFIG SET dir.
+        # Use the live slot map, because after CONFIG SET dir its file is in the old directory.
         slots = slot_map(ranges_of(plan.slots, shards), began) if began or shards > 1 else ""
         async with self._scheduler.run(Operation.COMMIT_AOF):
             await _on_disk(log_layout.commit_detached, directory, self._manifests(directory), slots)
@@ -399,9 +403,9 @@ class Rewriter:
             await self.barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
 
     async def _commit_first(self, switched: int) -> None:
-        """Commit the first rewrite, making every shard's previous AOF obsolete.
+        """Commit the first rewrite after enabling `appendonly`, which makes older AOFs obsolete.
 
-        Raises SaveError.
+        `switched` is the `_switched` counter from the start of the rewrite. Raises SaveError.
         """
         async with self._scheduler.run(Operation.COMMIT_AOF):
             self._require_unswitched(switched)
@@ -410,7 +414,8 @@ class Rewriter:
     async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
         """Make the new base and incr files in `directory` the AOF, leaving the old files behind.
 
-        A shard that has restarted since the cut still writes to the old files. Raises SaveError.
+        `switched` and `epochs` are as for `_finish`. Raises SaveError on failure, or if a shard has
+        restarted during the rewrite, because its new process writes to the old files.
         """
 
         def move() -> None:
@@ -520,8 +525,9 @@ class Rewriter:
             if directory.name == log_layout.NESTED:
                 make_directory(directory.parent)
                 make_directory(directory)
-            log_layout.install_first_rewrite(directory)  # a shard died before finishing it
-            if has_stale_aof:  # slots can move after a failed rewrite, and a start may load it
+            log_layout.install_first_rewrite(directory)  # in case a shard died during a commit
+            # If this rewrite fails, a restart may load the old AOF after slots have moved.
+            if has_stale_aof:
                 self.place.keep_logged_map(directory)
             remember_groups(directory)
             log_layout.mark_first_rewrite(directory, paths)
@@ -539,7 +545,7 @@ class Rewriter:
     async def require_loadable(self) -> None:
         """Raise SaveError if the AOF files fail validation.
 
-        Call this before stopping shards on purpose that will have to reload the AOF.
+        Call this before a planned restart of shards that will reload the AOF.
         """
         names = Names.of(self._config.values)
         try:
@@ -551,8 +557,8 @@ class Rewriter:
     async def is_complete(self, seconds_max: float) -> bool:
         """Fsync the AOFs. Return whether they are loadable and have all acknowledged writes.
 
-        A shard that does not reply in time has already written its acknowledged commands, and
-        fsyncs them when it exits.
+        A shard that does not reply within `seconds_max` counts as complete. It has already written
+        its acknowledged commands, and fsyncs them when it exits.
         """
         message: SyncAof = {"op": "settle-log"}
         links = [shard.link for shard in self._supervisor.shards if shard.link is not None]
@@ -570,8 +576,9 @@ class Rewriter:
     async def begin_log(self, in_exec: bool) -> None:
         """Enable the AOF by starting a rewrite. Writes are logged from its snapshot point on.
 
-        Inside an EXEC the rewrite is only scheduled, because it would wait for all locks, including
-        the EXEC's own. Raises SaveError.
+        With `in_exec`, the rewrite is only scheduled, because it would wait for all locks,
+        including the EXEC's own. It is also scheduled if another operation holds Resource.DATASET.
+        Raises SaveError.
         """
         if in_exec or self._scheduler.in_use(Resource.DATASET):
             await self._mark_pending(self.place.path)
@@ -595,7 +602,7 @@ class Rewriter:
         """Start scheduled and automatic rewrites, for the lifetime of the server."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
-            await self.barrier.client_pause.after_block()  # which may schedule a rewrite
+            await self.barrier.client_pause.after_block()  # an EXEC may schedule a rewrite
             # A scheduled rewrite queues behind a save, or back-to-back saves would starve it.
             if self.in_background or (self._saver.in_background and not self.scheduled):
                 continue
@@ -607,7 +614,7 @@ class Rewriter:
             before = self._switched, self.rewrites
             if not ((self.scheduled and not waits) or await self._has_grown()):
                 continue
-            await self._scheduler.begin(Operation.REWRITE)  # queue up between batches of slots
+            await self._scheduler.begin(Operation.REWRITE)  # waits for a slot migration's batch
             is_ready = all(shard.ready for shard in self._supervisor.shards)
             is_outdated = before != (self._switched, self.rewrites)
             if self._scheduler.is_ending or not is_ready or is_outdated:

@@ -2,7 +2,7 @@
 
 With `rdb-merged-copy no`, that file is removed. The shards' files are the real snapshot, so a
 failed merge loses nothing: LASTSAVE does not advance, and the merge is retried from those files.
-persistence/files/merged_copy.py has the records that make this safe.
+persistence/files/merged_copy.py tells this server's copy from a file that an operator put there.
 """
 
 from __future__ import annotations
@@ -41,11 +41,12 @@ DIRECTIVE: Final = "rdb-merged-copy"
 RETRY_SECONDS: Final = 5
 RETRY_SECONDS_MAX: Final = 300
 SPARE_BYTES_MAX: Final = 64 << 20
-"""Disk space that a merge leaves to the AOF and the logs."""
+"""The disk space that a merge leaves free for the AOF and the server log."""
 OVERLAP_SPACE: Final = 3
-"""A merge runs beside the save only if this many times the dataset's memory is free on disk.
+"""A merge overlaps with the save only if the free disk space is this multiple of the used memory.
 
-That is room for the shards' files, the copy, and a next snapshot before the old files are freed.
+That leaves room for the shards' files, the merged copy and another snapshot, until the old files
+are freed.
 """
 INTERRUPTED: Final = "interrupted"
 
@@ -59,17 +60,17 @@ class CopyKeeper:
     def __init__(self, config: Config, supervisor: Supervisor) -> None:
         self._config = config
         self._supervisor = supervisor
-        # Where the last snapshot is, if it has shard files.
+        # The last snapshot's directory and file name. None if it is known to be a single file.
         self._place: tuple[Path, str] | None = None
-        self._is_on: bool | None = None  # the directive, when it was last applied
-        self._ticking = asyncio.Lock()  # CONFIG SET waits if the timer is applying its change
+        self._is_on: bool | None = None  # the last applied value of `rdb-merged-copy`
+        self._ticking = asyncio.Lock()  # makes CONFIG SET wait for a periodic `tick` in progress
         self._is_due = False
         self._job: MergeJob | None = None
         self._task: asyncio.Task[None] | None = None
         self._next_try = 0.0
         self._delay = RETRY_SECONDS
         self.error = ""
-        self.held_at: float | None = None  # LASTSAVE, while the copy is behind the snapshot
+        self.held_at: float | None = None  # what LASTSAVE reports while the copy is outdated
 
     def found(self, directory: Path, name: str) -> None:
         """Record the location of the snapshot found at startup.
@@ -96,7 +97,7 @@ class CopyKeeper:
         self._settled()
 
     def cancel(self) -> None:
-        """Cancel the running merge, if any. An outdated merged copy is still retried later."""
+        """Cancel the running merge, if any. If the merged copy is outdated, `tick` retries it."""
         if self._task is not None:
             self._task.cancel()
         if self._job is not None:
@@ -147,7 +148,7 @@ class CopyKeeper:
         return (self.error or INTERRUPTED) if self._is_due else ""
 
     async def tick(self, *, may_merge: bool) -> None:
-        """Apply a change of `rdb-merged-copy`, or retry an outstanding merge if `may_merge`."""
+        """Apply a change of `rdb-merged-copy`, or else retry a pending merge if `may_merge`."""
         has_waited = self._ticking.locked()  # a save may have begun meanwhile
         async with self._ticking:
             await self._tick(may_merge=may_merge and not has_waited)

@@ -32,7 +32,7 @@ def file_failure(text: str) -> SaveError:
 
 
 class SnapshotFiles:
-    """The last committed snapshot, its merged copy, and the files of the save in progress."""
+    """Tracks the files of the last committed snapshot and of the save in progress."""
 
     def __init__(self, config: Config, supervisor: Supervisor) -> None:
         self._config = config
@@ -41,8 +41,8 @@ class SnapshotFiles:
         self.copy = CopyKeeper(config, supervisor)
         self.is_restoring = False  # an operator's file is loaded instead of the shards' files
         self.unfinished: list[Path] = []  # the last save's files, until committed
-        self.target = Path(), ""  # `dir` and `dbfilename` at the last cut
-        # Where the last committed snapshot is. CONFIG SET may have changed both since.
+        self.target = Path(), ""  # `dir` and `dbfilename` when the last save began
+        # The last committed snapshot's `dir` and `dbfilename`, which CONFIG SET may have changed.
         self.saved_in = self.target
         self.loaded_position: Position | None = None  # from the snapshot loaded at startup
 
@@ -58,9 +58,11 @@ class SnapshotFiles:
             self.loaded_position = startup.saved_position(*self.saved_in)
 
     async def loaded(self, *, skipped: bool = False) -> None:
-        """Complete a pending restore and check the merged copy, after the shards have loaded.
+        """Finish a pending restore and check dir/dbfilename, after the shards have loaded.
 
-        `skipped` means that the snapshot on disk was not loaded, and must be left as it is.
+        A restore is pending if an operator's file was loaded instead of the shards' files
+        (restoring.py). `skipped` means that the snapshot on disk was not loaded, and must be left
+        as it is.
         """
         if not skipped:
             self.copy.found(*self.saved_in)
@@ -117,7 +119,7 @@ class SnapshotFiles:
     def forget_unfinished(self) -> None:
         """Delete the files of an unfinished save, before an immediate exit."""
         self.copy.cancel()
-        DATA_DISK.post(delete_files, self.unfinished)  # after a commit in flight
+        DATA_DISK.post(delete_files, self.unfinished)  # queued behind any commit in flight
 
     async def commit(self, number: int, slots: tuple[layout.Ranges, ...]) -> None:
         """Install the files that the shards wrote for save `number` as the current snapshot.
@@ -135,7 +137,7 @@ class SnapshotFiles:
         self.saved_in = self.target
 
     async def adopt(self, path: Path) -> None:
-        """Use an fsynced RDB file of the whole dataset as the snapshot.
+        """Install `path`, an fsynced RDB file from a full sync, as the current snapshot.
 
         The caller must hold Resource.DATASET.
         """
@@ -151,9 +153,10 @@ class SnapshotFiles:
     def _commit(
         self, temporary: str, number: int, slots: tuple[layout.Ranges, ...], directory: Path
     ) -> None:
-        """Install the finished files as the snapshot. Runs as a disk job.
+        """Install the files of save `number` in `directory` as the snapshot. Runs as a disk job.
 
-        The state that it reads cannot change while the save is running.
+        `temporary` is the name of a single shard's file. Reading the router's state from the disk
+        thread is safe, because that state cannot change during a save.
         """
         _, name = self.target
         shards = len(self._supervisor.shards)

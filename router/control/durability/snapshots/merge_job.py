@@ -27,7 +27,7 @@ from router.control.supervisor.plan import Plan
 from router.control.supervisor.process import ChildProcess
 
 INLINE_BYTES_MAX: Final = knob("merge-inline-bytes", 1 << 20, lowest=0)
-"""Merging this much takes the router less time than a fork."""
+"""Up to this total size, the router merges the files itself, which is faster than forking."""
 STALL_SECONDS_MAX: Final = 20.0
 POLL_SECONDS: Final = 0.005
 POLLS_PER_STAT: Final = 20
@@ -38,13 +38,14 @@ TEMPORARY: Final = "temp-merged-{}.rdb"
 
 
 class MergeJob:
-    """One merge into a temporary file. The owner must call `discard` when done."""
+    """Merges RDB files into one temporary file. The caller must call `discard` when done."""
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / TEMPORARY.format(os.getpid())
         self._process: ChildProcess | None = None
         self._messages = -1  # the pipe on which the child reports the outcome
-        self._output = -1  # its size shows the progress, even if the directory is renamed
+        # The output file's descriptor, for watching its size even if the directory is renamed.
+        self._output = -1
         self._files = contextlib.ExitStack()  # used by disk jobs only
 
     async def start(
@@ -95,7 +96,7 @@ class MergeJob:
             return
         stall = StallTimer(STALL_SECONDS_MAX)
         for poll in itertools.count():
-            code = process.exitcode  # first, because a message precedes the exit
+            code = process.exitcode  # read before the pipe, so as not to miss a last message
             message = b""
             with contextlib.suppress(BlockingIOError):
                 message = os.read(self._messages, MESSAGE_BYTES_MAX)

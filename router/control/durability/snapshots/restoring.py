@@ -1,7 +1,7 @@
 """Decides whether to load a snapshot from dir/dbfilename or from the per-shard RDB files.
 
-If an operator has replaced dir/dbfilename, the shards' files are moved aside only after that file
-has loaded, so a bad file changes nothing.
+An operator restores a backup by replacing dir/dbfilename. The shards' files are then moved aside
+only after the restored file has loaded, so a bad file changes nothing.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from router.control.durability.snapshots.merge_job import TEMPORARY
 
 
 def settle_copy(directory: Path, name: str) -> None:
-    """Check the merged copy (dir/dbfilename) against the shards' snapshot files at startup.
+    """At startup, check whether dir/dbfilename is this server's merged copy of the shards' files.
 
-    Move the file aside if it is not this server's copy and is not known to be newer. Then record in
-    the manifest which file is present.
+    If it is not, and is not known to be newer than those files either, move it aside. Then record
+    in the snapshot's manifest which file is present.
     """
     path = directory / name
     try:
@@ -53,9 +53,9 @@ def settle_copy(directory: Path, name: str) -> None:
 
 
 def begin_restore(directory: Path, name: str) -> bool:
-    """Return whether to load dir/dbfilename instead of the shards' files, and log the choice.
+    """Return whether an operator has replaced dir/dbfilename, and log if that file will be loaded.
 
-    That is the case if an operator has replaced the file. Raises LayoutError, OSError.
+    A replaced file is loaded instead of the shards' files. Raises LayoutError, OSError.
     """
     if is_restored := snapshot_set.is_restored(directory, name):
         logger.warning(

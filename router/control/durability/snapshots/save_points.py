@@ -1,4 +1,4 @@
-"""Starts background saves: at save points, and when one was scheduled."""
+"""Starts a background save when a save point is reached, or when a save has been scheduled."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ class SavePoints:
         """Start a save whenever a save point is reached, for the lifetime of the server."""
         while True:
             await asyncio.sleep(SAVE_POINT_SECONDS)
-            await self._saver.barrier.client_pause.after_block()  # which may schedule a save
+            await self._saver.barrier.client_pause.after_block()  # an EXEC may schedule a save
             is_busy = self._scheduler.in_use(Resource.DATASET) or self._scheduler.is_ending
             await self._saver.files.copy.tick(may_merge=not is_busy)
             if not self._reason_to_save():
                 continue
-            await self._scheduler.begin(Operation.SAVE)  # queue up between batches of slots
+            await self._scheduler.begin(Operation.SAVE)  # waits for a slot migration's batch
             reason = self._reason_to_save()  # another save may have run meanwhile
             if not reason:
                 self._scheduler.end(Operation.SAVE)

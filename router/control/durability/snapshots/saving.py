@@ -1,9 +1,12 @@
 """Saves a snapshot of all shards: on request, after FLUSHALL and at shutdown.
 
-    pause all shards -> each takes its snapshot point (the "cut") -> resume -> all files on disk
-    -> commit them together (persistence/files/snapshot_set) -> the merged copy (copy_keeper.py)
+1. All shards pause (../barrier.py).
+2. Each shard starts its snapshot. The code calls this snapshot point the "cut".
+3. The shards resume, and write their files in the background.
+4. The files are committed together (persistence/files/snapshot_set).
+5. They are merged into one RDB file, dir/dbfilename, called the "merged copy" (copy_keeper.py).
 
-See ../barrier.py for the pause, and shards/durability/saving for the shard's side.
+The shard's side is in shards/durability/saving.
 """
 
 from __future__ import annotations
@@ -53,26 +56,29 @@ class Saver:
     _scheduler: Scheduler
     _refusals: Refusals
     barrier: Barrier
-    _position: Callable[[], Awaitable[Position | None]] = _nothing  # asked with the shards held
+    # Returns the replication position to store in a snapshot. Called with the shards paused.
+    _position: Callable[[], Awaitable[Position | None]] = _nothing
 
     def __post_init__(self) -> None:
-        self._cuts: dict[int, tuple[int, int]] = {}  # shard -> epoch, change counter at last cut
-        self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at the last cut
+        # shard -> (epoch, change counter) at the last snapshot point
+        self._cuts: dict[int, tuple[int, int]] = {}
+        self._slots: tuple[layout.Ranges, ...] = ()  # each shard's slots at that point
         self._tasks = Tasks()
         self.files = SnapshotFiles(self._config, self._supervisor)
         self.unsaved = UnsavedChanges(self._supervisor)
         self._last_save, self.saved_at = time.time(), time.monotonic()
         self._failed = False  # the last background save failed
-        self._refuses = False  # it failed on disk, so writes may be refused
+        self._refuses = False  # a save failed on disk, so writes may be refused
         self.next_try = 0.0  # monotonic time until which save points wait
         self.last_seconds = -1
         self.started: float | None = None  # start of the background save; monotonic
         self.scheduled = False
         self.requesters = Requesters()
         self._flushes = 0  # FLUSHALL notifications, one per shard
-        self._flushes_cut = self._flushes_saved = 0  # `_flushes` at the last cut, and last save
+        # `_flushes` at the snapshot points of the last started save and the last successful one
+        self._flushes_cut = self._flushes_saved = 0
         self.saves = 0
-        self.has_saved = False  # until then, last_save is the start time
+        self.has_saved = False  # while False, `last_save` is the server's start time
         self.copied_bytes = 0  # copy-on-write bytes of the last save
         self.is_flushed_for_sync = False
         self._given_up = False  # the background save was aborted
@@ -90,7 +96,7 @@ class Saver:
         return self._failed or bool(self.files.copy.error)
 
     async def begin(self) -> None:
-        """Stop refusing commands, now that the dataset is loaded."""
+        """Start the save point timer, and stop replying with LOADING. Call this after the load."""
         self._last_save, self.saved_at = time.time(), time.monotonic()
         self._scheduler.is_ending = False  # reset after a rolled-back upgrade
         await self._refusals.tell()
@@ -103,7 +109,7 @@ class Saver:
 
     @property
     def is_due(self) -> bool:
-        """Whether a save was scheduled, or FLUSHALL still needs one."""
+        """Whether a save is pending, because one was scheduled or a FLUSHALL is not saved yet."""
         return self.scheduled or self._flushes_saved < self._flushes
 
     def require_intact(self) -> None:
@@ -134,7 +140,7 @@ class Saver:
         return not_merged
 
     async def save_exclusively(self) -> None:
-        """Save with reads blocked too, and keep the shards paused.
+        """Save with both reads and writes paused, and leave them paused until `barrier.release`.
 
         The caller must hold Resource.DATASET.
         """
@@ -187,7 +193,7 @@ class Saver:
         except BaseException as error:
             self._scheduler.end(Operation.SAVE)
             self.requesters.clear()
-            self.scheduled |= scheduled  # keep the request: save points may never trigger
+            self.scheduled |= scheduled  # stay scheduled, as save points may never trigger
             if isinstance(error, SaveError):
                 await self._note_failure(error)
             raise
@@ -258,9 +264,10 @@ class Saver:
         await self.apply()
 
     def flushed(self, shard: Child, changes: int) -> None:
-        """Handle a shard's FLUSHALL: abort any background save of the old data.
+        """Handle a FLUSHALL on `shard`: abort any background save of the old data.
 
-        With save points, an empty snapshot will replace the file, so the change count is reset.
+        If save points are configured, an empty snapshot will replace the old one. The shard's
+        unsaved changes are then counted from `changes`, the current value of its change counter.
         """
         self.abandon()
         if self._config["save"]:
@@ -270,10 +277,12 @@ class Saver:
     async def save_flushed(self, *, patiently: bool) -> None:
         """Save the empty dataset, so that a restart cannot bring back what FLUSHALL deleted.
 
-        With the AOF on, that is already guaranteed, and a background save follows instead. If
-        another operation holds Resource.DATASET, wait for it only if `patiently` is set, because
-        all clients may be waiting for the caller. Otherwise leave the snapshot to a background
-        save. A failed save is retried later.
+        This does nothing without save points. It also does nothing with the AOF on, which already
+        records the FLUSHALL; a background save follows later. A failed save is retried later too.
+
+        If another operation holds Resource.DATASET, `patiently` says whether to wait for it or to
+        leave the snapshot to a background save. Pass False if all clients may be waiting for the
+        requester.
         """
         if not self._config["save"] or self._config["appendonly"]:
             return
@@ -284,7 +293,7 @@ class Saver:
         else:
             if self.in_background and self._given_up:
                 await asyncio.wait(self._tasks)
-            # The save point timer may have begun the empty file already.
+            # A save of the empty dataset may already be running. If so, wait for it.
             is_begun = self._flushes_saved < self._flushes_cut == self._flushes
             is_begun |= Operation.SAVE_FLUSHED in self._scheduler.running
             if self._scheduler.in_use(Resource.DATASET) and not is_begun:

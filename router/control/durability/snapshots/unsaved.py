@@ -14,7 +14,7 @@ class UnsavedChanges:
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
-        self._saved: dict[int, tuple[int, int]] = {}  # shard -> epoch, counter
+        self._saved: dict[int, tuple[int, int]] = {}  # shard -> (epoch, counter at last save)
         self._of_removed = 0
 
     def of(self, shard: Child, counter: int) -> int:
@@ -42,11 +42,11 @@ class UnsavedChanges:
         self._of_removed = 0
 
     def reset_shard(self, shard: Child, counter: int) -> None:
-        """Treat a shard's changes up to this counter as saved."""
+        """Treat `shard`'s changes as saved, up to the value `counter` of its change counter."""
         self._saved[shard.index] = shard.epoch, counter
 
     def take_over(self, shard: Child, unsaved: int) -> None:
-        """Carry unsaved changes over to a restarted shard."""
+        """Start a restarted shard's count at `unsaved`, the count of its previous process."""
         self.reset_shard(shard, -unsaved)
 
     def forget(self, shard: Child) -> None:
