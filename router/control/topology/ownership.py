@@ -1,7 +1,8 @@
 """Tracks which shard owns each slot in a running server, and commits changes to that map.
 
-`Ownership.assign` changes a slot's owner after redis-cli has migrated its keys one by one
-(router/control/topology/shard_ports/open_slots).
+The map changes at the end of a slot migration (slot_migration/cutover.py), when a shard is added or
+removed (resizing/resizer.py), and after redis-cli has migrated a slot's keys one by one
+(shard_ports/open_slots.py).
 """
 
 from __future__ import annotations
@@ -69,10 +70,11 @@ class Ownership:
             self.map_is_kept = bool(self._config["appendonly"])
 
     async def assign(self, slots: list[int], shard: int, require: Step) -> None:
-        """Assign these slots to a shard that already has their keys.
+        """Make `shard` the owner of `slots`, whose keys it must already have.
 
-        `require` runs while the slots are paused, and raises to veto the change. This returns once
-        all processes know the new owner. Raises MoveError, in which case nothing has changed.
+        `require` runs while the commands on these slots are paused, and can raise to veto the
+        change. This returns once all processes know the new owner. Raises MoveError, in which case
+        nothing has changed.
         """
 
         async def attempt() -> None:
@@ -95,7 +97,10 @@ class Ownership:
         await self._change(attempt)
 
     async def while_paused(self, slots: list[int], action: Callable[[], Awaitable[None]]) -> None:
-        """Run `action` while these slots are paused. Raises MoveError if it could not be run."""
+        """Run `action` while the commands on `slots` are paused, and retry it on Again or Lost.
+
+        Raises MoveError if all attempts fail.
+        """
 
         async def attempt() -> None:
             await self.sync_logs()  # so that the fsync in the pause is short
@@ -116,15 +121,17 @@ class Ownership:
     ) -> None:
         """Commit a slot map with `count` shards. The shards added or removed must own no slots.
 
-        First `prepare` runs, and returns a step. Then, with cross-shard commands paused, that step
-        runs, the map is committed, and `tell` notifies all processes. The callbacks may be retried.
-        `budget` limits the wait for commands in flight. Raises MoveError.
+        First `prepare` runs, and returns a function. Then cross-shard commands are paused while
+        that function runs, the map is committed, and `tell` notifies all processes. After a
+        temporary failure, all of this is retried.
+
+        `budget`, unless it is None, limits the wait for commands in flight. Raises MoveError.
         """
 
         async def attempt() -> None:
             if any(owner >= count for owner in self.owners):
                 raise MoveError(f"more than {count} shards own slots")
-            # No slot can be opened during a removal, but one may have been opened just before it.
+            # A manual migration cannot start during a removal, but may have started just before.
             if count < len(self._supervisor.shards) and any(map(self.is_open, range(SLOTS))):
                 raise Again("a slot is being migrated manually")
             change = self.change_of((), 0, count)
@@ -171,8 +178,8 @@ class Ownership:
     async def sync(self, shards: Sequence[Child]) -> None:
         """Flush the AOFs of `shards`, then fsync them. Raises Again if one cannot be synced.
 
-        All flushes come first, so that the fsyncs also cover the writes that other writes depend
-        on.
+        All flushes come first, so that the fsyncs also cover any write on one shard that a write on
+        another depends on.
         """
         for step in ("flush-log", "sync-log"):
             if not all(await asyncio.gather(*(ask(shard, {"op": step}) for shard in shards))):
@@ -186,7 +193,7 @@ class Ownership:
         """Commit a slot map change, and send it to all processes before their commands resume."""
         await change.commit()
         self._supervisor.broadcast_topology()
-        await asyncio.sleep(0)  # it is sent at the end of this loop iteration
+        await asyncio.sleep(0)  # the topology is sent at the end of this event loop iteration
         if self._on_owners is not None:
             await self._on_owners()
 
@@ -236,7 +243,7 @@ class Change:
         for slot in slots:
             before[slot], owners[slot] = owners[slot], shard
         self.slots = ranges_of(owners)
-        # With their old owners.
+        # The ranges of the slots that change owner, each with its old owner.
         self._moved = [slots for slots in ranges_of(before) if slots[2] >= 0]
 
     def _text(self, slots: Slots) -> str:
@@ -265,7 +272,7 @@ class Change:
         try:
             yield
         except BaseException as error:
-            # A cancelled installation still reaches the disk.
+            # If `commit` is cancelled, its disk job still installs the new map.
             if not (self._is_installing and isinstance(error, asyncio.CancelledError)):
                 board.set_slot_map(map_checksum(self._plan.slots))
             raise
@@ -291,7 +298,10 @@ class Change:
             raise self._failure(error) from None
 
     async def finish(self) -> None:
-        """Do the slot map's remaining disk writes after clients have resumed. Log any error."""
+        """Write the slot map files that need not delay clients. Errors are only logged.
+
+        Call this after `commit`, once clients have resumed.
+        """
         try:
             if self._beside is None:
                 await DATA_DISK.run(remember_mode, self._path.parent)

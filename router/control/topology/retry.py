@@ -25,7 +25,7 @@ class Again(Exception):
 
 
 class Lost(Exception):
-    """The keys copied so far are invalid, so the copy must start over."""
+    """A slot migration must start over, for example because a shard died or was flushed."""
 
 
 async def ask(shard: Child, message: ToChild) -> Any:
@@ -50,7 +50,7 @@ async def in_time(seconds: float) -> AsyncIterator[None]:
 
 
 def delays(attempts: int, seconds: float = RETRY_SECONDS) -> Iterator[float]:
-    """Yield the growing delay that follows each attempt."""
+    """Yield a backoff delay for each of `attempts` attempts, starting at `seconds`."""
     for _ in range(attempts):
         yield seconds
         seconds = min(seconds * 1.5, RETRY_SECONDS_MAX)

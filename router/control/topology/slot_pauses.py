@@ -16,24 +16,31 @@ from router.control.topology.retry import Again, Lost, ask, in_time
 from sessions.core.dispatcher import SHARD_AWAY, WRITES_HELD
 
 HELD_SECONDS_MAX: Final = 0.2
-"""The timeout for commands in flight, or a shard's reply, during a pause. Then commands resume."""
+"""How long a pause waits for commands in flight, or for a shard's reply, before it is aborted."""
 REQUEUE_SECONDS_MAX: Final = 1.0
-"""The timeout for requeueing. Then commands resume, and may overtake a slow worker's waiters."""
+"""How long a pause waits for the workers to resubmit blocked commands.
+
+After that, other commands resume, and may overtake the blocked clients of a slow worker.
+"""
 PREPARE_SECONDS_MAX: Final = 10.0
 """The timeout for the workers' preparation before a pause."""
 SLACK_FACTOR: Final = 8
 SLACK_SECONDS_MAX: Final = 2.0
-"""Timeouts grow with the time it took to list the blocked clients, or every attempt would fail."""
+"""The most time added to a pause's timeouts, which would always expire with many blocked clients.
+
+The added time is SLACK_FACTOR times as long as it took to list those clients.
+"""
 KEYS_PER_CLIENT: Final = 64
-"""Handing over a blocked or watching client costs as much as this many of its keys."""
+"""The fixed cost of moving a blocked or watching client to another shard, measured in keys."""
 SHORT_HANDOVER_KEYS_MAX: Final = 32_768
 
 
 class PauseBudget:
-    """The time limit for one client pause of an automatic resize, after which it is retried.
+    """The time limit for one client pause of an automatic resize.
 
-    The limit grows after each timeout and shrinks after each success, so that slow commands, a slow
-    disk or a busy machine cannot prevent the resize.
+    A pause that exceeds the limit is aborted and retried. The limit grows after each timeout, so
+    that slow commands, a slow disk or a busy machine cannot prevent the resize. It shrinks after
+    each success.
     """
 
     SECONDS_MIN: Final = 0.05
@@ -92,21 +99,25 @@ class SlotPauses:
             self.deadline = math.inf
 
     def timeout(self, seconds_max: float) -> float:
-        """Return the timeout for one step of the pause, capped by its deadline."""
+        """Return the timeout for one step of the pause, or 0 if the pause's deadline has passed.
+
+        This is `seconds_max` plus an allowance for blocked clients, capped by the time left.
+        """
         left = self.deadline - asyncio.get_running_loop().time()
         return max(min(seconds_max + self._slack_seconds, left), 0.0)
 
     async def hold(
         self, slots: Iterable[int], shard: int = -1, how: int = 1, *, idle: Sequence[Child] = ()
     ) -> None:
-        self.held = mask_of(slots, how)  # processes that start meanwhile inherit it
+        self.held = mask_of(slots, how)  # processes that start during the pause inherit this
         await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
 
     async def hold_for_move(self, slots: list[int], giver: Child, taker: Child) -> None:
-        """Pause the commands on slots that are about to move, and prepare the workers for the move.
+        """Pause the commands on `slots`, and prepare the workers to move them to another shard.
 
-        If a client is blocked on one of these slots, the slots of its other keys are paused too, so
-        that no other client overtakes it there. Raises Again, Lost.
+        `giver` is the source shard, and `taker` the target. If a client is blocked on one of these
+        slots, the slots of its other keys are paused too, so that no other client overtakes it on
+        those keys. Raises Again, Lost.
         """
         mask = mask_of(slots)
         await self._ask_workers({"op": "handover", "step": "idle"}, PREPARE_SECONDS_MAX)
@@ -122,16 +133,20 @@ class SlotPauses:
         await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
 
     async def _awaited(self, mask: bytes, giver: Child) -> set[int]:
-        """Return the slots of all keys awaited by clients that are blocked on a slot in `mask`."""
+        """Return the slots of all keys that the clients blocked on a slot in `mask` wait for.
+
+        `giver` is the shard that owns the slots in `mask`.
+        """
         question: HandoverStep = {"op": "handover", "step": "awaited", "slots": mask}
         answers = await self._ask_workers(question, PREPARE_SECONDS_MAX)
         answers.append(await ask(giver, {"op": "slots-awaited", "slots": mask}))
         return {slot for answer in answers for slot in answer or ()}
 
     async def require_short_handover(self, slots: list[int], giver: Child) -> None:
-        """Raise Again if too many clients block on or watch `slots` for a move's pause to be short.
+        """Raise Again if moving `slots` off shard `giver` would need a long pause.
 
-        The check itself pauses nothing.
+        That is the case if too many clients are blocked on keys in these slots, or WATCH them. The
+        check itself pauses nothing.
         """
         mask = mask_of(slots)
         held = mask_of([*slots, *await self._awaited(mask, giver)])
@@ -160,7 +175,10 @@ class SlotPauses:
         return await self._supervisor.ask(workers, message, self.timeout(seconds_max))
 
     async def hold_writes(self, slots: set[int]) -> None:
-        """Pause only the commands that name keys in these slots and may write them."""
+        """Pause only the commands that name keys in `slots` and may write them.
+
+        This replaces the current pause, or ends it if `slots` is empty.
+        """
         if slots:
             await self.hold(slots, how=WRITES_HELD)
         else:
@@ -175,7 +193,7 @@ class SlotPauses:
                 await ask(shard, {"op": "hand-back"})
             await self.settle({"op": "leave-shard", "shard": shard.index})
         except (Again, Lost):
-            await self.release()  # until the next attempt
+            await self.release()  # let commands run until the next attempt
             raise
 
     async def settle(self, message: ToChild, idle: Sequence[Child] = ()) -> None:

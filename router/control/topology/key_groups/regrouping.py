@@ -1,12 +1,15 @@
-"""Changes the key groups of a running server that has one shard, without pausing anything.
+"""Changes the key groups of a running server that has one shard, without pausing clients.
 
 Key groups are rules that give keys an implied hash tag by prefix. A change has these steps:
 
-    store the rules -> the shard switches -> the router switches, and so do its later forks ->
-    the workers and the replicator switch -> the shard relinks its entries in steps
+1. The new rules are stored on disk.
+2. The shard switches to them.
+3. The router switches, and the processes that it forks later inherit the rules.
+4. The workers and the replicator switch.
+5. The shard moves its keys to their new slots, a few at a time.
 
 The shard finds a key under either set of rules (protocol/regrouping), so other processes may lag.
-The files of one shard hold all keys under any rules, so a crash at any step needs no repair. No
+A single shard's files hold all keys, whatever the rules, so a crash at any step needs no repair. No
 shard is added until every key is in its new slot.
 """
 
@@ -36,7 +39,7 @@ from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.retry import Lost, MoveError, ask, insist
 
 STEP_PAUSE_SECONDS: Final = 0.001
-"""The time that clients have the shard to themselves between two steps."""
+"""The delay between two steps of moving keys, during which the shard only serves clients."""
 RETRY_SECONDS: Final = 0.1
 
 Store = Callable[[KeyGroups], Awaitable[None]]
@@ -61,7 +64,7 @@ class Regrouping:
 
     def __post_init__(self) -> None:
         self._task: asyncio.Task[None] | None = None
-        self.error = ""  # of the last change
+        self.error = ""  # why the last change failed
         self.has_pending = False  # the operator has stored other rules for the next start
 
     @property
@@ -93,7 +96,7 @@ class Regrouping:
         return "a restart, upgrade or shutdown is in progress" if is_stopping else ""
 
     async def regroup(self, groups: KeyGroups) -> None:
-        """Apply key group rules that the server has learned, and wait until all keys have moved.
+        """Apply key group rules that the server chose itself, and wait until all keys have moved.
 
         This first waits for any running save or rewrite. Cancelling the caller does not stop the
         change. Raises RegroupError.
@@ -108,8 +111,9 @@ class Regrouping:
     def begin(self, groups: KeyGroups, store: Store | None = None) -> asyncio.Task[None]:
         """Start changing the key groups to `groups`, and return the task that does it.
 
-        For an operator's rules, `store` saves them for the next start. If it is None, they count as
-        rules that the server learned. Both this call and the task can raise RegroupError.
+        For an operator's rules, pass a `store` function that saves them for the next start. None
+        means that the server chose the rules itself. Both this call and the task can raise
+        RegroupError.
         """
         if refusal := self.refusal():
             raise RegroupError(refusal)
@@ -133,7 +137,7 @@ class Regrouping:
                     store = self._store_learned
                 before, began = active_groups(), time.monotonic()
                 await store(groups)
-                if groups == before:  # at most, other rules count as learned
+                if groups == before:  # same rules, but which of them are learned may differ
                     change_groups(groups, generation())
                     return
                 try:
@@ -158,10 +162,10 @@ class Regrouping:
                 raise RegroupError(f"can't store the key groups: {error}") from None
 
     def _update_copies(self, groups: KeyGroups) -> None:
-        """Update the copies of the key group rules that are stored beside the data.
+        """Update the key group files in the data and AOF directories, where they exist.
 
-        With outdated rules there, a later start would have to redistribute the keys, for example
-        from a copy of the data directory or after an edit.
+        If a later start used outdated rules from there, it would have to redistribute the keys.
+        That could happen with a copy of the data directory, or after the configuration is edited.
         """
         for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
             with contextlib.suppress(OSError, LayoutError):
@@ -202,7 +206,7 @@ class Regrouping:
         while True:
             try:
                 moved: int | None = await ask(self._supervisor.shards[0], {"op": "regroup-step"})
-            except Lost:  # its successor loads the keys under the new rules, and then answers 0
+            except Lost:  # the restarted shard loads its keys under the new rules, and replies 0
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             if moved is not None:

@@ -25,7 +25,7 @@ from router.control.durability.aof.location import AofLocation
 def choose_key_groups(config: Config, place: AofLocation) -> None:
     """Choose and activate the key groups, before any fork. Raises LayoutError, OSError."""
     directory = Path(config["dir"])
-    log_layout.settle(place.path)  # an interrupted conversion has manifests in transit
+    log_layout.settle(place.path)  # finish an interrupted conversion before reading any manifest
     stored = group_file.read_groups(directory)
     if stored is None:
         stored = _groups_of_data(config, place)
@@ -38,7 +38,7 @@ def choose_key_groups(config: Config, place: AofLocation) -> None:
         logger.warning("Key groups changed from '%s' to '%s'", stored, groups)
     elif groups:
         logger.info("Key groups: %s", groups)
-    # A new directory without an AOF stays empty until its first snapshot.
+    # Without an AOF, write nothing to a new directory until its first snapshot.
     try:
         if stored is not None and groups != stored:
             group_file.write_groups(directory, groups)
@@ -86,7 +86,10 @@ def _from_aof(config: Config, place: AofLocation) -> KeyGroups | None:
 
 
 def _from_snapshot(config: Config, place: AofLocation) -> KeyGroups | None:
-    """Return the snapshot's key groups; None for a plain RDB file, which loads under any rules."""
+    """Return the key groups in the snapshot's manifest, or None if there is no manifest.
+
+    A plain RDB file has no manifest, and loads under any rules.
+    """
     with contextlib.suppress(OSError, layout.LayoutError):
         snapshot = layout.read_manifest(Path(config["dir"]))
         return None if snapshot is None else snapshot.groups

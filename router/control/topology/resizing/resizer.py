@@ -1,20 +1,20 @@
 """Adds and removes shards in a running server (CONFIG SET shards).
 
-    add      start it empty -> pause -> it starts its AOF -> commit the slot map with it -> notify
-             all processes -> resume -> move slots to it (router/control/topology/slot_migration)
-    remove   move its slots to the others -> pause -> commit the slot map without it -> notify all
-             processes -> resume -> stop it
+    add      start an empty shard, which creates its AOF files -> pause -> commit a slot map that
+             lists it -> notify all processes -> resume -> move slots to it (../slot_migration)
+    remove   move the shard's slots to the others -> pause -> commit a slot map without it ->
+             notify all processes -> resume -> stop the shard
 
-Shards are numbered from 0 without gaps, so the last one always stops, and its slots are spread over
-the others. If a different one was chosen for removal, in cluster mode its process takes over the
-last one's node ID and ports.
+Shards are numbered from 0 without gaps, so it is always the last shard that stops, after its slots
+are spread over the others. In cluster mode, the operator may have chosen another shard's node for
+removal. That shard then takes over the last shard's node ID and ports.
 
-The pause is as for a slot migration: cross-shard commands wait until all processes know the new
-count. The AOFs also start a new generation (persistence/aof/recovery), so that no transaction in
-the current one has a part on a removed shard.
+During the pause, cross-shard commands wait until all processes know the new count. The AOFs also
+start a new generation (persistence/aof/recovery), so that no transaction in the current generation
+involves a removed shard.
 
-After any crash, the slot map lists every shard that owns slots. A started shard that is not in the
-map is empty, and so was a stopped shard that is still in it.
+After any crash, the slot map lists every shard that owns slots. A shard that was started but is not
+in the map yet has no keys. Nor does a shard that was stopped but is still in the map.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Resizer:
     _recovery: Recovery
     _moves: SlotMover
     _members: ShardNodes
-    _before_exit: Callable[[Child], Awaitable[None]]  # of a removed shard
+    _before_exit: Callable[[Child], Awaitable[None]]  # called before a removed shard is stopped
 
     def __post_init__(self) -> None:
         self._task: asyncio.Task[None] | None = None
@@ -95,8 +95,8 @@ class Resizer:
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Validate a CONFIG SET of `shards`. Raises SetError.
 
-        A value of 0 is replaced in `changes` by the count that uses the whole machine. A resize is
-        refused inside EXEC, because it would wait for that EXEC to finish.
+        A value of 0 is replaced in `changes` by the count that uses the whole machine. With
+        `in_exec`, a resize is refused, because it would wait for the caller's own EXEC to finish.
         """
         if "shards" not in changes:
             return
@@ -118,7 +118,10 @@ class Resizer:
             )
 
     def has_to_wait(self, changes: dict[str, Any]) -> bool:
-        """Return whether `changes` adds a shard while a save or a similar operation runs."""
+        """Return whether a CONFIG SET with `changes` must wait for a save or a similar operation.
+
+        It must if it adds a shard while Resource.DATASET is in use.
+        """
         count = changes.get("shards", AUTO)
         adds = count != AUTO and count > len(self._supervisor.shards)
         return adds and self._scheduler.in_use(Resource.DATASET)
@@ -182,7 +185,8 @@ class Resizer:
             shard.leaving = shard.index >= count
         self._budget = PauseBudget() if is_automatic else None
         await self._add_shards(count)
-        if count < len(shards):  # SCHED_BATCH lengthens pauses, so it starts last and ends first
+        # SCHED_BATCH lengthens pauses, so turn it off before slots move, but on only afterwards.
+        if count < len(shards):
             follow_process_count(self._config, self._supervisor)
         self._ended.clear()
         self._task = asyncio.get_running_loop().create_task(self._rebalance(count))
@@ -208,13 +212,13 @@ class Resizer:
         record_shard_count(self._config, count)
 
     async def wait(self, seconds: float) -> bool:
-        """Wait at most this long for the resize to end, and return whether it has."""
+        """Wait at most `seconds` for the resize to end, and return whether it has ended."""
         if self._task is not None:
             await asyncio.wait([self._task], timeout=seconds)
         return not self.is_changing
 
     async def stop(self) -> None:
-        """Cancel the resize. Unmoved slots stay where they are, and so do their shards."""
+        """Cancel the resize, and wait for it to end. Unmoved slots stay on their shards."""
         if (task := self._task) is not None:
             self._ended.set()
             for job in self._jobs:
@@ -253,9 +257,10 @@ class Resizer:
         logger.info("Started %s (pid %d)", shard.name, shard.pid)
 
     async def _prepare(self, shard: Child) -> Step:
-        """Have a new shard create its files, and return a function that readies it to join.
+        """Have a new shard create its AOF files, and return a function to call during the pause.
 
-        Both this method and that function can raise Again or StartError.
+        That function starts a new AOF generation. Both it and this method can raise Again or
+        StartError.
         """
 
         async def start_log() -> Step:
@@ -318,7 +323,7 @@ class Resizer:
         follow_process_count(self._config, self._supervisor)
 
     async def _rest(self, seconds: float) -> None:
-        """Sleep, and raise ResizeCancelled if the resize is stopped."""
+        """Sleep for `seconds`. Raise ResizeCancelled as soon as `stop` has been called."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._ended.wait()
@@ -349,10 +354,10 @@ class Resizer:
         return all(owner < count for owner in self._moves.owners)
 
     async def _prepare_exit(self, shard: Child) -> Step:
-        """Prepare to remove a shard that has no slots, and return the step to run during the pause.
+        """Prepare to remove a shard without slots, and return a function to call during the pause.
 
-        That step makes the workers stop using the shard, copies its cached scripts, and starts a
-        new AOF generation. Both this method and the step can raise Again.
+        That function makes the workers stop using the shard, copies the shard's cached scripts, and
+        starts a new AOF generation. Both it and this method can raise Again.
         """
         begin_generation, supervisor = await self._prepare_generation(), self._supervisor
 
@@ -391,7 +396,7 @@ class Resizer:
             supervisor.broadcast_topology()
             if chosen < number and supervisor.plan.nodes:
                 await supervisor.hand_listeners([supervisor.shards[chosen]])
-            # An AOF that is not in use has missed the moves, and still needs this shard's part.
+            # Keep the shard's files if the AOF is inactive, as it has not recorded the slot moves.
             if self._rewriter.is_on and self._rewriter.has_base:
                 folder = str(self._config["appenddirname"])
                 log = log_directory(self._rewriter.place.path, folder, number, number + 1)

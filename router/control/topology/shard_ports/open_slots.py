@@ -12,21 +12,23 @@ slot, other node, whether it is migrating], ...], "closing": a slot, or -1}. Whi
 both ends, a key belongs to the source if it exists there, and otherwise to the target. No client
 may see a key on both nodes, so processes are notified in this order:
 
-- Before the source redirects any client to the target, every worker must ask the source whether a
-  key exists before writing it there (router/worker/transactions/scope.py). A worker acknowledges
-  once all its earlier requests have finished.
-- The target has keys only while the slot is open at both ends. Before either state ends, they move
-  back to the source, with the slot paused. So all keys stay reachable, whatever the nodes are told.
+- Workers learn of an open slot before the source redirects any client to the target. They then ask
+  the source whether a key exists before writing it there (router/worker/transactions/scope.py). A
+  worker acknowledges the change once all its earlier requests have finished.
+- The target has keys only while the slot is open at both ends. Before either end is closed, those
+  keys move back to the source, with the slot's commands paused. So all keys stay reachable,
+  whichever SETSLOT commands the nodes receive.
 - Before the keys move back, the shards learn that the slot is closing. A redirected client may
   reach the target after its key has left, and must not recreate it there.
 
 Between these two nodes, MIGRATE is a transaction over both shards
-(router/worker/commands/key_moves.py). In a script or EXEC on a shard's port, it is RESTORE and DEL,
-as for any other server, and if a failure leaves a key on both, the source's copy counts. MIGRATE
-holds the key's lock on the source when it reaches the target, so it waits for no lock or pause
-there: the holder of that lock could be waiting for the source's, which would deadlock.
+(router/worker/commands/key_moves.py). The exception is a MIGRATE in a script or EXEC on a shard's
+port, which runs as RESTORE and DEL, as if the target were another server. If a failure then leaves
+a key on both nodes, the source's copy counts. Such a MIGRATE holds the key's lock on the source
+when it reaches the target, so it waits for no lock or pause there. It could otherwise deadlock with
+a command that holds a lock on the target and waits for the source.
 
-Whole-slot moves (router/control/topology/slot_migration/mover) and open slots exclude each other.
+A slot cannot be open while the server moves it as a whole (../slot_migration/mover.py).
 """
 
 from __future__ import annotations
@@ -68,9 +70,10 @@ class OpenSlots:
         self._supervisor = supervisor
         self._moves = moves
         moves.ownership.is_open = self.is_open
-        self._states: dict[tuple[int, int], tuple[int, bool]] = {}  # (node, slot) -> other, gives
+        # (node, slot) -> (peer node, True if migrating or False if importing)
+        self._states: dict[tuple[int, int], tuple[int, bool]] = {}
         self._file: NodesFile | None = None
-        self.dropped: Callable[[], dict[int, int]] = dict  # see slot_assignment.py
+        self.dropped: Callable[[], dict[int, int]] = dict  # set by SlotAssignment
         self._changing = asyncio.Lock()
         self.closing = -1  # a slot whose keys are moving back to its owner
         self._opening = -1  # a slot that is about to be opened or reassigned
@@ -78,8 +81,9 @@ class OpenSlots:
     def keep_in(self, file: NodesFile) -> None:
         """Load the migrating and importing slots from the nodes file, and save later changes to it.
 
-        A crash between writing the slot map and the nodes file leaves states for slots that already
-        have their new owner. They are dropped, so that they cannot affect a later migration.
+        A crash between writing the slot map and the nodes file leaves stale states for slots that
+        already have their new owner. These states are dropped, so that they cannot affect a later
+        migration.
         """
         self._file = file
         owners = self.owners
@@ -88,7 +92,8 @@ class OpenSlots:
             for node, slot, peer, gives in file.open_slots
             if (owners[slot] == node) == bool(gives)
         }
-        _write(file, self._supervisor.plan.slots, self.state, self.dropped())  # not serving yet
+        # A blocking write is fine, because no clients are served yet.
+        _write(file, self._supervisor.plan.slots, self.state, self.dropped())
 
     @property
     def state(self) -> list[list[int]]:
@@ -174,9 +179,11 @@ class OpenSlots:
             await self._end(node, slot)
 
     async def assign(self, slot: int, owner: int) -> None:
-        """Make a node the owner of a slot that has no keys elsewhere. Raises CommandError.
+        """Run CLUSTER SETSLOT NODE: assign `slot` to node `owner`.
 
-        The first SETSLOT NODE applies to all nodes, so repeating it on the others changes nothing.
+        The first such command applies to all nodes, so repeating it on the others changes nothing.
+        Raises CommandError, for example if the owner would change while another node still has keys
+        of the slot.
         """
         async with self._changing:
             self._require_still(slot)
@@ -229,7 +236,10 @@ class OpenSlots:
         return peer if gives and self._states.get((peer, slot)) == (owner, False) else None
 
     async def _end(self, node: int, slot: int) -> None:
-        """Move a slot's keys back to its owner, then clear a node's state. Raises CommandError."""
+        """Clear the migrating or importing state of `slot` on `node`. Raises CommandError.
+
+        If that ends a migration, first move the migrated keys back to the slot's owner.
+        """
         taker, owner = self._taker(slot), self.owners[slot]
         if taker is None or node not in (taker, owner):
             await self._forget([(node, slot)])
@@ -238,7 +248,7 @@ class OpenSlots:
         try:
             await self._tell_shards()
             count = (await self._sizes(slot))[taker]
-            await self._gather(slot, taker, owner, count)  # unpaused, so more may arrive
+            await self._gather(slot, taker, owner, count)  # no pause yet, so more may arrive
             await self._moves.ownership.while_paused(
                 [slot], partial(self._end_gathered, node, slot, taker)
             )
@@ -270,10 +280,11 @@ class OpenSlots:
             return await self._ask_a_worker(message)
 
     async def others_keys(self, node: int, message: OthersKeys) -> bytes:
-        """Return one byte per key in `message`: 1 if the other node of the slot's migration has it.
+        """Return which keys of a migrating slot exist on `node`'s peer in that migration.
 
-        `node` asks this after loading a snapshot. If the other node cannot answer, for example
-        because it is loading too, all the keys count as belonging to the slot's owner.
+        The result has one byte per key in `message`, which is 1 if the peer has the key. `node`
+        asks this after loading a snapshot. If the peer cannot answer, for example because it is
+        loading too, all the keys count as belonging to the slot's owner.
         """
         slot, keys = message["slot"], message["keys"]
         owner, taker = self.owners[slot], self._taker(slot)

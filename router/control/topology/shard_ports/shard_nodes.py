@@ -2,8 +2,8 @@
 
 Each shard listens on every `bind` address, at `port` plus its offset. The offset starts as i+1 for
 shard i, and stays with the node when others are removed. The router binds these sockets, as it does
-the main port's, and passes each shard its own. A shard's death therefore loses no connection in the
-accept queue, and its successor is listening at once.
+the main port's, and passes each shard its own. If a shard dies, connections therefore wait in the
+accept queue until it has restarted.
 """
 
 from __future__ import annotations
@@ -30,13 +30,16 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class ShardNodes:
-    """The shards' nodes, listeners and nodes file. Empty without shard ports."""
+    """Holds each shard's cluster node ID and listeners, and the nodes file.
+
+    All fields are empty unless the shards have their own ports.
+    """
 
     nodes: list[list[Any]] = field(default_factory=list)  # fields of sessions.cluster.cluster.Node
     listeners: list[Listeners] = field(default_factory=list)  # by shard
     port_offsets: list[int] = field(default_factory=list)  # by shard
     file: NodesFile | None = None
-    inherited: Sequence[Listener] = ()  # sockets of an earlier server
+    inherited: Sequence[Listener] = ()  # sockets passed on by the old server of an upgrade
 
     def open(self, config: Config, slots: Slots) -> None:
         """Bind the shard ports and open the nodes file, if configured. Logs and raises ListenError.
@@ -91,9 +94,10 @@ class ShardNodes:
     async def remove(self, plan: Plan) -> None:
         """Remove a node and close its listeners, after the last shard stopped or failed to start.
 
-        This removes the node marked by `let_go`, or else the last one. A marked node's shard takes
-        over the last node's identity, so the caller must pass it the new listeners. If the nodes
-        file cannot be updated, the next start removes the marked node.
+        This removes the node marked by `let_go`, or else the last node. If the marked node belonged
+        to another shard, that shard takes over the last node's ID and listeners, which the caller
+        must pass to it. If the nodes file cannot be updated, the next start removes the marked
+        node.
         """
         if self.file is None:
             return
@@ -140,7 +144,7 @@ class ShardNodes:
         return self.file is not None and bool(self.file.open_slots)
 
     def stage(self, settings: Settings) -> list[Staged]:
-        """Bind the shard ports that `settings` calls for, and return one staged change per shard.
+        """Bind the shard ports for the new `settings`, and return one staged change per shard.
 
         Nothing takes effect until `commit`. Raises ListenError.
         """
@@ -158,7 +162,10 @@ class ShardNodes:
         return staged
 
     def commit(self, staged: Sequence[Staged], settings: Settings) -> list[Listener]:
-        """Commit the staged listeners. Return the sockets to close once no process uses them."""
+        """Switch to the listeners from `stage`, and return the old sockets that they replace.
+
+        The caller must close those once no process uses them.
+        """
         given_up: list[Listener] = []
         for index, (listening, one) in enumerate(zip(self.listeners, staged, strict=True)):
             given_up += listening.commit(one, of_node(settings, self.port_offsets[index]))

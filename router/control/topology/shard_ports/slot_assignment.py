@@ -1,16 +1,17 @@
 """Implements CLUSTER ADDSLOTS, DELSLOTS and related commands for shards that act as nodes.
 
-The server has one slot map (router/control/topology/slot_migration), through which the main port
-finds every key. A node that *drops* a slot only stops serving it on its own port, and lists it as
-unassigned. If another node owns the slot, the node soon relearns that, as it would by gossip. It
-also relearns a slot that changes owner. A node can *claim* a slot that it has dropped: its own slot
-is served again, and any other is migrated to it with its keys.
+The server has one slot map (../ownership.py), through which the main port finds every key. So a
+node that *drops* a slot with DELSLOTS only stops serving it on its own port, and lists it as
+unassigned. If another node owns the slot, the first node soon relearns the owner, as it would by
+gossip. It also does so if the slot changes owner.
+
+With ADDSLOTS, a node can *claim* a slot that it has dropped. If it owns the slot, it serves it
+again. Otherwise the slot migrates to it, with its keys.
 
 A node's own dropped slots are stored in the nodes file, and survive a restart.
 
-Shards are told by {"op": "dropped-slots", "slots"}, with one byte per slot: DROPPED for a dropped
-slot of their own, DROPPED_ANOTHERS for another node's, and otherwise 0. None means no dropped
-slots.
+Each shard receives its dropped slots as {"op": "dropped-slots", "slots"}. `SlotAssignment.mask`
+describes the format.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class SlotAssignment:
 
     @property
     def state(self) -> dict[int, bytes | None]:
-        """{node: mask of its dropped slots}, for the nodes that have dropped slots. See `mask`."""
+        """A dict from each node that has dropped slots to its result of `mask`."""
         return {node: self.mask(node) for node in list(self._dropped)}
 
     def slots_of(self, node: int) -> list[int]:
@@ -100,8 +101,9 @@ class SlotAssignment:
     def require(self, node: int, ranges: Iterable[Sequence[int]], *, dropped: bool) -> list[int]:
         """Return the slots in `ranges`, after validating them for ADDSLOTS or DELSLOTS.
 
-        If `dropped` is true, `node` must have dropped all of them, and otherwise none. Raises
-        CommandError if not, or if a range is reversed or a slot is repeated.
+        With `dropped` (ADDSLOTS), all the slots must be unassigned on `node`. Without it
+        (DELSLOTS), none may be. Raises CommandError otherwise, or if a range is reversed or a slot
+        is repeated.
         """
         known = self._unknown(node)
         found: dict[int, None] = {}
@@ -135,10 +137,10 @@ class SlotAssignment:
             asyncio.get_running_loop().call_later(HEARD_SECONDS, self._hear_later, node, others)
 
     async def claim(self, node: int, slots: Sequence[int], *, later: bool) -> None:
-        """Run CLUSTER ADDSLOTS: make `node` the owner of slots that it has dropped.
+        """Run CLUSTER ADDSLOTS: make `node` the owner of `slots`, which it lists as unassigned.
 
-        Other nodes' slots migrate to it with their keys. With `later`, return without waiting for
-        that. Raises CommandError.
+        Slots that other nodes own migrate to it with their keys. With `later`, return without
+        waiting for that migration. Raises CommandError.
         """
         await self.hear(node, slots)
         taking = self._open_slots.take_over(node, slots)

@@ -1,9 +1,9 @@
 """Implements `auto-unite`, which moves hot slots whose keys are used together to one shard.
 
 Such groups of slots are found in the workers' traffic samples (hot_slots.py), and migrate like any
-other slots. A group then stays on its shard for a while, and groups that overlap with it move there
-too, so slots do not bounce. Nothing moves in cluster mode, where the operator and the clients care
-which node owns a slot.
+other slots. A group is then pinned to its shard for a while, and overlapping groups move there too,
+so that slots do not move back and forth. Nothing moves in cluster mode, where the operator and the
+clients care which node owns a slot.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Colocator:
         self._backoff_seconds = 0.0
         self._retry_at = 0.0
         self._pinned_until: dict[int, float] = {}
-        self._last: tuple[Job, Sequence[int]] | None = None  # a move, and its whole group
+        self._last: tuple[Job, Sequence[int]] | None = None  # the last move, and its group
         self._advised = False
         self._hot = HotSlots(lambda slot: moves.owners[slot], time.monotonic, self.unite)
 
@@ -51,8 +51,8 @@ class Colocator:
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
         """Start moving `slots` to one shard, if `auto-unite` is on and its limits allow it.
 
-        The target is `shard`, unless a recent move has pinned one of the slots to its current
-        shard.
+        The target is `shard`. But if a recent move has pinned one of the slots, the target is that
+        slot's shard. `now` is the monotonic time, or None for the current time.
         """
         if self._config["cluster-enabled"]:
             return
@@ -89,10 +89,10 @@ class Colocator:
         logger.info("auto-unite: moving hot slots %s to shard %d", strays, target)
 
     def _review_last(self) -> None:
-        """Act on the result of the last co-location move: if it failed, delay the next one.
+        """Act on the result of the last co-location move.
 
-        Otherwise pin its slots to their shard for STAYS_SECONDS: the whole group, or only the slots
-        that did not move, if there are any.
+        If it failed, delay the next one. If it was cancelled, pin the slots that did not move to
+        their shards for STAYS_SECONDS. If all slots moved, pin the whole group.
         """
         if self._last is None:
             return

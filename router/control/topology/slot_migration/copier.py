@@ -17,7 +17,7 @@ from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
 LATE_SECONDS: Final = 0.01
-"""The grace period for a reply after a request's deadline, past which a shard won't start it."""
+"""How long to wait for a reply after its request's deadline. A shard ignores an expired request."""
 REST_BYTES_MAX: Final = knob("move-rest-bytes", 256 << 10, lowest=256)
 """The cutover starts once fewer bytes than this remain to be resent."""
 IDLE_COMMANDS_MAX: Final = 10
@@ -30,7 +30,10 @@ LOCKED_SECONDS: Final = 0.001
 """The delay before retrying locked keys."""
 LOCKED_POLLS_MAX: Final = 20
 LOCKED_BYTES_MAX: Final = 4 << 20
-"""A hot key may never be unlocked. Up to this size, it is then copied while its slot is held."""
+"""Keys that stay locked are left for the cutover's pause, if their total size is at most this.
+
+A hot key may never be unlocked while clients are running.
+"""
 EMPTIED: Final = "a database was flushed or swapped"
 
 
@@ -46,10 +49,11 @@ class Copier:
     async def copy(
         self, job: Job, giver: Child, taker: Child, seconds: float, *, rests: bool = True
     ) -> int:
-        """Copy keys from `giver` to `taker`, and return an estimate of the bytes still to copy.
+        """Copy keys from shard `giver` to `taker`, and return an estimate of the bytes left.
 
-        Changed keys are copied again until few remain or `seconds` have passed. With `rests`,
-        copying is throttled while the source is busy. Raises MoveError, Lost.
+        All keys are copied once. Changed keys are then copied again until few remain or `seconds`
+        have passed. With `rests`, copying is throttled while the source is busy. Raises MoveError,
+        Lost.
         """
         deadline = time.monotonic() + seconds
         left = 0
@@ -58,7 +62,8 @@ class Copier:
         commands, locked_polls, hurries = -1, 0, False
         try:
             while job.state == "moving":
-                await self._pace(job)  # before each step: changes would pile up after the last one
+                # Sleep before each step, as changes would pile up in a sleep after the last one.
+                await self._pace(job)
                 began = time.monotonic()
                 size = job.step_bytes if rests and not hurries else 0
                 found = await ask(giver, {"op": "slots-read", "place": next(places), "bytes": size})
@@ -146,7 +151,8 @@ class Copier:
         left to start a read.
         """
         if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
-            raise Again("the pause has lasted too long")  # nothing is in transit, so the copy stays
+            # No data is in transit, so the keys copied so far remain valid.
+            raise Again("the pause has lasted too long")
         until = message["until"] = asyncio.get_running_loop().time() + seconds
         try:
             async with asyncio.timeout_at(until + LATE_SECONDS):

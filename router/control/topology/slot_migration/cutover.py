@@ -22,20 +22,23 @@ from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 PAUSE_BYTES_MAX: Final = knob("move-pause-bytes", 16 << 20, lowest=0)
 """If more than this remains to be copied, pause only writes first, and copy again."""
 WRITES_HELD_SECONDS_MAX: Final = 60.0
-"""The limit on pausing only writes, as transactions can still change keys.
+"""How long to copy with only writes paused, before pausing all commands.
 
-Then all commands pause.
+A limit is needed because transactions can still change the keys.
 """
 WRITES_HELD_STEP_SECONDS: Final = 1.0
 """How often to refresh the set of slots whose writes are paused."""
 OPTIONAL_ABORT_SECONDS: Final = 0.045
-"""An optional move is aborted if it is not ready to commit within this time."""
+"""An optional (`auto-unite`) move aborts its pause if it is not ready to commit in this time."""
 OPTIONAL_REQUEUE_SECONDS: Final = 0.035
 """After its commit, an optional move waits at most this long to requeue blocked clients."""
 OPTIONAL_FSYNC_SECONDS_MAX: Final = 0.02
-"""The commit's fsync cannot be aborted, so an optional move requires that the last one was fast."""
+"""An optional move is postponed if writing the new slot map's temporary file takes longer.
+
+That predicts a slow fsync in the commit, which cannot be aborted.
+"""
 SEALS_MAX: Final = 10
-"""The number of attempts to seal before writes resume and their changes are copied again."""
+"""The number of attempts to finish the copy while writes stay paused. Then writes resume."""
 
 
 @dataclass(eq=False, repr=False)
@@ -53,9 +56,10 @@ class Cutover:
     _ownership: Ownership
 
     async def flip(self, job: Job, giver: Child, taker: Child, slots: list[int], left: int) -> None:
-        """Pause these slots' commands, copy the remaining keys, and switch the owner.
+        """Pause the commands on `slots`, copy the remaining keys, and make shard `taker` the owner.
 
-        `left` estimates the remaining bytes. Raises MoveError, Again, Lost.
+        `giver` is the source shard, and `left` estimates the bytes still to copy. Raises MoveError,
+        Again, Lost.
         """
         logged = bool(self._config["appendonly"])
         if logged:
@@ -118,7 +122,10 @@ class Cutover:
         return [(process.epoch, process.ready) for process in everyone]
 
     async def _seal(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> None:
-        """Pause the commands on `slots`, and copy the remaining keys from `giver` to `taker`."""
+        """Pause the commands on `slots`, and copy the remaining keys from `giver` to `taker`.
+
+        The slots are then "sealed": the source refuses them, and the target serves them.
+        """
         await self._holds.hold_for_move(slots, giver, taker)
         await self._copier.copy_rest(job, giver, taker, time.monotonic() + HELD_SECONDS_MAX)
 
@@ -154,7 +161,7 @@ class Cutover:
     ) -> None:
         """Pause writes to the slots that still have changes, and copy until little is left.
 
-        The paused slots are added to `held`. Copying also stops at `deadline`.
+        The paused slots are added to `held`. Copying also stops at `deadline`, a monotonic time.
         """
         left = REST_BYTES_MAX + 1
         while left > REST_BYTES_MAX and time.monotonic() < deadline:

@@ -2,9 +2,10 @@
 
 On one shard, these keys would need no cross-shard transaction; colocation.py decides whether to
 co-locate their slots. The samples of all workers count together (router/worker/batching/sampling).
+
 Keys that are used once, or with different keys each time, never qualify. A less frequently used key
-qualifies if it is mostly used with one hot key, such as a consumer's own list with the queue that
-all consumers share.
+qualifies if it is mostly used with one hot key. An example is a consumer's own list, which is used
+with the queue that all consumers share.
 """
 
 from __future__ import annotations
@@ -19,14 +20,17 @@ WINDOW_SAMPLES_MAX: Final = 1024
 HOT_SAMPLES_MIN: Final = 16
 """A slot is hot once it appears in this many samples of a window."""
 GROUP_SAMPLES_MIN: Final = 64
-"""The same set of hot slots must then appear in this many more samples."""
+"""A set of hot slots becomes a group once it has appeared in this many more samples."""
 PARTNER_SAMPLES_MIN: Final = 8
-"""Samples per window that a cooler slot must share with a hot one to be moved to it."""
+"""A less used slot joins a hot slot if they appear together in this many samples of a window."""
 
 
 @dataclass(eq=False, repr=False)
 class HotSlots:
-    """Finds slots that are used together, and calls `ask` with each group and its best shard."""
+    """Finds groups of slots that are used together.
+
+    For each group, it calls `ask(slots, shard)` to request that the slots move to that shard.
+    """
 
     _shard_of: Callable[[int], int]
     _clock: Callable[[], float]
@@ -61,7 +65,8 @@ class HotSlots:
     def _unite_partners(self) -> None:
         """For each hot slot, request that it share a shard with the slots used mostly with it.
 
-        They are requested together, because each of them is too rare to form a group by itself.
+        These partners go into one request, because each is used too rarely to form a group by
+        itself.
         """
         stars: dict[int, set[int]] = {}
         for slots, count in self._sampled.items():

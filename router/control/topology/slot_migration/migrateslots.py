@@ -18,7 +18,7 @@ from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import SlotMover
 
 KEPT: Final = 100
-"""The number of migrations listed. Unfinished ones are kept even beyond it."""
+"""The number of migrations kept for listing. Unfinished ones are never dropped."""
 STATES: Final = {
     "waiting": b"waiting-to-snapshot",
     "moving": b"snapshotting",
@@ -53,7 +53,7 @@ class Migration:
 
 
 class Migrations:
-    """Starts, lists and cancels the CLUSTER MIGRATESLOTS migrations of all nodes, newest first."""
+    """Starts, lists and cancels the CLUSTER MIGRATESLOTS migrations of all nodes."""
 
     def __init__(self, moves: SlotMover) -> None:
         self._moves = moves
@@ -79,11 +79,11 @@ class Migrations:
             self._all.remove(old)
 
     def of(self, nodes: Container[bytes]) -> list[Migration]:
-        """Return the migrations from or to any of these nodes."""
+        """Return the migrations from or to any of the node IDs in `nodes`, newest first."""
         return [one for one in self._all if one.source in nodes or one.target in nodes]
 
     def cancel(self, sources: Container[bytes]) -> bool:
-        """Cancel the migrations from these nodes. Return False if there are none."""
+        """Cancel the active migrations from the node IDs in `sources`. Return False if none."""
         found = [one for one in self._all if one.source in sources and one.job.is_under_way]
         for one in found:
             self._moves.cancel(one.job.id)

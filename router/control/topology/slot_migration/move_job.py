@@ -22,13 +22,13 @@ class Job:
     error: str = ""
     bytes_per_second: int = 0  # the rate limit; 0: unlimited
     keys_at_once: int = 0  # approximate keys per step; 0: as many as fit
-    step_bytes: int = 0  # what the target can store without delaying its clients; 0: unknown
+    step_bytes: int = 0  # bytes that the target can store in one short step; 0: unknown
     bytes_max: int = 0  # the job is cancelled once it has copied more; 0: no limit
-    is_optional: bool = False  # automatic, so it fails rather than delay clients
-    budget: PauseBudget | None = None  # of an automatic resize
+    is_optional: bool = False  # started by `auto-unite`, so it fails rather than delay clients
+    budget: PauseBudget | None = None  # limits the pauses of an automatic resize
     too_large: set[int] = field(default_factory=set)  # slots too large to copy in memory
     copied_until: float = 0.0  # loop time until which the rate limit is used up
-    keys: int = 0  # copied
+    keys: int = 0  # keys copied so far
     bytes: int = 0
     pauses: list[float] = field(default_factory=list)  # the length of each pause, in seconds
     started: float = 0.0  # monotonic

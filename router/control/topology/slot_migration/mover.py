@@ -1,22 +1,25 @@
 """Moves slots between the shards of a running server.
 
-    copy    the source sends the keys of some slots, then their changes, until few remain; the
-            target stores them hidden
-    hold    commands that need these slots are paused, on the main port and the shards' ports, and
-            those in flight finish
-    flip    the rest is copied, and from then on the source refuses these slots and the target
-            serves them. The AOFs are fsynced and the slot map is replaced, which is the commit
-    resume  all processes receive the map, and the paused commands run on the target
+    copy     the source sends the keys of some slots, then their changes, until few remain. The
+             target stores these keys, but hides them from clients
+    pause    commands that need these slots are paused, on the main port and the shards' ports, and
+             those in flight finish. The code calls this "hold"
+    cutover  the rest is copied, and from then on the source refuses these slots and the target
+             serves them. The AOFs are fsynced and the slot map is replaced, which is the commit.
+             The code calls this "flip"
+    resume   all processes receive the map, and the paused commands run on the target
 
 After a crash before the commit, the source owns the slots and the target's copies are deleted.
-After the commit, the target owns them. If a command in flight takes too long, commands resume and
-the cutover is retried later. A shard ignores a request whose deadline has passed, and records in
-shared memory (actors/ipc/passage) whether it acted. So the router need not wait for a busy shard
-that has nothing to roll back. No save or AOF rewrite runs during a move, because it would contain
-the keys twice or not at all.
+After the commit, the target owns them. No save or AOF rewrite runs during a move, because it would
+contain the keys twice or not at all.
 
-This module queues the jobs and splits them into batches. The steps are in `copier`, `slot_pauses`,
-`cutover` and `ownership`; the shards' side is shards/migration/moving.
+If a command in flight takes too long, commands resume and the cutover is retried later. A shard
+ignores a request whose deadline has passed, and records in shared memory (actors/ipc/passage)
+whether it acted. So the router need not wait for a busy shard that has nothing to roll back.
+
+This module queues the jobs and splits them into batches. The steps are in copier.py,
+../slot_pauses.py, cutover.py and ../ownership.py. The shards' side is shards/migration/moving.
+The code calls the source shard `giver`, and the target shard `taker`.
 """
 
 from __future__ import annotations
@@ -50,24 +53,24 @@ from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import SlotPauses
 
 SLOTS_AT_ONCE: Final = 512
-"""The slots per batch. They share one pause, so that many small slots don't need one each."""
+"""The usual number of slots per batch. All slots of a batch share one client pause."""
 KEYS_AT_ONCE: Final = knob("move-batch-keys", 100_000, lowest=1)
-"""In a small shard, a batch takes further slots until it has this many keys."""
+"""On a small shard, a batch grows beyond SLOTS_AT_ONCE slots until it has this many keys."""
 SMALL_SHARD_BYTES: Final = knob("move-small-shard-bytes", 64 << 20, lowest=0)
-"""The size limit for such larger batches: until the cutover, both shards hold the batch's keys."""
+"""A shard is small up to this size. Until the cutover, a batch's keys use memory on both shards."""
 PACED_SECONDS: Final = 5.0
 """The target duration of a rate-limited batch (at least one slot), since saves must wait for it."""
 COPY_SECONDS_MAX: Final = 10.0
 """The time limit for recopying changed keys. The cutover then starts with more data left."""
 FLIPS_MAX: Final = 8
-"""The cutover attempts per copy. After them, saves may run and the copy starts over."""
+"""The number of cutover attempts. If all fail, waiting saves may run, and the copy starts over."""
 OPTIONAL_FLIPS_MAX: Final = 3
 OPTIONAL_RETRY_SECONDS: Final = 0.25
 OPTIONAL_STEP_BYTES_MAX: Final = 2 << 20
-"""The largest JSON document or element that an optional move copies. More would stall a shard."""
+"""The largest JSON document or element that `auto-unite` moves. Larger ones would block a shard."""
 ASK_SECONDS_MAX: Final = 5.0
 JOBS_KEPT: Final = 100
-"""The number of jobs kept for status queries. Unfinished ones are kept even beyond it."""
+"""The number of jobs kept for status queries. Unfinished jobs are never dropped."""
 WAITING_MAX: Final = 1000
 """The limit on queued jobs, which CLUSTER SETSLOT has to search."""
 
@@ -121,7 +124,11 @@ class SlotMover:
         bytes_per_second: int = 0,
         keys_at_once: int = 0,
     ) -> Job:
-        """Queue a job that moves these slots to a shard. Raises MoveError."""
+        """Queue a job that moves `slots` to shard `target`, and return it. Raises MoveError.
+
+        `bytes_per_second` limits the copy's rate, and `keys_at_once` roughly limits the keys per
+        step. For both, 0 means no limit.
+        """
         shards = self._supervisor.shards
         if not (0 <= target < len(shards) and shards[target].joined):
             raise MoveError(f"there is no shard {target}")
@@ -146,7 +153,7 @@ class SlotMover:
         return job
 
     def require_movable(self, slots: Sequence[int]) -> None:
-        """Raise MoveError if there are no slots, or one is invalid or being migrated manually."""
+        """Raise MoveError if `slots` is empty, or one is invalid or being migrated manually."""
         if not slots or min(slots) < 0 or max(slots) >= SLOTS:
             raise MoveError(f"slots must be between 0 and {SLOTS - 1}")
         for slot in slots:
@@ -259,7 +266,7 @@ class SlotMover:
         return 1 if rate else SLOTS_AT_ONCE
 
     async def _move_batch(self, job: Job, source: int, slots: list[int]) -> None:
-        """Move as many of one shard's slots as fit in memory. Raises MoveError."""
+        """Move as many of `slots` off shard `source` as fit in memory. Raises MoveError."""
         giver = self._supervisor.shards[source]
 
         async def attempt() -> None:
@@ -269,7 +276,7 @@ class SlotMover:
                 await self.holds.require_short_handover(batch, giver)
             async with self._scheduler.run(Operation.MOVE_SLOTS):
                 await self._try(job, source, batch)
-            if self._room():  # the next batch needs the memory of the source's old keys
+            if self._room():  # wait until the source frees the moved keys, for the next batch
                 with contextlib.suppress(Lost):
                     await ask(giver, {"op": "slots-size", "slots": batch})
 
@@ -292,7 +299,8 @@ class SlotMover:
     async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
         """Return the longest prefix of `slots` whose keys fit in the memory available for copies.
 
-        An optional job is cancelled unless all of them fit. Raises Lost.
+        `giver` is the source shard. An `auto-unite` job is cancelled unless all its slots fit.
+        Raises Lost.
         """
         room = min(filter(None, (self._room(), job.bytes_max)), default=0)
         if not room:
@@ -308,7 +316,10 @@ class SlotMover:
         return slots[:count]
 
     async def _transfer_usage(self, giver: Child, taker: Child) -> None:
-        """Shift the moved keys' memory usage from `giver` to `taker`, without counting it twice."""
+        """Make the moved keys count towards maxmemory on shard `taker` instead of `giver`.
+
+        The order of the requests ensures that they are never counted twice.
+        """
         with contextlib.suppress(Lost):
             size = await ask(taker, {"op": "slots-received"})
             await ask(giver, {"op": "slots-credit", "bytes": size})
@@ -349,7 +360,10 @@ class SlotMover:
         self._give_up(giver, taker, slots)
 
     def _give_up(self, giver: Child, taker: Child, slots: list[int]) -> None:
-        """Abort a batch on both shards, unless the slot map has already been committed."""
+        """Abort the move of `slots` from `giver` to `taker`.
+
+        The target deletes its copies, unless the new slot map has already been committed.
+        """
         if giver.link is not None:
             giver.link.notify({"op": "slots-stay"})
         if taker.link is not None:

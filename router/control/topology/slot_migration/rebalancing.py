@@ -1,9 +1,9 @@
 """Implements `auto-rebalance`, which moves slots off a shard that has far more than its share.
 
-The load is checked periodically. Once the fullest shard has been above the threshold for the whole
-delay, slots move in small steps of the plan that `shardctl rebalance` would follow, until that
-shard is well below the threshold. This hysteresis keeps a fluctuating load from moving slots back
-and forth.
+The load is checked periodically. Rebalancing starts once the most loaded shard has been above
+`auto-rebalance-threshold` for `auto-rebalance-delay` seconds. It follows the plan of
+`shardctl rebalance` in small steps, until that shard is well below the threshold. This hysteresis
+keeps a fluctuating load from moving slots back and forth.
 """
 
 from __future__ import annotations
@@ -27,29 +27,30 @@ from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SlotMove
 LOOK_SECONDS_MAX: Final = 5.0
 LOOK_SECONDS_MIN: Final = 0.2
 LOOKS: Final = 10
-"""The number of checks per delay, with the interval kept within the two limits above."""
+"""The number of checks per `auto-rebalance-delay`. The two limits above bound their interval."""
 LOADED_AT_ONCE: Final = 64
-"""The most slots with any load to move in one step. Moving the others costs almost nothing."""
+"""The most slots with a nonzero load to move in one step. Other slots are almost free to move."""
 LEFT: Final = 0.25
-"""Rebalancing stops when the skew falls to this fraction of the threshold."""
+"""Rebalancing stops when the imbalance falls to this fraction of the threshold."""
 LEAST: Final = {"keys": 1000, "memory": 1 << 20, "operations": 1000}
 """The minimum load on the fullest shard. Below it, rebalancing gains nothing."""
-ESTIMATES: Final = {"memory": 1, "operations": 2}  # each measure's index among the groups of SLOT
+ESTIMATES: Final = {"memory": 1, "operations": 2}  # indexes into a match of the SLOT regex
 SLOT: Final = re.compile(rb"slot_(\d+):keys=\d+,memory=(\d+),ops_per_sec=([\d.]+)")
 
 
 @dataclass(slots=True)
 class Hysteresis:
-    """Decides when to rebalance, from the skew that `judge` is given at each check."""
+    """Decides when rebalancing starts and stops, from periodic measurements of the imbalance."""
 
     is_active: bool = False
     since: float | None = None  # when the skew rose above the threshold
 
     def judge(self, now: float, skew: float, threshold: float, delay: float) -> bool:
-        """Return whether to rebalance now, given `skew`, the fullest shard's excess over its share.
+        """Record the current imbalance, `skew`, and return whether to rebalance now.
 
-        The result turns True once `skew` has exceeded `threshold` for `delay` seconds, and stays
-        True until `skew` falls to `threshold * LEFT`.
+        `skew` is the fraction by which the most loaded shard exceeds its share. The result turns
+        True once `skew` has exceeded `threshold` for `delay` seconds, and stays True until `skew`
+        falls to `threshold * LEFT`.
         """
         if self.is_active:
             self.is_active = skew > threshold * LEFT
@@ -69,7 +70,8 @@ class Hysteresis:
 def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
     """Return the tail of `slots` to move in one rebalancing step. O(slots)
 
-    It has at most SLOTS_AT_ONCE slots, of which at most LOADED_AT_ONCE have a nonzero load.
+    The tail has at most SLOTS_AT_ONCE slots, of which at most LOADED_AT_ONCE have a nonzero load.
+    `loads` is indexed by slot.
     """
     loaded = 0
     for count, slot in enumerate(reversed(slots)):
