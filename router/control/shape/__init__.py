@@ -1,1 +1,1 @@
-"""`shards auto`: the server chooses its own shard count."""
+"""Implements `shards auto`, in which the server chooses its own shard count."""

@@ -24,7 +24,11 @@ TICK_MS: Final = knob("shape-tick-ms", 1000, lowest=20)
 RETRY_SECONDS: Final = 60.0
 THINKING_SECONDS: Final = 0.1
 REST_FACTOR: Final = 50
-"""After a decision, the policy rests for this multiple of its CPU time beyond THINKING_SECONDS."""
+"""Limits the policy's CPU use.
+
+After deciding to keep the shard count, the driver sleeps for this multiple of the CPU time that the
+decision took beyond THINKING_SECONDS.
+"""
 
 
 class Driver:
@@ -47,7 +51,7 @@ class Driver:
                 try:
                     await self._tick()
                     self._reshaper.ticks += 1
-                except Exception:  # the server works in any shape, so this must not end it
+                except Exception:  # a bug in the policy must not stop the server
                     logger.exception("shards auto: the policy failed, and will be retried")
                     await asyncio.sleep(RETRY_SECONDS)
             elapsed_ms = (time.monotonic() - began) * 1000

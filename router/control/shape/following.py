@@ -24,9 +24,9 @@ from router.control.topology.key_groups.regrouping import RegroupError, Regroupi
 
 POLL_SECONDS: Final = 2.0
 SHARDS_PER_CPU_MAX: Final = 2
-"""A replica on a smaller machine stops at this many shards."""
+"""A replica runs at most this many shards per CPU, even if its primary has more."""
 REGROUP_BYTES_MAX: Final = 256 << 20
-"""Up to this size, a replica merges its shards for a moment to change its key groups."""
+"""Up to this dataset size, a replica temporarily resizes to one shard to change its key groups."""
 
 
 @dataclass(eq=False, repr=False)
@@ -39,7 +39,8 @@ class Following:
 
     def __post_init__(self) -> None:
         self._queries = Queries(self._config, "", _numeric)
-        self._refused_on = ""  # our end of the link to a primary that has no shape to tell
+        # The replication link's local address, if that link's primary rejected REPLCONF shape.
+        self._refused_on = ""
         self._failed_groups: KeyGroups | None = None
 
     async def run(self) -> None:
@@ -89,9 +90,10 @@ class Following:
             await reshaper.resize(count, reason)
 
     def _other_groups(self, rules: KeyGroups) -> KeyGroups | None:
-        """Return this server's key groups with the primary's `rules` adopted.
+        """Return this server's key groups, with the primary's `rules` as the learned rules.
 
-        Return None if nothing would change, or if the groups cannot be changed now.
+        Learned rules are the ones that no operator has set. Return None if nothing would change, or
+        if the groups cannot be changed now.
         """
         is_small = self._supervisor.plan.page.total("used_memory") <= REGROUP_BYTES_MAX
         if self._regrouping.may_learn and (is_small or self._reshaper.shards == 1):
@@ -103,5 +105,5 @@ class Following:
 
 
 async def _numeric(host: str) -> str:
-    """Return the host unchanged, because the link's address is already resolved."""
+    """Return `host` unchanged, because the replication link's address is already resolved."""
     return host

@@ -18,9 +18,9 @@ from protocol.links import appends_need_plan
 from router.control.supervisor.supervisor import Supervisor
 
 ROUND_TRIP_US: Final = 1.2
-"""A shard's time for its share of the messages that a client's round trip needs."""
+"""The time that a shard spends on internal messages for each client round trip."""
 COMMAND_US: Final = 0.1
-"""A shard's time for a command outside its handler."""
+"""The time that a shard spends on each command outside the command's handler."""
 STORED_KEYS: Final = 256
 
 
@@ -31,7 +31,7 @@ class Meter:
         self._supervisor = supervisor
         self._table = table
         self._read_at = 0.0
-        self._activity = -1  # the published command count
+        self._activity = -1  # the total command count in shared memory, at the last call
         self._is_idle = False
         self._processes: list[int] = []  # the pids that `_totals` came from
         self._totals: list[float] = []
@@ -40,7 +40,8 @@ class Meter:
     async def load(self) -> Load | None:
         """Return the server's load since the last call.
 
-        Return None if a process was replaced, had its counters reset, or did not answer.
+        Return None on the first call, or if a process was replaced, had its counters reset, or did
+        not answer.
         """
         supervisor, page = self._supervisor, self._supervisor.plan.page
         shards, workers = list(supervisor.shards), list(supervisor.workers)
@@ -52,7 +53,7 @@ class Meter:
             data_bytes=page.total("used_memory"),
         )
         before, self._activity = self._activity, page.total("commands")
-        if self._is_idle and before == self._activity:  # an idle server's processes may sleep on
+        if self._is_idle and before == self._activity:  # don't wake an idle server's processes
             self._read_at = time.monotonic()
             return idle
         answers = await supervisor.ask([*shards, *workers], {"op": "load"}, patient=False)
@@ -90,7 +91,7 @@ class Meter:
     async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
         """Return the requests and keys that a one-shard server has sampled since the last call.
 
-        Return None if the shard did not answer.
+        `tick_seconds` is the interval between calls. Return None if the shard did not answer.
         """
         message: TakeSample = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
         (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)
@@ -101,8 +102,8 @@ class Meter:
     def _requests(self, sampled: Sequence[Sequence[Any]]) -> list[Request]:
         """Convert the sampled requests to the policy's `Request` objects.
 
-        Requests with the same commands all get their median time, since any one may have been
-        preempted.
+        Requests with the same commands all get the median of their execution times, because
+        preemption can inflate any single measurement.
         """
         forms: defaultdict[tuple[Any, ...], list[Sequence[Any]]] = defaultdict(list)
         for ids, is_exec, commands, *rest in sampled:

@@ -1,4 +1,7 @@
-"""Tracks whether the shard count is automatic or fixed. Startup decides; an operator can switch."""
+"""Tracks whether the shard count is automatic or fixed.
+
+The mode is chosen at startup, and an operator can change it at run time.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,13 @@ from router.control.topology.resizing.stored_count import stored_shards
 
 
 class ShardMode:
-    """The shard count's mode (auto, fixed or manual), and its record in the data directory."""
+    """Holds the shard count's mode (auto, fixed or manual), and stores it in the data directory."""
 
     def __init__(self, config: Config, place: AofLocation) -> None:
         self._config = config
         self._place = place
-        self.record: ModeRecord | None = None  # None: configured, or kept from older data
+        # None if the count is configured, or comes from data that has no mode file.
+        self.record: ModeRecord | None = None
 
     @property
     def current(self) -> Mode:
@@ -32,7 +36,7 @@ class ShardMode:
         count = stored_shards(config, self._place, plain_is_one=stored is not None)
         self.record = self._first_record(stored, count)
         use_mode(self.record)
-        # A record without a count means one shard, whose files are in Redis's format.
+        # With a mode but no stored count, use one shard: its files are in Redis's format.
         resolve_sizing(config, count or int(bool(self.record)), auto=self.current is Mode.AUTO)
         if stored or (self.record and count):
             self._write()
@@ -53,7 +57,7 @@ class ShardMode:
         return stored
 
     async def change(self, record: ModeRecord) -> None:
-        """Switch to this mode at once, and wait until it is on disk or the write has failed."""
+        """Switch to the mode in `record`, then write it to disk. A failed write is only logged."""
         self.record = record
         use_mode(record)
         await DATA_DISK.run(self._write)

@@ -28,9 +28,9 @@ from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SMALL_SH
 PROCESS_BYTES: Final = 24 << 20
 """The private memory of a process without data."""
 MEMORY_SHARE_MAX: Final = 0.9
-"""A resize may fill this much of the machine or container."""
+"""The fraction of the machine's or container's memory that may be in use during a resize."""
 SHARD_DISK_BYTES: Final = 8 << 20
-"""What each shard preallocates for its AOF."""
+"""The disk space that each shard preallocates for its AOF."""
 
 
 @dataclass(slots=True)
@@ -52,7 +52,7 @@ class Obstacles:
     regrouping: Regrouping
 
     def emergency(self) -> str | None:
-        """Return a reason to interrupt even a resize in flight, or None."""
+        """Return a reason to stop a running resize, and not to start one, or None."""
         replication = self.replication
         if self.shutdown.begun.is_set() or self.scheduler.is_ending or replication.is_leaving:
             return "the server is shutting down"
@@ -69,7 +69,7 @@ class Obstacles:
         return None
 
     def activity(self) -> str | None:
-        """Describe other work on the processes or dataset that a resize must not delay, or None."""
+        """Return a reason not to start a resize because other work is in progress, or None."""
         status = self.replication.replicator.status
         if self.supervisor.is_loading:
             return "the dataset is loading"

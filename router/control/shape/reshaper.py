@@ -1,7 +1,8 @@
 """Carries out the resizes that `shards auto` decides on. An operator's actions take priority.
 
-A resize is recorded before it starts. If a crash, a failover or a full disk interrupts it, every
-slot still has one owner (router/control/topology/resizing/resizer), and `run` finishes it later.
+The target count is stored on disk before a resize starts. If a crash, a failover or a full disk
+interrupts the resize, every slot still has one owner (router/control/topology/resizing/resizer),
+and `Reshaper.run` finishes the resize later.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ from router.control.topology.slot_migration.mover import SlotMover
 
 CHECK_SECONDS: Final = 1.0
 WATCH_SECONDS: Final = 0.05
-"""How often a resize in flight looks for a reason to stop."""
+"""Interval between checks for a reason to stop a running resize."""
 RETRY_SECONDS: Final = 2.0
 RETRY_SECONDS_MAX: Final = 300.0
 FORCED_SECONDS: Final = 60.0
-"""The policy leaves a count from DEBUG RESHAPE alone for this long."""
+"""How long `shards auto` keeps a shard count that DEBUG RESHAPE has set."""
 FORCED: Final = "forced by DEBUG RESHAPE"
 TURN_ON: Final = "CONFIG SET shards auto lets the server choose"
 DECISIONS: Final = ("splits", "merges", "regroupings", "postponed", "failed")
@@ -57,11 +58,11 @@ class Reshaper:
         self._retry_at = self._forced_until = 0.0
         self._retry_seconds = RETRY_SECONDS
         self._reason = self._outlook = ""
-        self.is_stuck = False  # the policy would merge, but the data is too large
-        self.shards_max = default_shards()  # the most that this machine should have
+        self.is_stuck = False  # the policy wants fewer shards, but the dataset is too large
+        self.shards_max = default_shards()  # the most shards that this machine should run
         self.decisions: Counter[str] = Counter()  # by the names in DECISIONS
-        self.ticks = 0  # how often the policy has run
-        self.changed_at = time.monotonic()  # the start, or the end of the last resize
+        self.ticks = 0  # the number of times that the policy has run
+        self.changed_at = time.monotonic()  # when the server started or the last resize ended
 
     # For the policy
 
@@ -75,9 +76,10 @@ class Reshaper:
         return len(self._supervisor.shards)
 
     def obstacle(self, *, is_following: bool = False) -> str | None:
-        """Return why `shards auto` may not resize now, or None. Does no I/O.
+        """Return why `shards auto` may not resize now, or None if it may. Does no I/O.
 
-        A replica may resize only if `is_following`, that is, to copy its primary's shard count.
+        `is_following` means that the resize would copy the primary's shard count, which is the only
+        reason for which a replica may resize.
         """
         if self.active and self._obstacles.replication.primary is not None and not is_following:
             return "a replica takes its primary's shape"
@@ -90,8 +92,9 @@ class Reshaper:
         return None
 
     def explain(self, reason: str, outlook: str) -> None:
-        """Set the status texts for why the server has this shard count, and what would change it.
+        """Set the status texts that INFO shows for `shards auto`.
 
+        `reason` says why the server has this shard count, and `outlook` says what would change it.
         An empty string restores the default text.
         """
         self._reason, self._outlook = reason, outlook
@@ -99,9 +102,9 @@ class Reshaper:
     async def resize(self, count: int, reason: str) -> bool:
         """Resize to `count` shards, and return True once all slots have moved.
 
-        Return False if the resize could not start or finish; `obstacle` then says why. Callers
-        should check `obstacle` first, because this checks only the conditions that no caller may
-        override.
+        `reason` is shown in the log and INFO. Return False if the resize could not start or finish;
+        `obstacle` then says why. Callers should check `obstacle` first, because this method checks
+        only `hindrance`, and the free memory and disk space.
         """
         if self._is_resizing:
             return False
@@ -120,7 +123,7 @@ class Reshaper:
     def hindrance(self) -> str | None:
         """Return a reason that rules out any automatic resize now, or None.
 
-        Unlike the other reasons in `obstacle`, it also stops replicas and DEBUG RESHAPE.
+        These are the reasons in `obstacle` that no caller may override, not even DEBUG RESHAPE.
         """
         if not self.active:
             return "shards auto is off"
@@ -216,7 +219,7 @@ class Reshaper:
             if record and is_due and not self.hindrance():
                 await self.resize(record.target, record.reason)
 
-    # The operator
+    # Operator commands
 
     async def configured(self, *, auto: bool) -> None:
         """After a CONFIG SET of `shards`, turn the automatic count on if `auto`, else off."""
@@ -233,14 +236,15 @@ class Reshaper:
 
     @property
     def shards_on_demand(self) -> int:
-        """The number of shards that a slot move may name, including those not yet started."""
+        """The number of shards that an operator may move slots to, including unstarted ones."""
         is_fixed = self._mode.current is Mode.FIXED
         return self.shards if is_fixed else max(self.shards, self.shards_max, processors())
 
     async def before_placing(self, slots: Sequence[int], shard: int, *, in_exec: bool) -> None:
         """Prepare for an operator's move of `slots` to `shard`. Raises ResizeError, MoveError.
 
-        Turn `shards auto` off, and start any missing shards up to `shard`.
+        Turn `shards auto` off, stop any automatic resize, and start any missing shards up to
+        `shard`. With `in_exec`, the move is refused if it needs either of the last two steps.
         """
         if self._mode.current is Mode.FIXED or not 0 <= shard < self.shards_on_demand:
             return
@@ -299,7 +303,7 @@ class Reshaper:
         return reason, "It splits when the shard is the limit, or the dataset is large"
 
     def figures(self) -> dict[str, Any]:
-        """The fields of INFO shards and SHARDIS SHARDS."""
+        """Return the fields of INFO shards and SHARDIS SHARDS."""
         reason, outlook = self.texts()
         obstacle = (self.obstacle() or "") if self.active else ""
         is_replica = self._obstacles.replication.primary is not None
