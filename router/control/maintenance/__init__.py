@@ -1,1 +1,1 @@
-"""Keeps saves, rewrites, slot migrations and other long operations from interfering."""
+"""Keeps saves, AOF rewrites, slot migrations and other long operations from conflicting."""

@@ -1,11 +1,11 @@
-"""Decides which maintenance operations may overlap: those that need no common resource.
+"""Schedules maintenance operations, which may overlap only if they need no common resource.
 
-Each resource is granted in FIFO order, so an operation that keeps coming back, such as the batches
-of a slot migration, starves no other. The scheduler only makes operations wait. A caller that must
-refuse or postpone instead, such as BGSAVE, asks `in_use` first.
+Each resource is granted in FIFO order, so a recurring operation, such as the batches of a slot
+migration, cannot starve the others. The scheduler only makes operations wait. A caller that must
+refuse or postpone instead, such as BGSAVE, checks `in_use` first.
 
-An operation may run others as its steps: a restart reloads a shard, and pauses it to do so. To rule
-out deadlocks, a step may only request resources that come later in `Resource` than all the
+An operation may run others as its steps: for example, RESTART runs RELOAD_SHARD and PAUSE_SHARD. To
+rule out deadlocks, a step may only request resources that come later in `Resource` than all the
 resources already held.
 """
 
@@ -24,7 +24,7 @@ class Resource(Enum):
     CONFIG = auto()
     NEW_SHARDS = auto()  # the right to add a shard
     DATASET = auto()  # all keys at once: the barrier, the shards' snapshots, and the data files
-    SLOT_MAP = auto()  # the slots' owners, and the pause of their commands
+    SLOT_MAP = auto()  # which shard owns each slot, and the right to pause a slot's commands
     AOF_FILES = auto()  # which files are the AOF; `appendonly` and `dir` must not change meanwhile
 
 
@@ -67,7 +67,7 @@ class Scheduler:
     def __init__(self) -> None:
         self._locks = {resource: asyncio.Lock() for resource in Resource}
         self.running: set[Operation] = set()
-        self.is_ending = False  # the final save is due, so callers should start nothing else
+        self.is_ending = False  # the final save has begun, so callers should start nothing else
 
     def in_use(self, resource: Resource) -> bool:
         return self._locks[resource].locked()
