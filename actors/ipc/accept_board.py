@@ -20,8 +20,9 @@ OPEN: Final = 2
 class AcceptBoard:
     """Shared memory that shows which workers are accepting connections.
 
-    For a worker that was woken to accept some, it also has the time at which the other workers stop
-    waiting for it. Every process forked after its creation shares it.
+    It also holds a deadline for each worker that has been woken to accept pending connections.
+    After that deadline, the other workers stop waiting for that worker. Create the board before
+    forking the processes that share it.
     """
 
     def __init__(self) -> None:

@@ -66,7 +66,7 @@ class ControlFailure(Exception):
 
 
 class FrameError(ValueError):
-    """A frame is malformed, or a message exceeds FRAME_BYTES_MAX."""
+    """A message on the control link is malformed, or is larger than FRAME_BYTES_MAX."""
 
 
 def split_chunks(data: bytes, bytes_max: int = PART_BYTES) -> deque[bytes]:
@@ -104,7 +104,8 @@ class Frames:
     def feed(self, data: bytes | bytearray | memoryview) -> list[tuple[int, int, Any]]:
         """Buffer `data`, and return each message that is now complete as (kind, number, body).
 
-        O(bytes). Raises FrameError.
+        `kind` is the message type, and `number` matches a reply to its request (0 for a
+        notification). O(bytes). Raises FrameError.
         """
         buffer = self._buffer
         buffer += data

@@ -94,11 +94,11 @@ class Health:
     # State published by the router and the replicator
 
     def configure(self, grace_ms: int, shards: int, *, is_replicated: bool = True) -> None:
-        """Publish the health settings.
+        """Write the health check's settings to shared memory.
 
         `grace_ms` is how long a process may be inactive before the server is unhealthy; 0 disables
         fault detection. `shards` is the number of shards to watch. `is_replicated` says whether the
-        server takes part in replication. If not, only a process that waits for the disk can make it
+        server takes part in replication. Without replication, only a hung disk makes the server
         unhealthy.
         """
         fields, wanted = self._fields, (grace_ms, shards, int(is_replicated))

@@ -320,8 +320,10 @@ class Reload(Op[Literal["reload"]]):  # DEBUG RELOAD, while paused -> {"error"}
 class SaveStep(Op[Literal["seek-hold", "hold-progress", "saved", "changes"]]):
     """A request to a shard about a snapshot. None of these ops takes arguments.
 
-    "seek-hold": advance to the point at which to pause, even if no more commands arrive.
-    "hold-progress": return a value that changes while the shard makes progress towards that pause.
+    For a snapshot, all shards pause ("hold") at the same position in the global request order.
+
+    "seek-hold": advance to that position, even if no more commands arrive.
+    "hold-progress": return a value that keeps changing while the shard advances towards it.
     "saved": wait for the snapshot to finish, and return {"error", "bytes", "copied"}.
     "changes": return the dirty counter.
     """

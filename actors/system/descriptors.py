@@ -1,7 +1,7 @@
 """Manages the open file limit, which bounds the number of clients per process.
 
-Any one worker may end up with every client, so the per-process limit follows `maxclients`. The
-router has no clients, but has sockets to every other process.
+All clients may end up on the same I/O worker, so each process's limit must allow for `maxclients`.
+The router (the control process) has no clients, but needs sockets to every other process.
 """
 
 from __future__ import annotations
