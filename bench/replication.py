@@ -124,7 +124,7 @@ def replica_of(primary: Server, name: str) -> Iterator[Server]:
 
 
 def show(title: str, rows: dict[str, dict[str, float]]) -> None:
-    """Print a Markdown table, with ratios to Redis."""
+    """Print {row label: {server: value}} as a Markdown table, with ratios to Redis."""
     names = list(dict.fromkeys(name for row in rows.values() for name in row))
     print(f"\n| {title} | {' | '.join(names)} |\n| --- |{' ---: |' * len(names)}")
     for label, row in rows.items():

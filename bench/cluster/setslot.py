@@ -95,10 +95,11 @@ def _cpu_during(pids: list[int], work: Callable[[], None]) -> tuple[dict[str, fl
 
 
 def table(rounds: int, slots: int, trees: Sequence[Path]) -> Iterator[str]:
-    """Yield a table of the median CPU time and latency of CLUSTER SETSLOT, by server.
+    """Yield the lines of a table of each server's median CPU time and latency per SETSLOT.
 
-    It compares this checkout with the reference servers and with the built checkouts in `trees`. In
-    each round, a cluster of each server migrates `slots` slots in turn.
+    It compares this checkout with the reference servers and with the built checkouts in `trees`.
+    Each server runs as a cluster. In every round, the clusters take turns migrating `slots` slots
+    each.
     """
     if (rounds + 1) * slots >= SLOTS_MAX:
         raise ValueError(f"the rounds and the warm-up must move fewer than {SLOTS_MAX} slots")

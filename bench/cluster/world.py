@@ -116,7 +116,10 @@ class Member:
         links.close(self.state, link)
 
     def sending(self, data: bytes) -> None:
-        """Called with outgoing data. Tests can override it, like `save`, `deliver` and `log`."""
+        """A hook that is called with the bytes that this node sends. By default it does nothing.
+
+        Tests can override it, as they can `save`, `deliver` and `log`.
+        """
 
     def save(self) -> None: ...
 

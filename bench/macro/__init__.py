@@ -11,8 +11,9 @@ number of workers and shards. These rules keep a comparison fair:
 3. All servers get the same redis-benchmark options and the same number of requests, chosen so that
    a run on redis-server lasts `--seconds`. The overview scenario instead runs each server for the
    same time, and compares geometric means.
-4. Tables of cases define the data and exact arguments of commands on collections. The sweep of all
-   commands empties the servers for each case, and runs all of its rounds before the next case.
+4. Commands on collections are measured as *cases*, which fix the data and the exact arguments. The
+   `commands` scenario has cases for every command. It empties the servers before each case, and
+   runs all rounds of one case before it starts the next.
 5. If a server fails, its row is marked "failed" and the other servers continue. If a case gets an
    error reply, only that case fails. The `commands`, `large` and `snapshots` scenarios instead stop
    when a server fails, and `large` also stops at an error reply from shardis.

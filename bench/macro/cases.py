@@ -32,10 +32,10 @@ class Fill:
 class Case:
     """A command to measure, and the commands that load its data (`fills`).
 
-    Some commands consume their data, as LPOP does. `drain` is then the number of items to load per
-    request, and the data is reloaded before every run. A fill with a count of 0 loads as many items
-    as that run needs. The command's random numbers then stay below that item count, instead of
-    below `span`.
+    `drain` is the number of items that each request consumes, such as 1 for LPOP. If it is nonzero:
+    - The data is reloaded before every run.
+    - A fill with a count of 0 loads as many items as the run will consume.
+    - The command's random numbers stay below that item count, instead of below `span`.
     """
 
     name: str
@@ -62,9 +62,9 @@ def encode(words: list[bytes]) -> bytes:
 def wire(fill: Fill, count: int, batch: int = 1000) -> tuple[tuple[bytes, int], ...]:
     """Encode the commands that load test data, as chunks of (RESP bytes, number of replies).
 
-    If `fill.item` is set, variadic commands add `count` items in all. Otherwise `fill.command` is
-    repeated `count` times, with `batch` commands per chunk. The result is cached, because building
-    the requests is O(count) and takes longer than running them.
+    Without `fill.item`, `fill.command` is repeated `count` times, `batch` times per chunk. With it,
+    the commands add `count` items to one collection, many at a time, as in `RPUSH list a b c`. The
+    result is cached, because building the requests is O(count) and takes longer than running them.
     """
     words = fill.command.encode().split()
     if not fill.item:

@@ -40,10 +40,11 @@ class Selection:
 
 
 def sweep(selection: Selection, options: Options, reference: str) -> dict[str, Any]:
-    """Benchmark shardis on each selected number of virtual cores, and Redis on one.
+    """Benchmark shardis at each core count in `selection`, and Redis on one core.
 
-    `reference` is the Redis release to use. If this process is confined to exactly two CPUs, also
-    run some workloads on real cores, to check the emulation's accuracy.
+    The cores are emulated; see virtual_cores.c. `reference` is the Redis release to use. If this
+    process is confined to exactly two CPUs, also run some workloads on real cores, to check the
+    emulation's accuracy.
     """
     if reason := virtual_cores.obstacle():
         say(f"nothing is emulated: {reason}")
@@ -118,10 +119,10 @@ class Emulation:
         ]
 
     def check(self, workloads: Sequence[Workload]) -> list[dict[str, Any]]:
-        """Measure the CPU time per operation on real and on virtual cores, and return the samples.
+        """Measure CPU time per operation on real and on emulated cores, to check the emulation.
 
-        Both Redis and shardis (with a fixed shard count) are measured. Return [] unless this
-        process is confined to exactly CHECK_CPUS CPUs.
+        Return the samples, for both Redis and shardis (with a fixed shard count). Return [] unless
+        this process is confined to exactly CHECK_CPUS CPUs.
         """
         if len(os.sched_getaffinity(0)) != CHECK_CPUS or not workloads:
             return []

@@ -68,7 +68,7 @@ class Load:
         self.epoll.close()
 
     def turn(self, seconds: float) -> list[Connection]:
-        """Poll and read once, and return the connections that now have their whole reply.
+        """Read once from each readable connection, and return those whose reply is now complete.
 
         Wait up to `seconds` for data to arrive.
         """

@@ -91,7 +91,10 @@ class Client:
 
 
 def deleted(keys: int) -> Iterator[Words]:
-    """Yield commands that set `keys` values of mixed sizes, then delete about 90% of them."""
+    """Yield SETs of mixed value sizes, then DELs for about 90% of the keys.
+
+    `keys` is the number of keys to create.
+    """
     chance = random.Random(1)
     for number in range(keys):
         yield "SET", f"key:{number}", "x" * chance.choice(VALUE_BYTES)

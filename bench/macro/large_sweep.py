@@ -44,8 +44,8 @@ FORMS: dict[str, Callable[[Args], list[Args]]] = {
 def script_for(args: Args) -> bytes:
     """Return SCRIPT with a comment that makes it unique to the command `args`.
 
-    Workers remember which scripts could not be batched, so a shared script would let one case
-    affect the next.
+    The server remembers which scripts it could not batch with other requests. If all commands
+    shared one script, measuring one command would affect the next.
     """
     return b"%b -- %d" % (SCRIPT, zlib.crc32(b"".join(args)))
 

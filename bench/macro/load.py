@@ -35,7 +35,11 @@ class Sample:
 def run(
     server: Server, test: str, depth: int, requests: int, keys: int, clients: int = CLIENTS
 ) -> Sample:
-    """Run one of redis-benchmark's built-in tests. Raises ServerFailed as `benchmark` does."""
+    """Run one of redis-benchmark's built-in tests, such as SET, and return its results.
+
+    `depth` is the pipeline depth, and `keys` is the size of the random key range. Raises
+    ServerFailed on an error reply, a timeout or a crash.
+    """
     own = ["-t", test.lower(), "-d", str(VALUE_BYTES)]
     return benchmark(server, f"{test} at P={depth}", [], own, depth, requests, keys, clients)
 
@@ -64,8 +68,8 @@ def benchmark(
     """Run redis-benchmark once. Raises ServerFailed on an error reply, a timeout or a crash.
 
     `words` is the command to send, or empty for a built-in test. `own` has extra redis-benchmark
-    options. `depth` is the pipeline depth, and `span` the range of the random numbers. `name`
-    labels the run in error messages.
+    options. `depth` is the pipeline depth (-P), and `span` is the size of the random keyspace (-r).
+    `name` labels the run in error messages.
 
     redis-benchmark stops at the first error reply, so a server cannot look fast by rejecting
     commands.

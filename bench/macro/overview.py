@@ -32,7 +32,10 @@ ROLES = {"shardis-w": "workers", "shardis-s": "shards"}
 def overview(
     variants: Sequence[Variant], options: Options, workloads: Sequence[Workload]
 ) -> dict[str, Any]:
-    """Run the workloads in interleaved rounds, then measure memory and startup."""
+    """Measure each server variant's workloads, memory use and startup, and return the results.
+
+    The servers take turns: each round runs a workload on all of them, in random order.
+    """
     order = random.Random(options.seed)
     samples: list[dict[str, Any]] = []
     with tempfile.TemporaryDirectory() as folder, scenarios.session() as session:
@@ -78,7 +81,7 @@ def values(samples: Sequence[dict[str, Any]], row: str, workload: str, field: st
 
 
 def margin(samples: Sequence[dict[str, Any]], workload: str) -> float:
-    """Return the margin of error of a workload's throughput ratio to Redis 8.
+    """Return the margin of error of a workload's throughput ratio to Redis 8; 0.05 means 5%.
 
     It is the larger of the margins with and without the AOF.
     """

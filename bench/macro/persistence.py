@@ -59,7 +59,10 @@ def loaded_again(server: Server, *options: str) -> float:
 
 
 def begin_log(server: Server, policy: str) -> None:
-    """Enable the AOF, with automatic rewrites off so that none disturbs a measurement."""
+    """Enable the AOF with `appendfsync` set to `policy`, and wait for its initial rewrite.
+
+    Automatic rewrites are turned off, so that none disturbs a measurement.
+    """
     ask(server, "CONFIG", "SET", "auto-aof-rewrite-percentage", "0")
     ask(server, "CONFIG", "SET", "appendfsync", policy)
     ask(server, "CONFIG", "SET", "appendonly", "yes")

@@ -37,7 +37,10 @@ def tree(root: int) -> list[int]:
 
 
 def started(pid: int) -> str | None:
-    """Return a process's start time in clock ticks since boot, to detect pid reuse."""
+    """Return a process's start time in clock ticks since boot, or None if the process is gone.
+
+    Callers use it to detect PID reuse.
+    """
     fields = _stat(pid)
     return None if fields is None else fields[19]
 
@@ -64,7 +67,10 @@ def cpu_seconds(roots: list[int]) -> float:
 
 
 def reaped_cpu_seconds(roots: list[int]) -> float:
-    """Return the user plus system time of exited children of `roots` and their descendants."""
+    """Return the CPU time, user plus system, of processes that have exited and been reaped.
+
+    This counts the children reaped by any process in the trees under the PIDs in `roots`.
+    """
     stats = filter(None, (_stat(pid) for root in roots for pid in tree(root)))
     return sum(int(fields[13]) + int(fields[14]) for fields in stats) / os.sysconf("SC_CLK_TCK")
 

@@ -66,10 +66,12 @@ def _imprecise(result: dict[str, Any]) -> list[str]:
 
 
 def publish(result: dict[str, Any], root: Path) -> None:
-    """Replace the published result and update the docs. Exits if the run is unsuitable.
+    """Publish a benchmark run: save its result and update the docs. Exits if it is unsuitable.
 
-    A run of a scenario in PARTS replaces only that part of the result. An overview run keeps the
-    old parts that it did not measure. Each part records the commit that it was measured at.
+    The published result comes from the "overview" scenario, with an extra section for each scenario
+    in PARTS. A run of one of those replaces only its own section. An overview run replaces
+    everything except the sections that it did not measure. Each section records the commit that it
+    was measured at.
     """
     old = json.loads((root / RESULT).read_text()) if (root / RESULT).exists() else {}
     part = PARTS.get(result["scenario"]) if old else None

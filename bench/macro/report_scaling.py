@@ -66,10 +66,10 @@ class Report:
         return "\n\n".join(parts)
 
     def summary(self) -> str:
-        """Return the README's table of emulated throughput relative to Redis.
+        """Return the README's table of throughput relative to Redis, on emulated CPU cores.
 
-        Each cell has the mean and the worst ratio over the workloads, with default settings. Return
-        "" if nothing was emulated.
+        Each cell has the geometric mean and the worst ratio over the workloads, with default
+        settings. Return "" if there are no emulated results.
         """
         if not self._cpus:
             return ""
@@ -86,9 +86,10 @@ class Report:
         ) + table(["Emulated CPUs", *map(_clients, self._clients)], rows)
 
     def svg(self) -> str:
-        """Return an SVG plot of throughput by CPU count, preferring measured to emulated rates.
+        """Return an SVG plot of throughput by CPU count.
 
-        Return "" if neither kind covers at least two CPU counts.
+        It shows the runs on real CPUs if they cover at least two CPU counts, and otherwise the runs
+        on emulated CPUs. Return "" if those do not cover two either.
         """
         if len(sizes := sorted(_distinct(self._measured, "cpus"))) > 1:
             samples, rows, method, title = self._measured, list(self._labels), "measured", ""
@@ -152,9 +153,10 @@ class Report:
         return f"{ratio:.2f}{'†' * cell['is_capped']} ({cell['shape']})"
 
     def _ratio(self, row: str, cpus: int, clients: int, workload: str) -> float:
-        """Return a server's emulated throughput divided by Redis's, or 0 if either run failed.
+        """Return a server's throughput divided by Redis's, or 0 if either run failed.
 
-        `row` names the server's configuration, such as "default" or "fixed".
+        Both rates come from runs on emulated CPUs (see virtual_cores.py). `row` names the server's
+        configuration, such as "default" or "fixed".
         """
         cells = _where(self._emulated, clients=clients, workload=workload)
         ours, redis = _where(cells, row=row, cpus=cpus), _where(cells, row=REFERENCE)
@@ -173,7 +175,7 @@ class Report:
     def _ratios(self, row: str, cpus: int, clients: int) -> list[float]:
         """Return the throughput of the server setup `row` as a ratio to Redis's, per workload.
 
-        The rates of background clients are left out, as they are from the report's means. Return an
+        Background clients are not included, because the report's means exclude them. Return an
         empty list if any workload failed, since leaving it out would inflate the mean.
         """
         ratios = [self._ratio(row, cpus, clients, name) for name in self._averaged()]

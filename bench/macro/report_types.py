@@ -19,7 +19,10 @@ MEMORY_FIELDS = {"used": "used_memory", "rss": "RSS"}
 
 
 def memory(result: dict[str, Any]) -> str:
-    """Tabulate memory growth by dataset against redis-server, with ratios and verdicts."""
+    """Format tables that compare each server's memory growth per dataset with redis-server's.
+
+    A line under each table says whether all ratios are within MEMORY_RATIO_MAX.
+    """
     base = result["measured"].get(BASELINE, {})
     parts = []
     for row in result["rows"]:

@@ -1,8 +1,8 @@
-"""Measures throughput by CPU count, compared with Redis and Valkey.
+"""Measures how throughput scales with the number of CPUs, compared with Redis and Valkey.
 
-A CPU count is measured on real CPUs if the machine has at least twice as many. The servers are then
-pinned to that many CPUs, and the load runs on the others. In these runs, Redis and Valkey are also
-measured with I/O threads. emulation.py runs the same workloads on virtual cores.
+To measure N real CPUs, the machine needs at least 2N: the servers are pinned to N of them, and the
+load runs on the others. In these runs, Redis and Valkey are also measured with I/O threads.
+emulation.py runs the same workloads on virtual cores.
 """
 
 from __future__ import annotations
@@ -57,10 +57,11 @@ class Point:
 
 
 def points(cpus: Sequence[int], wanted: Sequence[int] = ()) -> list[Point]:
-    """Return the server CPU counts to benchmark, as Points that split `cpus` with the load.
+    """Return a Point for each server CPU count to benchmark.
 
-    The counts are those in `wanted`, or by default CPU_COUNTS and half the number of `cpus`. Counts
-    below 2 or above that half are skipped.
+    A Point gives that many of `cpus` to the server, and the rest to the load generator. The counts
+    are those in `wanted`, or by default CPU_COUNTS and half the number of `cpus`. Counts below 2 or
+    above that half are skipped.
     """
     half = len(cpus) // 2
     counts = sorted(wanted or {*CPU_COUNTS, half})
@@ -129,10 +130,10 @@ def measure(
     reference: str,
     threaded: Sequence[str],
 ) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Measure one CPU count on real CPUs. Return the samples, and each failed server's error.
+    """Run the workloads with the servers confined to the CPUs of `point`, without emulation.
 
-    `reference` is the Redis release to compare with. The releases in `threaded` run with I/O
-    threads.
+    Return the samples, and the error of each server that failed. `reference` is the Redis release
+    to compare with. The releases in `threaded` run with I/O threads.
     """
     with (
         tempfile.TemporaryDirectory() as folder,

@@ -174,7 +174,10 @@ def summarize(reference: Sequence[float], own: Sequence[float]) -> list[float]:
 
 
 def slowest(swept: dict[str, Any], count: int | None = PUBLISHED) -> str:
-    """Format the `count` cases with the highest ratios to Redis as Markdown, or all if None."""
+    """Format as Markdown the `count` benchmark cases that are slowest relative to Redis.
+
+    `swept` holds the benchmark's results. If `count` is None, include all cases.
+    """
     facts = swept["machine"]
     parts = [
         f"CPU time per call of all server processes, in pipelines of {swept['depth']}; medians of "

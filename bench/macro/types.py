@@ -105,7 +105,10 @@ class Comparison:
                 self._run(name, case, depth, max(count // 10, 2 * load.CLIENTS * depth))
 
     def round(self, number: int, case: Case, depth: int) -> None:
-        """Take one sample from each server, in a seeded random order."""
+        """Measure `case` once on each server at pipeline depth `depth`, as round `number`.
+
+        The servers take turns in a seeded random order.
+        """
         count = self.requests.get((case.name, depth))
         if count is None:
             return
@@ -150,11 +153,12 @@ def rounds_of_all(
     cases: Sequence[Case],
     prepare: Callable[[Server], object] | None = None,
 ) -> dict[str, Any]:
-    """Measure every case at every pipeline depth, in every round.
+    """Benchmark `cases` on each server in `variants`, and return the comparison.
 
-    This gives precise results for a small number of cases. The data of all cases stays loaded, so
-    cases that load different data must use different keys. `prepare` is called for each server once
-    the data is loaded.
+    Each case is measured `options.rounds` times at every pipeline depth, which gives precise
+    results for a small number of cases. The data of all cases stays loaded, so cases that load
+    different data must use different keys. `prepare` is called for each server once the data is
+    loaded.
     """
     with session() as opened:
         comparison = Comparison(opened, options)

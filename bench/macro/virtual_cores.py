@@ -1,4 +1,7 @@
-"""Runs a server and its load on virtual cores. virtual_cores.c explains the method."""
+"""Benchmarks a server on emulated CPUs ("virtual cores"), as if each process had its own.
+
+virtual_cores.c explains the method.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,10 @@ def obstacle() -> str:
 
 @dataclass(frozen=True, slots=True)
 class Tools:
-    """The paths of the compiled virtual_cores.c library and scripted_load.c load generator."""
+    """The paths of two compiled C helpers: the CPU emulator and the load generator.
+
+    `library` is built from virtual_cores.c, and `generator` from scripted_load.c.
+    """
 
     library: Path
     generator: Path
@@ -99,11 +105,11 @@ def emulated(
 
 
 class Machine:
-    """Runs workloads against a server on virtual cores.
+    """Runs workloads against a server on emulated CPU cores (see virtual_cores.c).
 
     Any method may raise ServerFailed or OSError. Automatic resharding (`shards auto`) is on only
-    during `adapt`, since it would otherwise react to loading the data. It also runs far more often
-    here than normally, which would exaggerate the cost of its sampling.
+    during `adapt`. Otherwise it would react to the loading of the data, and its sampling, which
+    runs far more often here than normally, would distort the results.
     """
 
     def __init__(self, server: Server, generator: Path, prefix: Prefix, keys: int) -> None:
@@ -116,7 +122,7 @@ class Machine:
             self._hold_shape()
 
     def prepare(self, workload: Workload) -> None:
-        """Replace the server's data with the workload's, and warm up without virtual cores."""
+        """Replace the server's data with the workload's, then warm up without CPU emulation."""
         overview.empty(self.server)
         overview.fill(self.server, workload, self._keys)
         self._warm_up(workload)
@@ -148,9 +154,9 @@ class Machine:
         raise ServerFailed(f"the shard count changed {CHANGES_MAX} times under a steady load")
 
     def _watch(self, workload: Workload, clients: int, shards: int) -> None:
-        """Run the load with `shards auto` on, until it starts a resize or has had time to.
+        """Run the workload with `shards auto`, until the server decides to change its shard count.
 
-        `shards` is the current shard count.
+        If the server keeps the current count, `shards`, stop once it has had enough time to decide.
         """
         last_tick = self._policy()["ticks"] + (SPLIT_TICKS if shards == 1 else RESIZE_TICKS)
 

@@ -10,7 +10,10 @@ VALUE = "v" * 64
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """The commands of one operation. @a, @b, ... stand for random numbers (scripted_load.c)."""
+    """The commands that a client sends for one application-level operation, over and over.
+
+    In the commands, @a, @b, ... stand for random numbers (see scripted_load.c).
+    """
 
     name: str
     about: str

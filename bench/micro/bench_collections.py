@@ -82,7 +82,8 @@ def figures(name: str, unit_ns: dict[str, Callable[[], tuple[float, float]]]) ->
 def longest(name: str, make: Callable[[], Any]) -> None:
     """Print the time of the slowest insert and removal while a collection is filled and emptied.
 
-    `make` creates the collection's timing loops. Each time is the lowest of several runs.
+    `make` returns a new object whose `fill` and `empty` methods do the work and time it. Each
+    printed time is the lowest of several runs.
     """
     growing, shrinking = [], []
     for _ in range(ROUNDS):

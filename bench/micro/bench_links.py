@@ -44,7 +44,7 @@ def answer(link: Link) -> None:
 
 
 def usage(who: int) -> tuple[float, int]:
-    """Return the CPU seconds and the number of voluntary context switches."""
+    """Return (CPU seconds, voluntary context switches) from `getrusage(who)`."""
     used = resource.getrusage(who)
     return used.ru_utime + used.ru_stime, used.ru_nvcsw
 

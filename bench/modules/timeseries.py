@@ -36,7 +36,10 @@ QUERIES: Final = {  # name -> the command, and how many times to send it
 
 
 def samples(prefix: str, length: int) -> Iterator[str]:
-    """Yield "key timestamp value" for `length` samples per series, one second apart."""
+    """Yield "key timestamp value" for `length` samples per series, one second apart.
+
+    There are SERIES series, whose keys are `prefix` followed by a number.
+    """
     draw = Random(0)
     for second in range(length):
         for number in range(SERIES):

@@ -1,4 +1,4 @@
-"""With a count, enqueue that many Celery tasks. Without one, run a worker."""
+"""Enqueue N Celery tasks if run with the argument N. Without an argument, run a Celery worker."""
 
 import os
 import sys
