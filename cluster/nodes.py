@@ -9,13 +9,15 @@ belong to one server, so it has one line per shard, in shard order:
         [goes]                      the node to remove if the server starts with one shard fewer
     vars currentEpoch <epoch> lastVoteEpoch 0
 
+A node's ports are the server's ports plus the node's port offset. The offset is normally the line
+number, counting from 1. Otherwise `,port-offset=<n>` follows the shard ID.
+
 Guarantees
 1. The file is replaced atomically (write, fsync, rename), so a crash leaves the old or the new one.
 2. It is locked while the server runs, because two servers sharing it would have the same node IDs.
 3. Ports and slot owners are written but not read back. Node IDs, shard IDs and port offsets are
-   read back, and given to the shards in line order. If a port offset differs from the line number,
-   `,port-offset=<n>` follows the shard ID. Extra shards get new IDs. If there is one line too many,
-   the node marked [goes] is removed, and the last node takes its place.
+   read back, and given to the shards in line order. Extra shards get new IDs. If there is one line
+   too many, the node marked [goes] is removed, and the last node takes its place.
 4. Migrating and importing slots are read back, because they explain keys in slots that a node does
    not own. While any exist, a server with an AOF cannot change its shard count or cluster mode.
 5. Dropped slots are read back, and stay dropped if the node still owns them.
@@ -77,9 +79,10 @@ def resized(identities: Sequence[Identity], size: int, going: int | None = None)
 
 
 def read_port_offsets(path: str, size: int) -> list[int]:
-    """Return the port offsets that `NodesFile.open` will assign to `size` nodes.
+    """Return the port offset that `NodesFile.open` will assign to each of `size` nodes.
 
-    An unusable file counts as empty here; `NodesFile.open` reports the error.
+    A node's ports are the server's ports plus its offset. If the nodes file at `path` is unreadable
+    or invalid, it counts as empty here; `NodesFile.open` reports the error.
     """
     try:
         text = Path(path).read_text("utf-8", "replace")
@@ -232,10 +235,11 @@ class NodesFile:
     ) -> list[Identity]:
         """Lock and load the file, update it, and return the identity of each node.
 
-        There is one node per shard. The update uses `ports` and `slots`: `ports` has each node's
-        (port, bus port), and `slots` each slot range's (first, last, node). `logged` means that an
-        AOF may exist. In that case, the shard count cannot change while a slot migration is
-        unfinished. Raises NodesFileError.
+        Each shard is one node. `ports` lists each node's (port, bus port), and `slots` lists the
+        slot ranges as (first, last, node). The file is updated to match both.
+
+        Set `logged` if an AOF may exist. It is then an error to change the shard count while a slot
+        migration is unfinished. Raises NodesFileError.
         """
         try:
             text = self._file.open()
@@ -274,10 +278,10 @@ class NodesFile:
         self.save(slots, self.open_slots, self.dropped)
 
     def let_go(self, place: int | None, slots: Slots) -> None:
-        """Mark the node at index `place` for removal, and save the file. Raises OSError.
+        """Mark which node to remove if the server restarts with one shard fewer, and save the file.
 
-        That node is removed if the server restarts with one shard fewer. If `place` is None, no
-        node is marked. `slots` has the slot owners to write to the file.
+        `place` is the node's index, or None to clear the mark. `slots` has the slot owners to write
+        to the file. Raises OSError.
         """
         self.going = place
         self.save(slots, self.open_slots, self.dropped)

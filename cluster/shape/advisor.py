@@ -104,9 +104,9 @@ class Advisor:
     def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
         """Delay a resize: return `advice` once it has persisted, and until then advise no change.
 
-        Advice persists while it keeps asking for more shards, or keeps asking for fewer. That must
-        last STEADY_TICKS, or longer for a split after repeated merges. `shards` is the current
-        count, and `ticks` is how many seconds of load `advice` is based on.
+        The advice must keep asking for more shards, or for fewer, for STEADY_TICKS seconds. Adding
+        shards waits longer if their number was recently reduced more than once. `shards` is the
+        current count, and `ticks` is how many seconds of load `advice` is based on.
         """
         direction = (advice.shards > shards) - (advice.shards < shards)
         if direction != self._direction:

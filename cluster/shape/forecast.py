@@ -70,9 +70,10 @@ class Forecast:
         return work_us / slots if request.kind is Kind.SPLIT else work_us + extra_us
 
     def share(self, kind: Kind, shards: int) -> float:
-        """Predict the fraction of all requests that are both of `kind` and cross-shard.
+        """Predict the fraction of all requests that are of type `kind` and span several shards.
 
-        `shards` is the shard count to assume.
+        For example, Kind.EXEC gives the share of cross-shard transactions. `shards` is the shard
+        count to assume.
         """
         spanning = (
             count * _chance_to_span(slots, shards)

@@ -89,11 +89,11 @@ def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
 
 
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
-    """Return `groups` (the key group rules so far) extended by the best candidate for new rules.
+    """Return the key group rules `groups` plus the best new rules, or None if none help enough.
 
-    The best one puts the keys of the most requests in a single slot. `requests` maps each set of
-    keys to the number of requests that use it. Rules that assign a shared hash tag are tried only
-    if no prefix rule helps. Return None if no candidate helps enough.
+    The best rules turn the most multi-slot requests into single-slot ones. `requests` maps each set
+    of keys to the number of requests that use it. Rules that give different prefixes one hash tag
+    are tried only if no rule for a common prefix helps.
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
@@ -204,13 +204,14 @@ def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
 def _tag_component(
     groups: KeyGroups, keys: Counter[bytes], stems: dict[bytes, bytes]
 ) -> Iterator[Rule]:
-    """Yield rules that put all `keys` in one slot, by giving their stems the same hash tag.
+    """Yield rules that put all `keys` in one slot, by giving their prefixes one hash tag.
 
-    `keys` has each key's use count, and `stems` its leading words, such as `user:` for `user:7`.
+    `keys` maps each key to its use count. `stems` maps it to the prefix that a rule would match,
+    such as `user:` for `user:7`.
 
-    Each key already has a hashed part: the bytes that determine its slot. The most used one becomes
-    the tag, so that its keys keep their slot. Only a part that is a prefix of its key's stem is
-    eligible, because a longer one would name, say, one user of many.
+    The tag is the string that these keys most often hash by already, so that those keys keep their
+    slot. A string qualifies only if the key's stem starts with it: `user:7` does not, because it
+    names just one user of many. If none qualifies, the tag is one of the stems.
     """
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():

@@ -118,8 +118,8 @@ class Advice:
 def allowance(machine: Machine, load: Load) -> tuple[int, float]:
     """Return the limits for choosing a shard count: (maximum shards, maximum overhead).
 
-    The first is how many shards this load can make use of on this machine. The overhead is the time
-    spent on cross-shard coordination, as a multiple of the useful work.
+    The maximum shards is how many this load can make use of on this machine. Overhead is the time
+    spent on cross-shard coordination, divided by the time spent on useful work.
     """
     worker_us = load.round_trips * WORKER_ROUND_TRIP_US + load.commands * WORKER_COMMAND_US
     useful = math.ceil(HEADROOM * machine.workers * load.work * 1e6 / max(worker_us, 1))

@@ -46,15 +46,18 @@ def take(state: State) -> Assignment:
 
 
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
-    """Return whether the router must apply the change from `applied` to `wanted`.
+    """Return whether the router must act on a change of this node's cluster state.
 
-    If not, it is enough to publish `wanted.view` in shared memory. The caller must have checked
-    that the server loses none of the slots that it owns or replicates.
+    `applied` is the old state, and `wanted` is the new one. If the result is False, it is enough to
+    publish `wanted.view` in shared memory. The caller must have checked that the server loses none
+    of the slots that it owns or replicates.
 
-    Two cases need the router because of clients. When a slot import ends without this node owning
-    the slot, clients blocked on it must be redirected. And a client that used ASKING to subscribe
-    to a channel in another node's slot must be unsubscribed when that slot changes owner.
-    `asked_for_channel` means that there may be such a client.
+    Among other changes, the router must handle these two, which affect clients:
+
+    - A slot import ends, and this node does not own the slot. Clients blocked on the slot must be
+      redirected.
+    - A slot changes owner while `asked_for_channel` is true. That flag means that a client may have
+      used ASKING to subscribe to a channel in another node's slot. It must then be unsubscribed.
     """
     old, new = applied.view, wanted.view
     importing = dict(new.importing)

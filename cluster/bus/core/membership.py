@@ -23,7 +23,11 @@ def add(state: State, node_id: str, address: Address, flags: int) -> None:
 
 
 def start_handshake(state: State, address: Address, flags: int = 0) -> None:
-    """Add a node under a provisional ID, which its first PONG replaces."""
+    """Add the node at `address` to the cluster state, unless a handshake with it is under way.
+
+    The node has a random ID until its first PONG reveals the real one. `flags` are extra node
+    flags, such as MEET.
+    """
     if not any(node.flags & HANDSHAKE and node.address == address for node in state.nodes.values()):
         add(state, random_id(state.rng), address, HANDSHAKE | flags)
 
