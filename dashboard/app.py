@@ -293,7 +293,7 @@ class Pages:
     # Stats
 
     async def session_info(self, request: Request, session: Session) -> Response:
-        """Return a page's initial state: the user, permissions, CSRF token and history."""
+        """Return a page's initial state: user, permissions, CSRF token and chart history."""
         return JSONResponse(
             {
                 "user": printable(session.credentials.name),

@@ -15,7 +15,8 @@ from shardctl.common.nodes import parse_cluster
 async def cluster_nodes(request: Request, session: Session) -> Response:
     """Return the role and health of every cluster node, as this server sees them.
 
-    "served" lists the slot ranges of this node, or of its primary if it is a replica.
+    The JSON response also has a field "served", with the slot ranges of this node, or of its
+    primary if it is a replica.
     """
     info, nodes = [await session.call("CLUSTER", part) for part in ("INFO", "NODES")]
     try:
