@@ -143,7 +143,11 @@ class Source:
                 return token != b"redis" and token not in UNSAFE_NAMES
 
     def _keeps_keys(self, at: int) -> bool:
-        """Whether the use of KEYS at token `at` neither modifies the table nor lets it escape."""
+        """Whether the `KEYS` at token index `at` is used in a way that cannot modify the table.
+
+        Reading `KEYS[i]` or `#KEYS` is safe. Assigning to an element, or passing on the table
+        itself, is not.
+        """
         last = self._element_end(at)
         if last is None:
             return self.tokens[at - 1] == b"#"
