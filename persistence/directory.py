@@ -88,9 +88,10 @@ def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
 
 
 def dataset_of(path: Path) -> str:
-    """Return the dataset ID in a slot map or snapshot manifest, or "" if there is none.
+    """Return the dataset ID stored in a slot map file or snapshot manifest.
 
-    Raises LayoutError, OSError.
+    This ID shows that the files in a data directory belong together. Return "" if the file is
+    missing or has no ID. Raises LayoutError, OSError.
     """
     try:
         return dataset_in(path.read_text("utf-8", "replace").splitlines(), path)
@@ -99,11 +100,12 @@ def dataset_of(path: Path) -> str:
 
 
 def require_released_map(directory: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Raise LayoutError if the slot map has a dataset ID but the AOF in `log` has none.
+    """Raise LayoutError if the slot map was written by a newer release than the AOF in `log`.
 
-    Call this when an old-format AOF has keys in other shards' slots. Such keys are expected only
-    after a slot migration by the release that wrote the AOF, and that release would have written a
-    slot map without a dataset ID. Also raises OSError.
+    That is the case if the map has a dataset ID and the AOF's `manifest` has none. Call this when
+    an old-format AOF has keys in other shards' slots. Those keys are about to be dropped as
+    leftovers of a slot migration, which is safe only if the map belongs with the AOF. Also raises
+    OSError.
     """
     path = directory / slot_files.SLOT_MAP
     if dataset_of(path) and not manifest.dataset:

@@ -56,10 +56,10 @@ class Generation(NamedTuple):
     def after(
         cls, number: int, positions: Iterable[Sequence[int] | None], *, is_start: bool
     ) -> Generation:
-        """Create the generation that follows generation `number`.
+        """Create the AOF generation (period of writes) that follows generation `number`.
 
         `positions` has each shard's current (generation ID, sequence number), or None for a shard
-        whose AOF begins with the new generation.
+        whose AOF begins with the new generation. `is_start` means that the server is starting up.
         """
         id = FIRST_RANDOM_ID | int.from_bytes(os.urandom(7))
         checkpoint = (
@@ -69,17 +69,18 @@ class Generation(NamedTuple):
 
     @classmethod
     def decode(cls, fields: Sequence[Any] | None) -> Generation | None:
-        """Decode a generation from the fields of a control message; None if `fields` is None."""
+        """Rebuild a Generation that was sent between processes as a list. Return None for None."""
         if fields is None:
             return None
         number, id, is_start, checkpoint = fields
         return cls(number, id, is_start, tuple(Position(*position) for position in checkpoint))
 
     def header(self, sequence: int, stamps: tuple[int, int]) -> Iterator[bytes]:
-        """Yield the AOF header lines that start or resume this generation.
+        """Yield the AOF comment lines that start or resume this generation (period of writes).
 
-        `sequence` is the AOF's current sequence number. `stamps` holds the IDs (version and
-        checksum) of the current slot map and of the proposed one, with 0 for none.
+        `sequence` is the AOF's current sequence number. `stamps` identifies the current slot map
+        and the proposed one. Each stamp combines a map's version and checksum, or is 0 if there is
+        no such map.
         """
         for shard, position in enumerate(self.checkpoint):
             yield b"#CHECKPOINT %d %d %d" % (shard, *position)
@@ -121,10 +122,11 @@ def joined(lines: Iterable[bytes]) -> bytes:
 
 
 def standalone(number: int) -> int:
-    """Return transaction number `number` with its participant count (the low bits) set to 1.
+    """Return the transaction number `number`, changed to say that only one shard takes part.
 
-    Use it to redo one shard's part of a transaction when the other shards logged theirs in an
-    earlier AOF generation.
+    The low bits of a transaction number count the participating shards. Use this to redo one
+    shard's part when the other shards logged theirs in an earlier AOF generation (the period
+    between two #ERA lines).
     """
     return number >> PARTICIPANT_BITS << PARTICIPANT_BITS | 1
 

@@ -32,10 +32,11 @@ class Choice:
     has_map: bool = True  # False if no slot map fits, so keys on the wrong shard will be dropped
 
     def apply(self, root: Path) -> Path | None:
-        """Apply the repairs to the AOFs in `root`, and replace the slot map if necessary.
+        """Carry out this recovery option: apply `self.repairs` to the shards' AOFs in `root`.
 
-        Return the folder in which the discarded data was saved, or None if nothing changed. Raises
-        LogError, OSError.
+        If `self.slots` is set, also replace the slot map, the file that says which shard owns each
+        slot. Return the folder in which the discarded data was saved, or None if nothing changed.
+        Raises LogError, OSError.
         """
         folder = apply_repairs(root, self.repairs)
         if self.slots is not None:
@@ -100,16 +101,20 @@ def _with_map(root: Path, repairs: list[Repair], stamps: Sequence[int]) -> Choic
 
 
 def find_map(root: Path, shards: int, checksums: Container[int]) -> Slots | None:
-    """Return a current or earlier slot map whose checksum is in `checksums`, or None.
+    """Find a slot map (slot-to-shard assignment) whose checksum is in `checksums`, or None.
 
-    Raises LayoutError, OSError.
+    The candidates are the default map for `shards` shards, then the current and earlier maps
+    recorded in the directory `root`. Raises LayoutError, OSError.
     """
     maps = _earlier_maps(root, shards)
     return next((slots for slots in maps if map_checksum(slots) in checksums), None)
 
 
 def _earlier_maps(root: Path, shards: int) -> Iterator[Slots]:
-    """Yield candidate slot maps: the default, the stored one, then earlier ones, newest first."""
+    """Yield the slot maps that the AOFs in the data directory `root` may have been written with.
+
+    The default even split comes first, then the stored map, then earlier maps, newest first.
+    """
     yield even_slots(shards)
     owners = [0] * SLOTS
     logged = root / slot_files.LOGGED_MAP

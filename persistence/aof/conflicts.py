@@ -57,10 +57,11 @@ def log_conflicts(logs: Sequence[ScannedLog]) -> Iterator[Conflict]:
 
 
 def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
-    """Return whether a restarting shard's AOF is consistent with the running shards' `generation`.
+    """Return whether a restarting shard's AOF is consistent with those of the running shards.
 
-    The AOF must have no gaps. It must also be in that generation, or reach the position that the
-    generation's checkpoint records for `shard`.
+    `generation` is the period of writes that the running shards are in; it begins with the same
+    header in every AOF. This shard's AOF must have no gaps. It must also either end in that
+    generation, or reach the position that was durable for `shard` when the generation began.
     """
     is_member = log.generation.id == generation.id
     return (is_member or not _checkpoint_problem(shard, log, generation)) and not any(
@@ -69,10 +70,10 @@ def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
 
 
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
-    """Return the last sequence number in a shard's AOF.
+    """Return the last sequence number in `log`, the AOF of `shard`.
 
-    If the AOF has no sequence numbers, return the one that the checkpoint of the `newest`
-    generation records for `shard`.
+    If the AOF has no sequence numbers, fall back on `newest`, the latest generation header in the
+    AOFs. That header records how far each shard's AOF was durable when it was written.
     """
     if log.position.is_sequenced or shard >= len(newest.checkpoint):
         return log.position.sequence

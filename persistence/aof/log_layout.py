@@ -91,7 +91,10 @@ def owner_of(index: int, shards: int, groups: KeyGroups = NO_GROUPS) -> str:
 
 
 def groups_of(manifest: Manifest) -> KeyGroups:
-    """Return the key groups that a manifest records, or NO_GROUPS. Raises LayoutError."""
+    """Return the key groups that an AOF manifest records, or NO_GROUPS. Raises LayoutError.
+
+    Key groups are rules that give keys an implied hash tag by prefix.
+    """
     owner = OWNER.fullmatch(manifest.owner)
     return parse_groups(owner[2], "An AOF manifest") if owner and owner[2] else NO_GROUPS
 
@@ -123,9 +126,10 @@ def has_shard_logs(directory: Path, folder: str) -> bool:
 
 
 def root_in(directory: Path, folder: str = "") -> Path:
-    """Return the root of the AOF layout: `directory` itself, or `directory`/`folder`/shards.
+    """Return the directory that holds the AOF folders, which is normally `directory` itself.
 
-    The latter, nested root is chosen if it exists and `directory` has no other AOF. `folder` is
+    A server that has grown from one shard to several keeps them in `directory`/`folder`/shards (see
+    nesting.py). That path is returned if it exists and `directory` has no other AOF. `folder` is
     appenddirname. Tools that do not know that name pass "", and all subdirectories are searched.
     """
     for root in [nested_root(directory, folder)] if folder else directory.glob(f"*/{NESTED}"):
@@ -137,9 +141,11 @@ def root_in(directory: Path, folder: str = "") -> Path:
 
 
 def place_of(directory: Path) -> Path:
-    """Return the root of the AOF layout for a server whose `dir` is `directory`.
+    """Return the directory that holds all shards' AOFs, for a server whose `dir` is `directory`.
 
-    Follows pointer files, and looks for a nested root. Raises LayoutError, OSError.
+    That is usually `directory` itself, but a log-elsewhere file may point to another directory.
+    With `shards auto`, the AOFs may also be nested in appendonlydir/shards. Raises LayoutError,
+    OSError.
     """
     return root_in(base_of(directory))
 
@@ -169,10 +175,11 @@ def base_of(directory: Path) -> Path:
 
 
 def _is_copy(directory: Path, origin: str) -> bool:
-    """Return whether the pointer file in `directory` was copied there from another directory.
+    """Return whether the log-elsewhere file in `directory` was copied from another directory.
 
-    `origin` is the URL-quoted path of the directory that the file was written for. A directory that
-    was only renamed, or is reached through a symlink, is not a copy.
+    That file points to AOFs outside `directory`. It also records `origin`, the URL-quoted path of
+    the directory that it was written in. A directory that was only renamed, or is reached through a
+    symlink, is not a copy.
     """
     if origin.isdecimal():  # earlier releases recorded nothing but the inode
         return origin != str(directory.stat().st_ino)
@@ -190,10 +197,10 @@ def write_pointer(directory: Path, place: Path) -> None:
 
 
 def write_nested_pointer(directory: Path, folder: str) -> None:
-    """Write a log-elsewhere file that points to `folder`/shards, unless such a file exists.
+    """Write a pointer file that tells earlier releases that the AOF is in `folder`/shards.
 
-    `folder` is appenddirname. Without the pointer, earlier releases would miss the AOF there and
-    start empty. Raises OSError.
+    Without it, they would miss the AOF and start empty. The file is `directory`/log-elsewhere, and
+    is left alone if it exists. `folder` is appenddirname. Raises OSError.
     """
     note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
     if not (directory / ELSEWHERE).exists():
@@ -272,21 +279,23 @@ def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
 
 
 def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> None:
-    """Atomically commit an AOF rewrite made with `appendonly no`, together with its slot map.
+    """Atomically commit a BGREWRITEAOF that ran under `appendonly no`, and its slot map.
 
     `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. The
-    old AOF may have a different map, and loading a base file with the wrong map deletes keys. Call
-    `install_first_rewrite` afterwards to put the files in place. Raises OSError.
+    old AOF may have a different map, and loading a base file with the wrong map deletes keys.
+
+    This only records the commit. Call `install_first_rewrite` afterwards to move the files into
+    place. Raises OSError.
     """
     replace_file(next_of(directory / LOGGED_MAP), slots)
     replace_file(directory / BEGUN, _listing(directory, manifests))
 
 
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
-    """Return the text for log-begins or log-begun: the manifests' paths and one nonexistent path.
+    """Return the contents of log-begins or log-begun, the files that mark an AOF being enabled.
 
-    The extra path is for earlier releases, which consider the AOF unfinished while any file listed
-    with "0 0" is missing.
+    There is a line `0 0 PATH` for each manifest, and one for a path that never exists. That extra
+    line is for earlier releases, which consider the AOF unfinished while any such path is missing.
     """
     names = [str(path.relative_to(directory)) for path in manifests]
     return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
@@ -305,7 +314,10 @@ def unmark_first_rewrite(directory: Path) -> None:
 
 
 def has_all_bases(directory: Path) -> bool:
-    """Return whether no AOF is still waiting for its first base file. Raises OSError."""
+    """Return False if the AOFs' initial rewrite has begun but is not committed, else True.
+
+    That rewrite creates every shard's first base file. Raises OSError.
+    """
     return not (directory / BEGINS).exists()
 
 
@@ -367,8 +379,8 @@ def strays(log: Path, manifest: Manifest) -> list[Path]:
 def retire(directory: Path, log: Path) -> None:
     """Move the obsolete AOF directory `log` into `directory`/before-resharding.
 
-    The AOF is kept in case the slot map turns out to be wrong. If `log` has only placeholder
-    manifests, it is deleted instead.
+    It is kept in case the slot map that made it obsolete turns out to be wrong. If `log` holds no
+    AOF, only the dummy manifests that stop Redis from starting empty there, it is deleted instead.
     """
     kept = directory / BEFORE / log.relative_to(directory)
     if has_only_signposts(log):  # moving it would overwrite the real AOF in `kept`
@@ -442,7 +454,10 @@ def settle(directory: Path) -> None:
 
 
 def commit(directory: Path) -> None:
-    """Commit a resharding: replace the old AOFs with those in dir/resharding. Raises OSError."""
+    """Commit a resharding: replace the old AOFs with the newly built ones. Raises OSError.
+
+    The new AOFs are in the subdirectory "resharding" of `directory`.
+    """
     made = directory / BEING_MADE
     for folder in (made / "new", *(made / "new").glob("shard-*"), made):
         sync_directory(folder)

@@ -116,9 +116,10 @@ def require_root(directory: Path, name: AofName) -> None:
 
 
 def tidy(directory: Path, name: AofName) -> None:
-    """Remove the old hard links and state files of an AOF that `nest` has moved.
+    """Delete what `nest` left at the AOF's old location.
 
-    Idempotent. Errors are ignored, since they only waste space.
+    That is the old hard links to the AOF files, and the files in STATE, such as the slot map.
+    Idempotent. Errors are ignored, since the leftovers only waste space.
     """
     root = log_layout.nested_root(directory, name.folder)
     with contextlib.suppress(OSError):

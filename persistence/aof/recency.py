@@ -65,10 +65,13 @@ def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -
 
 
 def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
-    """Return the identity and size of a shard's AOFs, as text to record in its snapshot.
+    """Return text that says where a shard's AOFs end, for recording in its snapshot.
 
-    `folder` and `name` are appenddirname and appendfilename. A disabled AOF can have more shards
-    than the server, so `shard` reports every AOF whose index modulo `shards` is its own.
+    Each AOF gets a word, `INDEX:BASE:BYTES`: its shard index, a fingerprint of its base file, and
+    the size of its incr files. `folder` and `name` are appenddirname and appendfilename.
+
+    While the AOF is off, its files may be left over from a larger shard count. So `shard` reports
+    every AOF for which `index % shards == shard`.
     """
     words = []
     with contextlib.suppress(OSError, ManifestError):  # a broken AOF must not fail a save
@@ -118,10 +121,11 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
-    """Record in log-ended that the AOF, which is being switched off, is newer than the snapshot.
+    """Record that the AOF is newer than the snapshot, as the AOF is being switched off.
 
-    The arguments are those of `which_is_newer`, and nothing is written if that function can already
-    tell. Errors are ignored.
+    This writes the snapshot's fingerprint to the file `log-ended`, but only if `which_is_newer`
+    could not decide without it. The arguments are the same as for that function. Errors are
+    ignored.
     """
     with contextlib.suppress(LayoutError, OSError):  # the result then stays Newer.UNKNOWN
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:

@@ -182,11 +182,11 @@ def plan_recovery(
 
 
 def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
-    """Check a single-shard server's AOF against the slot map, and return a plan with any conflict.
+    """Return the recovery plan for a single-shard server: no repairs, but possibly a conflict.
 
-    The AOF conflicts if it ends at a time when other shards owned slots, since it lacks their keys.
-    `directory` is the AOF directory, and `root` has the slot map. The plan has no repairs. Raises
-    LayoutError, LogError, OSError.
+    There is a conflict if the AOF ends at a time when other shards owned slots, since it then lacks
+    their keys. This is checked against the slot map (the record of slot owners) in `root`.
+    `directory` is the AOF directory. Raises LayoutError, LogError, OSError.
     """
     plan = Plan([], [], [])
     if any(has_header(directory / part.name) for part in manifest.increments):

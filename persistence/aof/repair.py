@@ -61,8 +61,8 @@ class Repair:
 class FileEdit:
     """An idempotent edit of one AOF file.
 
-    A file that needs no change gets an empty edit, because the recovery plan depends on its
-    contents too.
+    A file that needs no change still gets an edit, which does nothing. Its size and checksum let a
+    resumed repair check that none of the files has changed since the plan was made.
     """
 
     path: str  # relative to the data directory
@@ -77,7 +77,7 @@ class FileEdit:
         return bool(self.keep < self.size or self.blanks or self.append)
 
     def read_checksum(self, root: Path) -> int:
-        """Return the CRC-32 of up to CHECKED_BYTES that precede the first edited byte."""
+        """Return the CRC-32 of the bytes just before the edit, at most CHECKED_BYTES of them."""
         end = min([self.keep, *(offset for offset, _ in self.blanks)])
         with (root / self.path).open("rb") as file:
             return zlib.crc32(file.read(end - file.seek(max(0, end - CHECKED_BYTES))))
@@ -91,7 +91,11 @@ class FileEdit:
         return has_size and self.read_checksum(root) == self.checksum
 
     def save_discarded(self, root: Path, folder: Path) -> None:
-        """Copy the bytes that this edit discards to `folder`: the blanked ranges, then the tail."""
+        """Back up the bytes that this edit will discard, in a file in `folder`.
+
+        The backup has the ranges that will be overwritten with blank comments, followed by the end
+        of the file that will be truncated. `root` is the data directory.
+        """
         target = folder / f"{self.path.replace('/', '_')}.discarded"
         with (root / self.path).open("rb") as source, target.open("wb") as saved:
             for offset, length in (*self.blanks, (self.keep, self.size - self.keep)):
@@ -224,7 +228,7 @@ def _save_plan_or_make_room(
 def _make_room(root: Path, repairs: Collection[Repair], edits: list[FileEdit]) -> None:
     """Free disk space by cutting preallocated space and torn writes off the AOF files.
 
-    No client has seen those writes, so they are not saved.
+    Unlike other discarded data, the torn writes are not backed up first. No client has seen them.
     """
     by_path = {root / edit.path: edit for edit in edits}
     for log in (repair.log for repair in repairs):

@@ -69,11 +69,13 @@ class DebtAnnotation(NamedTuple):
 
 
 class ScannedLog:
-    """The result of scanning one shard's incr files. O(commands). Raises OSError, LogError.
+    """The result of scanning the incr files of one shard's AOF. O(commands)
 
-    Offsets refer to the files as if they were concatenated. `shards` is the shard count. Data from
-    offset `limit` on is ignored. For each transaction number in `wanted`, the attribute `parts` has
-    the (start, end) offsets of this shard's part, if the files contain it.
+    Offsets refer to the files as if they were concatenated. Data from offset `limit` on is ignored.
+    `shards` is the shard count. Raises OSError, LogError.
+
+    `wanted` has the numbers of cross-shard transactions to look for. The attribute `parts` maps
+    each one that was found to the (start, end) offsets of this shard's commands.
     """
 
     def __init__(
@@ -140,7 +142,10 @@ class ScannedLog:
         return ScannedLog(self.directory, self.manifest, self._shards, limit=limit)
 
     def spans(self, start: int, end: int) -> Iterator[tuple[Path, int, int]]:
-        """Yield (file, offset in file, length) for each file that bytes `start` to `end` touch."""
+        """Map a byte range of this AOF to its files: yield (file, offset in file, length).
+
+        `start` and `end` (exclusive) are offsets into the incremental files, taken end to end.
+        """
         for path, size in zip(self.paths, self.sizes, strict=True):
             if max(start, 0) < min(end, size):
                 yield path, max(start, 0), min(end, size) - max(start, 0)
@@ -153,7 +158,11 @@ class ScannedLog:
         return self.paths[-1] if self.paths else self.directory, 0
 
     def unpaid(self, end: int) -> list[DebtAnnotation]:
-        """Return the transaction parts that this shard must still redo if its AOF ends at `end`."""
+        """Return the redo records that are still pending if the AOF ends at byte offset `end`.
+
+        Each holds this shard's writes for one cross-shard transaction. A record is pending until a
+        later #PAID line marks it as done.
+        """
         pending = (note for note in self._redo if note.offset < end)
         return [note for note in pending if not note.offset < self._paid.get(note.number, 0) < end]
 
@@ -176,8 +185,9 @@ class ScannedLog:
     ) -> None:
         """Record the AOF comment line at `offset`, which has been split into `words`.
 
-        `start` is the offset of the write or header that contains the line, and `sequence` is the
-        sequence number before it. Raises ValueError or TypeError if the line is malformed.
+        The line belongs to a write or a header that begins at offset `start`. `sequence` is the
+        last write sequence number that the AOF reached before that point. Raises ValueError or
+        TypeError if the line is malformed.
         """
         before = Position(self.generation.id, sequence)
         if words[0] == b"#ERA":

@@ -1,9 +1,10 @@
 """Stops Redis from starting empty in a directory whose AOF has been replaced by per-shard AOFs.
 
 Without a manifest, Redis starts with no keys, and its next save replaces dump.rdb. So the old AOF
-directory keeps a "signpost": a manifest that is one long comment. Every shardis release reads that
-as "no AOF here". Redis and Valkey read 1,024 bytes at a time, so they take the rest of the comment
-for an invalid line, print it and exit.
+directory keeps a "signpost": a manifest whose only line is a comment of over 1,024 bytes. Every
+shardis release reads it as "no AOF here". Redis and Valkey read at most 1,024 bytes per line, so
+they see the rest of the comment as an invalid line. They print that text, which explains where the
+AOF went, and exit.
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ NESTED_SIGNPOST: Final = b"#".ljust(LINE_BYTES_MAX) + (
 
 
 def leave_signpost(log: Path, moved_to: Path) -> None:
-    """Write a placeholder manifest in directory `log`, whose unsharded AOF is in `moved_to`.
+    """Write a placeholder manifest that stops Redis from starting with no data.
 
-    The placeholder stops Redis from starting empty there. An existing manifest is left alone.
-    Raises OSError.
+    `log` is the directory where the unsharded AOF used to be, and `moved_to` is where it is now. A
+    manifest that already exists in `log` is left alone. Raises OSError.
     """
     for manifest in moved_to.glob("*.manifest"):
         if not (log / manifest.name).exists():

@@ -53,8 +53,8 @@ def choose_name(
     """Return the appenddirname and appendfilename of the AOF in the data directory `directory`.
 
     If given, `folder` (an appenddirname) and `file` (an appendfilename) restrict the search. If no
-    AOF matches, return those two names, taking any that is missing from `default`. Raises
-    LayoutError if several AOFs match.
+    AOF matches, return `folder` and `file`, with the value from `default` in place of a None.
+    Raises LayoutError if several AOFs match.
     """
     with contextlib.suppress(LayoutError):  # a restore must work despite a broken log-elsewhere
         directory = log_layout.place_of(directory)

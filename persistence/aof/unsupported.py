@@ -14,11 +14,11 @@ KEY_SHOWN_BYTES_MAX: Final = 200
 
 
 def command_refusal(args: Sequence[bytes], error: bytes = b"") -> str | None:
-    """Return a message that explains why a propagated command cannot be applied.
+    """Explain why a command from a primary or an AOF cannot be applied, or return None.
 
-    If the command writes an unsupported data type, the message names the key and type. If it is a
-    built-in module's command that failed with `error`, the message has that error and the key.
-    Otherwise return None.
+    Two causes are recognized. If the command writes an unsupported data type, the message names the
+    key and type. If it belongs to a built-in module and failed with `error`, the message has that
+    error and the key.
     """
     command = args[0].upper().decode(errors="replace")
     if error and len(args) > 1 and module_of(command):

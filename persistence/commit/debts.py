@@ -1,19 +1,22 @@
-"""Records in shared memory how a dead shard must resolve its unfinished cross-shard transactions.
+"""Records in shared memory how to resolve the transactions that a dead shard left unfinished.
 
-A shard can die before answering its part of a transaction, after other shards have executed theirs.
-The worker (the I/O process that coordinates the transaction) records the outcome here before it
-releases the other shards' locks. The shard's replacement fetches the records before it serves
-clients (router/control/durability/aof/recovery). The memory outlives the worker, which may have
-died too by then. The code calls these pending outcomes "debts".
+A shard can die during a cross-shard transaction, after the other shards have run their parts. The
+worker (the I/O process that coordinates the transaction) records the outcome here before it
+releases the other shards' locks. The dead shard's replacement fetches the records before it serves
+clients (router/control/durability/aof/recovery). Shared memory keeps them even if the worker dies
+too.
 
-    debts.owe(shard, number, time_ms, database, raw)    redo: this part must be applied
-    debts.disown(shard, number)                         abort: this part must be discarded
+These pending outcomes are called "debts". Below, `number` identifies the transaction, and `raw` has
+the shard's commands in RESP.
+
+    debts.owe(shard, number, time_ms, database, raw)    redo: the shard must apply its part
+    debts.disown(shard, number)                         abort: the shard must discard its part
     debts.doubt(shard, number)                          in doubt: may have run, cannot be redone
-    debts.forget(shard)                                 the shard has applied its outcomes
-    debts.read()                                        {shard: Owed}
+    debts.forget(shard)                                 the shard has resolved all its debts
+    debts.read()                                        return {shard: its debts}
 
-Only the worker writes, except for the supervisor's `mark_redone`. The writer may die at any time;
-`read` returns only complete records.
+Only the worker writes, except that the router calls `mark_redone` once a shard has restarted. A
+writer may die at any time, so `read` returns only complete records.
 """
 
 from __future__ import annotations
@@ -33,7 +36,10 @@ OWED, DISOWNED, DOUBTED, PAID = "owed", "disowned", "doubted", "paid"
 
 
 class Debt(NamedTuple):
-    """One shard's part of a committed transaction, which it must redo unless its AOF has it."""
+    """A redo record: one shard's commands from a committed cross-shard transaction.
+
+    After a crash, the shard must run these commands unless they are already in its AOF.
+    """
 
     shard: int
     number: int
@@ -58,7 +64,10 @@ def debts_in(release: Sequence[bytes]) -> list[Debt]:
 
 @dataclass(slots=True)
 class Owed:
-    """The transactions that a dead shard's replacement must redo, discard or resolve."""
+    """The unfinished transactions of a dead shard, which its replacement process must complete.
+
+    Each is to be redone, is to be discarded, or is in doubt (its outcome is not known yet).
+    """
 
     parts: list[list[Any]] = field(default_factory=list)
     """The parts to redo, each as [number, time in ms, database, commands in RESP]."""
@@ -69,9 +78,10 @@ class Owed:
 
 
 class Debts:
-    """One worker's records of the transactions that dead shards left unfinished.
+    """One worker's records of how to resolve the transactions that dead shards left unfinished.
 
-    The records are in a memory file, which is shared across a fork.
+    A record says whether the shard must redo or discard its writes, or that they are in doubt. The
+    records are in an in-memory file that is shared across a fork, so they outlive the worker.
     """
 
     def __init__(self) -> None:
@@ -135,10 +145,11 @@ class Debts:
             self._note(shard, PAID, None)
 
     def mark_redone(self, shard: int) -> None:
-        """Mark a shard's unfinished transactions as resolved, so that `read` omits them. O(bytes)
+        """Mark a shard's unfinished transactions as resolved. O(bytes)
 
-        The supervisor calls this when the shard has restarted, because the worker may not get to
-        call `forget` until much later.
+        They are then no longer listed by `read`. The worker that owns these records normally drops
+        them itself (`forget`), but that may happen much later. So the supervisor calls this as soon
+        as the shard has restarted.
         """
         if shard in self.read():
             self._note(shard, PAID, None)
@@ -148,7 +159,10 @@ class Debts:
         os.ftruncate(self._file, 0)
 
     def read(self) -> dict[int, Owed]:
-        """Return {shard: its unfinished transactions}. O(bytes)"""
+        """Return {shard: the transactions that it must redo, discard or resolve}. O(bytes)
+
+        These are the cross-shard transactions that were in flight when the shard died.
+        """
         size = os.fstat(self._file).st_size
         if not size:
             return {}

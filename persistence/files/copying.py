@@ -48,9 +48,9 @@ def unshare(path: Path | str | bytes) -> None:
 
 
 def unlink_if_shared(path: Path | str | bytes) -> None:
-    """Delete a file if it has other hard links, so that emptying `path` cannot affect them.
+    """Unlink `path` if the file has other hard links. Raises OSError.
 
-    Raises OSError.
+    Call this before opening `path` with O_TRUNC, which would otherwise empty those links too.
     """
     if _is_shared(path):
         os.unlink(path)

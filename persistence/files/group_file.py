@@ -36,7 +36,10 @@ def read_groups(directory: Path) -> KeyGroups | None:
 
 
 def write_groups(directory: Path, groups: KeyGroups) -> None:
-    """Store the key groups in the data directory. Raises OSError."""
+    """Save the key groups (rules that map a key prefix to one slot) in the data directory.
+
+    Raises OSError.
+    """
     learned = LEARNED + KeyGroups.of(groups.learned).encode() if groups.learned else ""
     replace_file(directory / GROUP_FILE, f"{groups.encode()}{learned}\n")
 

@@ -35,9 +35,10 @@ def active_dataset() -> str:
 
 
 def identity_lines(fallback: str = "") -> tuple[str, ...]:
-    """Return a tuple with the dataset ID line for a new file, or () if no ID is known.
+    """Return the line that records the dataset ID in a manifest or slot map, as a 1-tuple.
 
-    `fallback` is the ID to use outside a server.
+    The ID shows that a data directory's files belong together. A process that is not a server has
+    no ID of its own, and uses `fallback`. Return () if that is empty too.
     """
     dataset = _dataset or fallback
     return (f"{KEYWORD} {FORMAT} dataset {dataset}",) if dataset else ()

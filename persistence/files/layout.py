@@ -48,7 +48,10 @@ class LayoutError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The content of dir/shards.manifest, or of a slot map file, which has the same format."""
+    """The content of dir/shards.manifest: each shard's slots, and the last snapshot's number.
+
+    A slot map file has the same format, and is also represented by this class.
+    """
 
     shards: tuple[Ranges, ...]
     saving: int = 0  # the last snapshot's number, or 0
@@ -137,7 +140,10 @@ def shard_folders(directory: Path) -> list[Path]:
 
 
 def unfinished(saving: int) -> str:
-    """Return the file name that a shard uses for snapshot number `saving` until its commit."""
+    """Return a shard's temporary file name for a snapshot that is not committed yet.
+
+    `saving` is the snapshot's number.
+    """
     return f"temp-{saving}.rdb"
 
 

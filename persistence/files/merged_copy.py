@@ -1,18 +1,19 @@
-"""Decides whether dir/dbfilename is the server's merge of the shards' RDB files, or an operator's.
+"""Decides whether the server wrote dir/dbfilename, or an operator put it there.
 
-shards.manifest has a "copy" line for each recent dbfilename. The line holds the number of the
-snapshot that it was written for, and the fingerprints of the files known under that name:
+The server writes that file by merging the shards' RDB files. To recognize it later, shards.manifest
+has a "copy" line for each recent dbfilename. The line has a snapshot number, and the fingerprints
+(hashes) of the known files with that name:
 
     copy dump.rdb 12 current=9f... older=03...
 
-The server records a merged file before renaming it into place, and a snapshot's commit records the
-file that it makes obsolete. So even after a crash, a file with an unknown fingerprint is an
-operator's. Older versions advance the manifest's snapshot number without updating the line. If the
-numbers differ for that reason, an unknown fingerprint proves nothing.
+The server records a merged file before renaming it into place. Each new snapshot also records the
+file that it makes obsolete. So even after a crash, a file with an unknown fingerprint must be an
+operator's. There is one exception: older versions of shardis save snapshots without updating the
+line. After such a save, an unknown fingerprint proves nothing.
 
-The manifest's slot ranges describe only the last snapshot's shard files. A save under another
-dbfilename therefore adds `layout=`, a fingerprint of those ranges, to the previous name's line.
-Shard files with the previous name load only while that fingerprint matches the manifest.
+The manifest's slot ranges describe only the last snapshot. So when a snapshot is saved under a new
+dbfilename, the old name's line gets `layout=`, a hash of its slot ranges. Shard files with the old
+name can be loaded only while the manifest's ranges still match that hash.
 
 Fingerprints depend only on content, so a copied directory loads like the original.
 """
@@ -88,9 +89,11 @@ def _layout(manifest: Manifest) -> str:
 
 
 def describes(manifest: Manifest, name: str) -> bool:
-    """Whether the shards' RDB files called `name` use the manifest's slots and key groups.
+    """Whether the shards' RDB files called `name` were saved with the manifest's layout.
 
-    Return True for a manifest from an older version, which does not record file names.
+    The layout decides which shard has each key. It consists of the slot ranges and the key groups
+    (prefix rules). Return True for a manifest from an older version, which does not record file
+    names.
     """
     if not _is_maintained(manifest):  # older versions do not record the name
         return True
@@ -101,9 +104,10 @@ def describes(manifest: Manifest, name: str) -> bool:
 
 
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
-    """Return the manifest's extra lines, with the "copy" line for `name` set to `record`.
+    """Return a new value for `manifest.others`, with `record` stored for the dbfilename `name`.
 
-    If `record` is None, that line is removed.
+    Each dbfilename has a "copy" line there, with the fingerprints of the files known under that
+    name. If `record` is None, the line for `name` is removed.
     """
     records = _records(manifest) if _is_maintained(manifest) else {}
     records.pop(name_key(name), None)
@@ -137,7 +141,10 @@ def fingerprint(path: Path, sample_bytes: int = SAMPLE_BYTES) -> str:
 
 
 def has_shard_files(directory: Path, name: str, manifest: Manifest) -> bool:
-    """Whether every shard has an RDB file called `name` from the save that the manifest lists."""
+    """Whether every shard has its RDB file from the snapshot that `manifest` describes.
+
+    `name` is dbfilename.
+    """
     return (
         bool(manifest.saving)
         and describes(manifest, name)
@@ -158,7 +165,11 @@ def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
 
 
 def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
-    """Return how the RDB file dir/`name` relates to the shards' snapshot. Raises OSError."""
+    """Classify the RDB file `directory`/`name` by its origin and age. Raises OSError.
+
+    For example, it may be the server's merged copy of the shards' current snapshot, a copy of an
+    older one, or a file that an operator put there. `Standing` lists all cases.
+    """
     if not (directory / name).is_file():
         return Standing.ABSENT
     record = _records(manifest).get(name_key(name))
@@ -201,10 +212,10 @@ def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Rec
 def lines_for_commit(
     directory: Path, name: str, before: Manifest | None, saving: int
 ) -> tuple[str, ...]:
-    """Return the extra manifest lines to write when snapshot number `saving` is committed.
+    """Return the `Manifest.others` lines to write when snapshot number `saving` is committed.
 
-    They are the extra lines of `before`, the previous manifest, updated to mark the existing RDB
-    file `directory`/`name` as obsolete.
+    They are copied from `before`, the previous manifest. The "copy" line for `name` is updated to
+    record that the new snapshot makes the existing RDB file `directory`/`name` obsolete.
     """
     before = before or Manifest(())
     try:
@@ -214,9 +225,10 @@ def lines_for_commit(
 
 
 def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> None:
-    """Rename `merged` to dir/`name`, and record it as the merged copy of the manifest's snapshot.
+    """Install `merged`, a merge of the shards' RDB files, as `directory / name`.
 
-    `merged` must already be fsynced. Raises OSError.
+    The file is renamed, and the manifest records it as a copy of the current snapshot. `merged`
+    must already be fsynced. Raises OSError.
     """
     current = fingerprint(merged)
     both = replace(_obsolete(directory, name, manifest, manifest.saving), current=current)

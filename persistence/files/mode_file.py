@@ -62,10 +62,10 @@ _active: ModeRecord | None = None
 
 
 def use_mode(record: ModeRecord | None) -> None:
-    """Set the shard count mode that `remember_mode` writes to shards.mode.
+    """Set whether the shard count is automatic or fixed, for `remember_mode` to save later.
 
-    Pass None if no file is needed, because the count is configured explicitly or comes from data
-    that has no mode file.
+    Pass None if no shards.mode file is needed, because the count is configured explicitly or comes
+    from data that has no such file.
     """
     global _active
     _active = record
@@ -80,7 +80,10 @@ def has_mode() -> bool:
 
 
 def read_mode(directory: Path) -> ModeRecord | None:
-    """Read the directory's mode file, or return None if there is none. Raises OSError."""
+    """Read shards.mode, which says whether the server chooses its own shard count.
+
+    Return None if `directory` has no such file. Raises OSError.
+    """
     try:
         return ModeRecord.parse((directory / MODE_FILE).read_text("utf-8-sig", "replace"))
     except FileNotFoundError:

@@ -133,9 +133,10 @@ def is_any_exiting() -> bool:
 def aof_in_use(paths: Iterable[Path], *, may_wait: bool) -> Path | None:
     """Return one of `paths` that some process is writing, or None.
 
-    A file lease normally tells. If it cannot and `may_wait` is set, watch the recently modified
-    files for WATCH_SECONDS to see whether they grow. `may_wait` also allows a fork, to take the
-    lease as the file's owner.
+    The test is to take a read lease (fcntl F_SETLEASE), which fails if a file is open for writing.
+    `may_wait` allows two slower fallbacks for when no lease can be taken. One is to fork and take
+    the lease as the file's owner. The other is to watch the recently modified files for
+    WATCH_SECONDS, to see whether they grow.
     """
     doubtful: dict[Path, int] = {}
     for path in paths:
@@ -186,9 +187,10 @@ def _take_lease(descriptor: int) -> int:
 
 
 def _take_lease_as(owner: int, descriptor: int) -> int:
-    """Try `_take_lease` in a child process that runs as user ID `owner`, and return its result.
+    """Try to take a read lease on a file as user ID `owner`. Return 0, or an errno.
 
-    Leasing another user's file needs CAP_LEASE, which root usually lacks in a container.
+    The attempt runs in a child process. Leasing another user's file needs CAP_LEASE, which root
+    usually lacks in a container.
     """
     if child := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])

@@ -12,9 +12,9 @@ Owner = tuple[int, int]
 def service_owner(directory: Path) -> Owner | None:
     """Return the (uid, gid) that new files in `directory` should get, or None for no change.
 
-    The result is None unless this process runs as root. It is the owner of the directory, or of its
-    nearest existing ancestor. If that is root, as with a mounted volume, it is the owner of the
-    data files. Raises OSError.
+    Return None unless this process runs as root. Otherwise use the owner of the directory, or of
+    its nearest existing ancestor. If root owns that directory, as with a mounted volume, use the
+    owner of the data files instead. Raises OSError.
     """
     if os.geteuid():
         return None

@@ -33,7 +33,10 @@ class DirectoryInUse(LayoutError):
 
 @dataclass(frozen=True, slots=True)
 class Patterns:
-    """Glob patterns for dbfilename, appenddirname and appendfilename."""
+    """Glob patterns that find the RDB and AOF files in a data directory.
+
+    The three fields match dbfilename, appenddirname and appendfilename.
+    """
 
     snapshot: str = "*.rdb"
     folder: str = "*"
@@ -107,10 +110,10 @@ class DirectoryLocks:
             self._earlier.add(identity)
 
     def lock(self, directory: Path, *, exclusive: bool) -> bool:
-        """Take an exclusive or shared flock on a directory. Return False if another lock conflicts.
+        """Take an exclusive or shared flock on a directory. Return False on a lock conflict.
 
-        Any other failure is ignored, and returns True. Unlike `claim`, this does not look for
-        servers that take no lock. An exclusive lock is never downgraded.
+        Any other failure is ignored, and returns True. An exclusive lock is never downgraded. Use
+        `claim` to also detect a server that uses the directory without locking it.
         """
         identity = _identity(directory)
         held = self._held.get(identity)
@@ -142,9 +145,10 @@ class DirectoryLocks:
 
 
 def _pauses(seconds: float) -> Iterator[bool]:
-    """Sleep and yield True before each retry, until it is time to give up.
+    """Pace the retries to lock a directory: sleep, then yield True, until it is time to stop.
 
-    Stop once no exiting server process has been seen for `seconds`, or after EXIT_SECONDS_MAX.
+    A killed server keeps its files open until it has finished exiting. So stop only once no server
+    process has been seen exiting for `seconds`, or after EXIT_SECONDS_MAX in total.
     """
     began = quiet_since = time.monotonic()
     while (now := time.monotonic()) - began < EXIT_SECONDS_MAX:

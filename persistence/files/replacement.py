@@ -52,9 +52,9 @@ def staging(directory: Path) -> Iterator[Path]:
 
 
 def commit(directory: Path, obsolete: Iterable[Path]) -> None:
-    """Atomically delete the `obsolete` paths and install the files from `staging`.
+    """Atomically delete the `obsolete` paths and move the staged files into `directory`.
 
-    Raises OSError.
+    Call it inside a `with staging(directory)` block. Raises OSError.
     """
     staged = directory / STAGED
     names = (os.fsencode(path.relative_to(directory)) + b"\0" for path in obsolete)
@@ -66,7 +66,10 @@ def commit(directory: Path, obsolete: Iterable[Path]) -> None:
 
 
 def finish(directory: Path) -> None:
-    """Complete a committed replacement, if there is one. Raises OSError."""
+    """Move the new files of a committed import or restore into `directory`, if there are any.
+
+    The files that they make obsolete are deleted first. Raises OSError.
+    """
     committed = directory / COMMITTED
     if not committed.is_dir():
         return
@@ -87,7 +90,7 @@ def _delete(path: Path) -> None:
 
 
 def _install(source: Path, target: Path, owner: Owner | None) -> None:
-    """Install a staged file or tree at `target`, and give it to `owner`.
+    """Install the staged file or tree `source` at `target`, and chown it to `owner`, if given.
 
     Files are linked rather than moved, so that an interrupted run can start over.
     """

@@ -5,7 +5,7 @@ The manifest has a line for each recent dbfilename, with the snapshot's number a
     save dump.rdb 12 18f3...
 
 Earlier releases advance the manifest's snapshot number without updating this line, and their RDB
-files have no save ID.
+files have no save ID. Such files count as one save if their creation times are close enough.
 """
 
 from __future__ import annotations

@@ -58,9 +58,9 @@ def stamp_fields(
 ) -> list[tuple[bytes, bytes]]:
     """Return the RDB aux fields that identify a file's dataset, save and shard.
 
-    `save` is the save ID, `index` and `shards` are the shard's index and the shard count, and `aof`
-    is the text from `recency.aof_ends`. For an AOF base file, pass only `save`, since the AOF
-    manifest names the shard.
+    `save` is the save ID, and `index` and `shards` are the shard's index and the shard count. `aof`
+    says where the shard's AOFs ended at the time of the save (see `recency.aof_ends`). For an AOF
+    base file, pass only `save`, since the AOF manifest names the shard.
     """
     return [
         (DATASET_FIELD, active_dataset().encode()),
@@ -70,9 +70,9 @@ def stamp_fields(
 
 
 def read_stamp(path: Path) -> Stamp | None:
-    """Read the dataset, save and shard that an RDB file comes from.
+    """Return an RDB file's origin: its dataset ID, save ID and shard number.
 
-    Return None if its header is corrupt. Raises OSError.
+    Return None if the file's header is corrupt. Raises OSError.
     """
     fields = read_fields(path)
     if fields is None:

@@ -74,9 +74,10 @@ def read_resized_groups(directory: Path) -> KeyGroups:
 
 
 def read_began(directory: Path, name: str = SLOT_MAP) -> int:
-    """Return the shard count from before an online resize, which the AOF names still use.
+    """Return the shard count that the server had before it was resized at run time.
 
-    Return 0 if the slot map file `name` records no such resize. Raises LayoutError, OSError.
+    The AOFs' names keep using that count until the next start. Return 0 if the slot map file `name`
+    records no such resize. Raises LayoutError, OSError.
     """
     try:
         lines = (directory / name).read_text("utf-8", "replace").splitlines()
@@ -119,9 +120,9 @@ def _whole_lines(data: bytes) -> bytes:
 
 
 def _read_moved(path: Path) -> list[tuple[int, int, Ranges, str]]:
-    """Parse the slot history into (Unix time, previous owner, slots, raw line) per move.
+    """Parse shards.moved, the log of slots that have moved between shards.
 
-    Raises LayoutError, OSError.
+    Return (Unix time, previous owner, slots, raw line) for each move. Raises LayoutError, OSError.
     """
     found = []
     text = _whole_lines(path.read_bytes()).decode("ascii", "replace")
@@ -177,10 +178,11 @@ def roll_back_map(directory: Path, second: int) -> None:
 
 
 def shard_counts(directory: Path) -> dict[int, int]:
-    """Return {Unix time: number of shards that the slot map needed from then on}.
+    """Return the history of the shard count, as {Unix time: number of shards from then on}.
 
-    The times ascend from 0. The result is empty without a slot history. Raises LayoutError,
-    OSError.
+    The times ascend from 0. Each count is derived from the slot map at that time: the highest shard
+    index that owns a slot, plus 1. The result is empty if no slot moves are recorded. Raises
+    LayoutError, OSError.
     """
     path, slots, counts = directory / MOVED_SLOTS, read_slot_map(directory), {}
     if slots is not None and path.exists():
@@ -207,9 +209,10 @@ def _undo_moves(owners: list[int], moved: list[tuple[int, int, Ranges, str]], se
 
 
 def keep_logged_map(directory: Path) -> None:
-    """Copy the slot map to shards.logged, so that the existing AOFs can still be loaded.
+    """Save a copy of the current slot map as shards.logged. Raises OSError.
 
-    Call it before slots can move while the AOF is off. Raises OSError.
+    Call it while the AOF is off, before any slots move. The existing AOF files do not record such
+    moves, so they can be loaded only with this copy.
     """
     replace_file(directory / LOGGED_MAP, stored_map(directory))
 

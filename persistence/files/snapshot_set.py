@@ -198,9 +198,11 @@ def require_accounted(directory: Path, name: str) -> None:
 
 
 def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
-    """Raise LayoutError if the shards' RDB files called `name` may not match the manifest.
+    """Raise LayoutError unless the manifest is known to describe the shards' RDB files.
 
-    Loading them with the wrong slots would lose keys.
+    `name` is the files' dbfilename. A manifest written for another dbfilename might list different
+    slots, and loading the files with the wrong slots would lose keys. Do nothing if there are no
+    such files.
     """
     if not merged_copy.describes(manifest, name) and shard_files(directory, name):
         without = f"load {directory / name}" if (directory / name).is_file() else "start empty"
@@ -248,8 +250,8 @@ def sources(
     """Return the RDB files that shard `index` loads its keys from. Raises LayoutError, OSError.
 
     `name` is dbfilename, and `slots` has each shard's slot ranges. A migrating slot's keys may be
-    in two files. `restored` means that the router has chosen dir/`name`, regardless of the
-    manifest.
+    in two files. With `restored`, ignore the shards' files and use only `directory`/`name`, for
+    example because an operator has restored that file from a backup.
     """
     manifest = None if restored else read_manifest(directory)
     if manifest is None:

@@ -1,6 +1,7 @@
-"""Moves aside either dir/dbfilename or the shards' RDB files, when they hold different snapshots.
+"""Moves a snapshot that another one has replaced into a superseded-<time> folder.
 
-Nothing here deletes data.
+A data directory can hold two different snapshots: one in dir/dbfilename, and one in the shards' RDB
+files. The caller decides which of them to move. Nothing here deletes data.
 """
 
 from __future__ import annotations
@@ -63,7 +64,10 @@ def set_aside_shards(directory: Path, name: str) -> Path:
 
 
 def _interrupted(directory: Path, name: str) -> Path | None:
-    """Return the folder that an interrupted `set_aside_shards` was filling, or None."""
+    """Return the superseded-* folder of an unfinished move of the shards' RDB files, or None.
+
+    `set_aside_shards` leaves such a folder if it is interrupted. `name` is dbfilename.
+    """
     left = [Path(MANIFEST), *(path.relative_to(directory) for path in shard_files(directory, name))]
     for folder in sorted(directory.glob(f"{PREFIX}*"), reverse=True):
         if shard_folders(folder) and not any((folder / path).exists() for path in left):

@@ -48,9 +48,10 @@ def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
 
 
 def pack_search(commands: list[list[bytes]]) -> list[bytes]:
-    """Pack the commands that recreate all search indexes into a list with one definition.
+    """Serialize the commands that recreate all search indexes, and return a one-item list.
 
-    The list is empty if there are no commands.
+    The item can be added to a list of definitions (function libraries and search indexes). Return
+    [] if there are no commands.
     """
     return [SEARCH_MARKER + msgpack.packb(commands)] if commands else []
 
@@ -67,7 +68,8 @@ def redis_indexes(version: int, payload: bytes) -> tuple[bytes, bytes]:
 def search_commands(definitions: Iterable[bytes]) -> list[list[bytes]]:
     """Return the commands that recreate the search indexes in `definitions`.
 
-    Raises ValueError if the data is corrupt.
+    Each item of `definitions` is either a function library, which is skipped, or the serialized
+    search indexes. Raises ValueError if the data is corrupt.
     """
     commands = []
     for _, value in search_fields(definitions):

@@ -40,9 +40,10 @@ class LoadError(Exception):
 def restore_libraries(
     restore: Callable[[list[bytes], bytes], object], policy: bytes, codes: list[bytes]
 ) -> None:
-    """Load a file's function libraries and search indexes (`codes`) by calling `restore`.
+    """Call `restore(codes, policy)` to load an RDB file's function libraries and search indexes.
 
-    `policy` is a FUNCTION RESTORE policy, such as REPLACE. Raises LoadError.
+    `codes` holds their definitions, and `policy` is a FUNCTION RESTORE policy, such as REPLACE. A
+    CommandError is logged and raised as LoadError.
     """
     try:
         restore(codes, policy)
@@ -55,8 +56,10 @@ def restore_libraries(
 class Loading:
     """Loads a sequence of RDB files. On failure, it logs the reason and raises LoadError.
 
-    `slots`, `checked`, `replace` and `preamble` are as for RdbLoader. After each file that has
-    function libraries or search indexes, `on_libraries` is called with their definitions.
+    `slots` is a mask of the slots to load, one byte each, or None for all. `checked` verifies
+    checksums, and `replace` allows overwriting existing keys. `preamble` marks an AOF base file,
+    whose expired keys are loaded too. After each file that has function libraries or search
+    indexes, `on_libraries` is called with their definitions.
     """
 
     def __init__(
