@@ -14,10 +14,11 @@ ON_CHECKPOINT: Final[ContextVar[Callable[[], None]]] = ContextVar("on_checkpoint
 
 
 def checkpoint() -> None:
-    """Yield to the event loop if the caller has set ON_CHECKPOINT; otherwise do nothing.
+    """Let the event loop run in the middle of a long computation.
 
-    Other requests may run meanwhile, so shared state must be consistent. Raises CommandError if the
-    client that is waiting for the result has disconnected.
+    This does nothing unless the code that started the computation has put a callback in the context
+    variable ON_CHECKPOINT. Other requests may run meanwhile, so shared state must be consistent.
+    Raises CommandError if the client that is waiting for the result has disconnected.
     """
     if (callback := ON_CHECKPOINT.get(None)) is not None:
         callback()

@@ -131,7 +131,10 @@ class _Parser:
         self._advance()
 
     def row(self) -> Iterator[Argument]:
-        """Yield arguments up to a closing bracket, a "|" or the end."""
+        """Parse and yield consecutive arguments of a command's syntax, such as `<key> <value>`.
+
+        Stop at a closing bracket, a "|" or the end of the text.
+        """
         while self.current is not None and self.current["mark"] not in ("]", ")", "}", "|"):
             yield self._argument()
 

@@ -89,7 +89,7 @@ class Keys:
 
 
 def has_several(keys: Iterable[Keys]) -> bool:
-    """Whether these specifications can name more than one key."""
+    """Whether a command with these key specifications can take more than one key."""
     real = [spec for spec in keys if "not_key" not in spec.flags.lower().split()]
     return len(real) > 1 or any(spec.count_at or spec.last_index != spec.first for spec in real)
 

@@ -24,10 +24,10 @@ order.
 
 
 def instant_us(time_ms: int) -> int:
-    """Return the Unix time in microseconds, kept within the millisecond `time_ms` if nonzero.
+    """Return the Unix time in microseconds, consistent with a clock frozen at `time_ms`.
 
-    `time_ms` is the time at which an EXEC or script has frozen the clock, or 0 if none has. If the
-    system clock is outside that millisecond, return `time_ms * 1000 + 999`.
+    An EXEC or script freezes the clock at one millisecond. If the system clock is outside that
+    millisecond, return `time_ms * 1000 + 999`. A `time_ms` of 0 means that the clock is not frozen.
     """
     now_us = time_ns() // 1000
     return now_us if not time_ms or now_us // 1000 == time_ms else time_ms * 1000 + 999

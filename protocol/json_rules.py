@@ -47,7 +47,7 @@ def rules_of_redis(module_version: int) -> int:
 
 
 def rules_of_release(major: int, minor: int) -> int:
-    """Return the JSON compatibility flags for the Redis release `major`.`minor`.
+    """Return flags for how JSON writes in Redis `major`.`minor` differ from this server's.
 
     The exact RedisJSON version is unknown: Redis 8.2 has some 8.2.x, and Redis before 8.0 may have
     any of 2.0 to 2.8. Flags that hold for only some of these versions are shifted left by

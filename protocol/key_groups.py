@@ -201,9 +201,9 @@ class KeyGroups:
         return cls.of(Rule.parse(*map(unquote_to_bytes, pair)) for pair in pairs)
 
     def rule_for(self, key: bytes) -> Rule | None:
-        """Return the rule with the longest prefix that matches a key, ignoring hash tags.
+        """Return the key group rule with the longest prefix of `key`, or None. O(rules)
 
-        O(rules)
+        The rule is returned even if the key has an explicit hash tag, which would override it.
         """
         for rule in reversed(self.rules):  # a prefix sorts before its extensions
             if key.startswith(rule.prefix):

@@ -97,7 +97,10 @@ def _compares(options: Sequence[bytes]) -> bool:
 
 
 def _delex(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return the key position of DELEX, flagged RW if it has a condition and otherwise RM."""
+    """Return the position of DELEX's key and its key spec flags. The result is never None.
+
+    The key is flagged RW (read and write) if DELEX has a condition, and otherwise RM (remove).
+    """
     return [(1, Keys(1, flags="RW delete" if _compares(args[2:]) else "RM delete"))]
 
 
@@ -131,7 +134,10 @@ def _bitfield(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _sort(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Find the keys of SORT. The last STORE wins, and values of LIMIT, BY and GET are skipped."""
+    """Return the argument index and key spec of SORT's source key, and of its STORE key if any.
+
+    The last STORE wins, and the values of LIMIT, BY and GET are skipped. The result is never None.
+    """
     following = {b"LIMIT": 2, b"BY": 1, b"GET": 1}
     target = 0
     at = 2

@@ -1,6 +1,7 @@
-"""Evaluates settings that depend on replication: the enforced maxmemory, and write fencing.
+"""Works out from the replication settings whether maxmemory and write fencing apply.
 
-Fencing means that a primary pauses the writes that a failover could discard.
+By default, a replica ignores maxmemory. Fencing means that a primary pauses the writes that a
+failover could discard.
 """
 
 from __future__ import annotations

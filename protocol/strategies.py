@@ -37,7 +37,7 @@ class Request(Enum):
 
 
 class Response(Enum):
-    """Redis's response_policy tip."""
+    """How to combine several shards' replies into one: Redis's `response_policy` command tip."""
 
     DEFAULT = None
     ONE_SUCCEEDED = "one_succeeded"
@@ -136,7 +136,10 @@ class Rename:
 
 
 class Selection(Enum):
-    """The kinds of command that may need only part of a large source key, such as SINTER."""
+    """How a command selects elements from its source keys: by range, intersection or difference.
+
+    Such a command, SINTER for example, may need only part of a large key from another shard.
+    """
 
     RANGE = auto()
     """The command searches its only source."""
@@ -150,9 +153,10 @@ class Selection(Enum):
 class Summary:
     """The strategy for a multi-key read that merges a summary from each shard, such as PFCOUNT.
 
-    It needs no locks or key copies. All arguments are keys. The command looks them up in order, and
-    stops at the first invalid one. Which lookups count in the stats is therefore known only once
-    all shards have replied, so a second round trip records them.
+    It needs no locks or key copies. All arguments are keys. The command must act as if it read them
+    in order and stopped at the first invalid one, so later keys must not count as keyspace hits or
+    misses. That key is known only once all shards have replied, so a second round trip updates the
+    stats.
     """
 
     partial: bytes
@@ -221,7 +225,7 @@ class PerStream:
 class Rounds:
     """Lets a command that runs on every shard (a FanOut) make any number of round trips.
 
-    This applies if `when` is true of the command's arguments. The shards stay locked from the first
+    It is used only for calls where `when(args)` returns True. The shards stay locked from the first
     round trip to the last, even in a MULTI block.
     """
 
@@ -235,8 +239,8 @@ class Survey:
     """An extra query that all shards answer before a FanOut command runs.
 
     Each shard then sees all the answers, and can return less data for the command itself. This must
-    not change the client's reply. Both queries run under one lock. A MULTI block does not take that
-    lock just for a survey, and skips the survey instead.
+    not change the client's reply. The shards stay locked from the survey until the command has run.
+    In a MULTI block that does not otherwise need such a lock, the survey is skipped.
     """
 
     when: Predicate
@@ -290,7 +294,11 @@ class Local:
 
 @dataclass(frozen=True, slots=True)
 class Nondeterministic:
-    """The cross-shard strategy for a command whose effect is random, such as SPOP."""
+    """Marks a command whose effect is random, such as SPOP.
+
+    Running it again could make a different change. So where the change must be repeated, `effect`
+    builds an equivalent deterministic command, such as SREM.
+    """
 
     effect: Callable[[Args, bytes], Args]
     """Takes the arguments and the raw reply, and builds a command that makes the same change."""
@@ -306,10 +314,11 @@ class InPlace:
 
 @dataclass(frozen=True, slots=True)
 class Stepwise:
-    """Marks a command that must run on the real key, not speculatively on a copy of it.
+    """Marks a command that must run on the key itself, never on a temporary copy.
 
-    It therefore cannot join a batch of cross-shard requests. Such a command reaches another
-    database or server (MOVE, MIGRATE), or is a read with a lasting effect.
+    A batch of cross-shard requests works on copies, so such a command cannot join one. It either
+    reaches another database or server (MOVE, MIGRATE), or is a read that changes the value
+    internally, as a t-digest query does when it compresses the digest.
     """
 
 

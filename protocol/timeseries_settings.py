@@ -30,7 +30,11 @@ def _milliseconds(text: str) -> int:
 
 
 def default_rules(policy: str) -> list[DefaultRule]:
-    """Parse rules such as `avg:1M:30d;max:1h:0d:5M`. Raises ValueError."""
+    """Parse a ts-compaction-policy value into the compaction rules for new time series.
+
+    Each rule is aggregator:bucket:retention[:alignment], as in `avg:1M:30d;max:1h:0d:5M`. Raises
+    ValueError.
+    """
     rules = []
     for text in filter(None, policy.split(";")):
         name, *times = text.split(":")

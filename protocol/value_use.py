@@ -33,10 +33,10 @@ VALUELESS: Final = frozenset(
 
 @lru_cache(maxsize=4)
 def value_rules(table: CommandTable) -> bytes:
-    """Return a table, with one byte per command ID, of which keys' values each command reads.
+    """Return one byte per command ID, which says whether that command reads its keys' values.
 
     A byte is READS_ALL, READS_NONE or READS_BY_OPTION. Any other byte is the argument index of the
-    only key whose value is not read. `reads_value` in value_checks.pxd uses the table.
+    only key whose value is not read. `reads_value` in value_checks.pxd uses the result.
     """
     return bytes(map(_rule_of, table.by_id))
 
