@@ -117,10 +117,10 @@ class RequestAcks(Order):
 
 @dataclass(frozen=True)
 class Recognize(Order):
-    """Let the acknowledgements of the replica with this client ID count for min-sync-replicas.
+    """Count a replica's acknowledgements for min-sync-replicas. `client` is its client ID.
 
-    The router sends this once it has identified the replica as one of sentinel-servers, possibly
-    under another address than the listed one.
+    The router sends this once it has verified that the replica is a server listed in the
+    sentinel-servers directive. The replica's address may differ from the listed one.
     """
 
     client: int

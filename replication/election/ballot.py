@@ -63,7 +63,7 @@ class Ballot:
 
     @classmethod
     def parse(cls, text: str) -> Ballot | None:
-        """Parse a ballot, or return None if a field is missing.
+        """Parse a server's report of its state for an election. Return None if a field is missing.
 
         Unknown fields are ignored, so that later versions can add some.
         """
@@ -92,11 +92,11 @@ NAMES: Final = tuple(field.name for field in fields(Ballot))
 
 
 def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
-    """Return the key of the ballot that wins the election.
+    """Elect a new primary from `ballots`, and return its key in that mapping.
 
-    Return None if more ballots or an operator's decision are needed. `named` is the key of the
-    primary that the sentinels currently name. That server wins a tie, but loses it if the failover
-    is `planned`.
+    Each ballot is one server's report of its replication state. Return None if more ballots or an
+    operator's decision are needed. `named` is the server that the sentinels currently regard as the
+    primary. It wins a tie, unless the failover is `planned`, in which case it loses.
     """
     ballots = {key: one for key, one in ballots.items() if one.mode != Mode.DECIDING}
     members = max((MEMBERS_MIN, *(one.members for one in ballots.values())))
@@ -120,8 +120,9 @@ def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K
 def may_still_serve(ballots: Collection[Ballot]) -> bool:
     """Return whether the previous primary may still be serving reads.
 
-    A server stops before it sends its ballot. So this is False if `ballots` has one from that
-    primary, or one from every server in the election.
+    A ballot is a server's report of its state in a failover election, and a server stops serving
+    before it sends one. So the result is False if `ballots` has one from that primary, or one from
+    every server in the election.
     """
     epoch = max(one.epoch for one in ballots)
     has_stopped = any(one.has_led and one.epoch == epoch for one in ballots)
@@ -129,10 +130,10 @@ def may_still_serve(ballots: Collection[Ballot]) -> bool:
 
 
 def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
-    """Pick the winner when all members have reported, but several may have lost data.
+    """Pick the new primary when all servers have reported, but several may have lost data.
 
-    Return its key, or None if the operator must decide. `named` is the key of the primary that the
-    sentinels currently name.
+    `ballots` has each server's report. Return the chosen server's key in `ballots`, or None if the
+    operator must decide. `named` is the key of the server that the sentinels now regard as primary.
     """
     intact = {key: one for key, one in ballots.items() if not one.is_damaged}
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]

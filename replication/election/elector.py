@@ -58,10 +58,10 @@ class Elector:
         self._is_own = False  # it was the primary, and has not followed another since
 
     def learn(self, epoch: int) -> None:
-        """Rule out all elections before `epoch`, as if this server had promised to join that one.
+        """Learn that election number `epoch` exists, and refuse all earlier ones from now on.
 
-        Promises are not saved to disk, so after a restart the server must assume that it made one
-        for the latest known epoch.
+        This has the same effect as promising to take part in that election. Promises are not saved
+        to disk, so a restarted server must assume that it made one for the latest known epoch.
         """
         if epoch > self.promised and Rule.REMEMBER not in SKIPPED:
             self.promised, self._leader = epoch, ""
@@ -114,10 +114,10 @@ class Elector:
         return epoch >= self.promised
 
     def follow(self, offer: Offer, at: Point, *, is_full: bool) -> None:
-        """Record that this server, at position `at`, starts replicating from the `offer`'s primary.
+        """Record that this server starts replicating from the primary that `offer` describes.
 
-        `is_full` says whether it starts with a full sync. Call this before applying or
-        acknowledging any of that primary's data.
+        `at` is this server's replication position, and `is_full` says whether it starts with a full
+        sync. Call this before applying or acknowledging any of that primary's data.
         """
         self._replids = {at.replid} if self.is_current(at) else set()
         if self._replids and not is_full:
@@ -131,7 +131,11 @@ class Elector:
         return self._offer is not None and self._offer.end.replid == at.replid
 
     def lose(self) -> None:
-        """Record that this server may have lost data, so its live offset cannot be trusted."""
+        """Record that this server may have lost data.
+
+        Its current replication offset then no longer proves that it has every write that it
+        acknowledged. It also cannot win an election for which it has already reported its position.
+        """
         if self._report is not None:
             self._closed = max(self._closed, self._report[0])
         self._report = self._offer = None
@@ -140,8 +144,9 @@ class Elector:
     def is_current(self, at: Point) -> bool:
         """Whether this server still has every write that it has acknowledged.
 
-        `at` is its current replication ID and offset. As a side effect, `self.epoch` becomes the
-        primary's election epoch once `at` reaches the offset at which that epoch began.
+        `at` is the server's current replication ID and offset. This method also updates
+        `self.epoch`: a replica adopts its primary's election number once it has replicated up to
+        the offset at which that primary was elected.
         """
         offer = self._offer
         if offer is not None and at.replid == offer.end.replid and at.offset >= offer.since:
@@ -153,8 +158,9 @@ class Elector:
     def ballot(self, stored: Ballot, at: Point) -> Ballot:
         """Return this server's ballot: its replication state, as reported in an election.
 
-        `stored` is the ballot with the epoch and offset that were saved on disk. These are replaced
-        by the live epoch and the offset in `at`, unless the server may have lost data.
+        `stored` is the ballot built from the state on disk, and `at` is the current replication ID
+        and offset. The result normally has the current epoch and offset. If the server may have
+        lost data, it has those of `stored` instead.
         """
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)

@@ -1,9 +1,11 @@
 """Accepts the replica connections that workers hand to the replicator (the replication process).
 
-A worker connects and sends a `SyncRequest`, usually along with the replica's socket. The connection
-to the worker then only signals activity and disconnects. If the worker cannot pass the socket, as
-with TLS, that connection carries the replica's traffic instead. The worker's side is
-replication/primary/relay.py.
+A worker connects and sends a `SyncRequest`, usually along with the replica's socket. The worker's
+connection then stays open for two purposes: the replicator reports the replica's activity on it,
+and either side closes it to disconnect the replica.
+
+If the worker cannot pass the socket, as with TLS, it relays the replica's traffic over its own
+connection instead. The worker's side is replication/primary/relay.py.
 """
 
 from __future__ import annotations

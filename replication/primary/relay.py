@@ -110,7 +110,10 @@ class Lease:
             self._session.abort()
 
     def wake(self) -> None:
-        """Ignore the session's new-input callback: only the replicator reads this socket."""
+        """Do nothing when the session has new input.
+
+        The replication process reads the replica's socket, not this worker.
+        """
 
     def leave(self) -> None:
         self._ended.set()

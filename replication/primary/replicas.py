@@ -379,7 +379,10 @@ class Replicas:
         replica.drop()
 
     def every_second(self) -> None:
-        """Keep waiting replicas alive, and drop replicas that are silent or too far behind."""
+        """Drop replicas that have timed out or exceed their output buffer limit.
+
+        Also send a keepalive newline to the replicas that are waiting for a snapshot.
+        """
         now, timeout = time.monotonic(), self._settings["repl-timeout"]
         for replica in self.all:
             replica.report_activity(now - 1)

@@ -22,7 +22,10 @@ def sync_path(directory: str, epoch: int) -> str:
 
 
 def waits_path(directory: str, epoch: int) -> str:
-    """Return the path of the socket on which the replicator serves WAIT and WAITAOF."""
+    """Return the path of the socket on which the replication process serves WAIT and WAITAOF.
+
+    `epoch` numbers the runs of that process, so the path changes when it restarts.
+    """
     return f"{directory}/waits.{epoch}"
 
 

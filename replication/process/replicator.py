@@ -168,7 +168,10 @@ class Replicator(Worker):
             )
 
     def connection_closed(self, session: Session) -> None:
-        """Do nothing. The only session here is the primary's, which maxclients does not count."""
+        """Do nothing, since the replicator has no client connections that count towards maxclients.
+
+        Its only session is the one that applies the commands from this server's primary.
+        """
 
     def _on_control(self, message: ToChild) -> Any:
         match message["op"]:
@@ -343,7 +346,10 @@ class Replicator(Worker):
 
     @property
     def _is_source(self) -> bool:
-        """Whether this is a primary with a backlog, which may add to the replication stream."""
+        """Whether this server may add its own commands to the replication stream.
+
+        That requires it to be a primary, and to have a backlog.
+        """
         return not self.replicas.is_chained and self.history.resumable
 
     def _emit(self, data: bytes) -> None:

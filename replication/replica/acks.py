@@ -57,10 +57,12 @@ class Acks:
     def send_ahead(self, offset: int) -> None:
         """Acknowledge `offset` early, while a shard is still applying the commands before it.
 
-        Does nothing without min-sync-replicas. The early ACK saves the primary's clients from
-        waiting for our round trip to the shard. It is safe because later reads run after those
-        commands, and because this server does not report its offset in a failover election until
-        they have finished.
+        This does nothing without min-sync-replicas. With it, the primary's clients wait for the
+        ACK, so sending it early saves them this replica's round trip to the shard.
+
+        The early ACK is safe for two reasons. Later reads run after those commands. And in a
+        failover election, this server waits for the commands to finish before it reports its
+        offset.
         """
         if self._host.settings.get("min-sync-replicas") and self._may_send:
             self._sent_ahead, digits = offset, b"%d" % offset

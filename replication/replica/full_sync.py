@@ -118,9 +118,9 @@ class FullSync:
     def _open_spool(self) -> Iterator[tuple[IO[bytes], str]]:
         """Yield an open temporary file for the primary's snapshot, and its path.
 
-        The path lets the server keep the file as its RDB file. That is not wanted if the server
-        persists its data itself (`appendonly` or `save`), or with rdb-del-sync-files. The file is
-        then unnamed, and the path is "".
+        The server uses the path to keep the file as its RDB file. If `appendonly`, `save` or
+        `rdb-del-sync-files` is set, the file is not to be kept, so it is unnamed and the path is
+        "".
         """
         settings = self._host.settings
         if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:

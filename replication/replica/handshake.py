@@ -94,9 +94,10 @@ def _json_rules() -> Generator[bytes, bytes, int]:
 
 
 def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
-    """Ask the primary for the port to relay clients to; return 0 if it has none.
+    """Ask the primary for its `primary-port`, and return it, or 0 if it has none.
 
-    Yields requests and receives replies, like `greet`.
+    This replica relays client connections to that port. Like `greet`, this generator yields
+    requests and is sent the replies.
     """
     reply = yield encode([b"REPLCONF", b"primary-port", b"tls" if settings["tls-port"] else b"tcp"])
     if (found := PORT.fullmatch(reply)) and int(found[1]) <= 65535:

@@ -35,7 +35,10 @@ class Outcome(NamedTuple):
 
 
 def outcome_of(reply: bytes) -> Outcome:
-    """Parse a reply to SHARDIS.APPLY. Raises ShardLost for any other reply."""
+    """Parse a shard's reply to SHARDIS.APPLY, which runs a batch of the primary's commands.
+
+    Raises ShardLost if the reply is not an array.
+    """
     if not reply.startswith(b"*"):
         raise ShardLost
     exported, announcements, failures = elements(reply) or []

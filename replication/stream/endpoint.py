@@ -28,7 +28,10 @@ def stream_path(directory: str) -> Path:
 
 
 def record_from_boot(directory: str) -> None:
-    """Make shards that start from now on buffer their writes until the replicator connects."""
+    """Make shards that start from now on buffer their writes until the replicator connects.
+
+    The signal is an empty file at the path of the replicator's socket, which is in `directory`.
+    """
     stream_path(directory).touch()
 
 

@@ -30,8 +30,9 @@ EXIT_POLL_SECONDS: Final = 0.001
 class Recording:
     """Records a shard's writes in a shared ring buffer, for the replication process to read.
 
-    If `published` is true, PUBLISH messages are recorded too. `board` is the shared memory that
-    counts writes, so that min-sync-replicas can wait for replicas to confirm them.
+    If `published` is true, PUBLISH messages are recorded too. `board` holds write counters in
+    shared memory. With min-sync-replicas, they are used to wait until replicas have confirmed a
+    write.
     """
 
     def __init__(
@@ -116,9 +117,10 @@ class Recording:
             self._connection = None
 
     def finish(self) -> None:
-        """Flush the last writes into the ring buffer and close it, before a planned shard exit.
+        """Hand the shard's last writes to the replication process, before a planned exit.
 
-        This lets the replication stream continue. Waits up to EXIT_SECONDS_MAX for room.
+        This flushes them into the shared ring buffer, waiting up to EXIT_SECONDS_MAX for room. It
+        then closes the buffer, so that replication can continue without this shard.
         """
         if self._producer is not None:
             deadline = time.monotonic() + EXIT_SECONDS_MAX

@@ -186,8 +186,9 @@ class Stream:
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
         """Configure how the replication stream handles stalls and crashes.
 
-        `is_urgent` has two effects: a stalled shard holds back the other shards' writes only
-        briefly, and the stream can be resumed after this process crashes.
+        `is_urgent` is for a primary whose writes depend on its replicas keeping up, as with
+        min-sync-replicas. A stalled shard then delays the replication of other shards' writes only
+        briefly. The stream can also be resumed after this process crashes.
 
         With `outlasts_shards`, the stream continues for some seconds after a shard crashes, so that
         the replicas get the remaining writes.
