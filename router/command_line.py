@@ -140,7 +140,10 @@ def option_lines(words: Sequence[str], first: bool = True) -> tuple[bool, str]:
 
 
 def _answer(words: list[str]) -> None:
-    """Handle options that do not start a server, such as --version. Raises Finished."""
+    """Raise Finished if `words` has an option that starts no server, such as --version.
+
+    The exception carries the text to print and the exit code.
+    """
     first = words[0] if words else ""
     if first in ("-v", "--version"):
         # Tools parse "v=" to detect the Redis version.

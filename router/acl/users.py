@@ -76,7 +76,7 @@ class Acl:
 
     @cached_property
     def native_table(self) -> NativeTable:
-        """The compiled command table, which ACL DRYRUN uses to find a command's keys."""
+        """The Cython version of the command table. ACL DRYRUN uses it to find a command's keys."""
         return NativeTable(self.table)
 
     def _open_user(self) -> User:
@@ -103,7 +103,10 @@ class Acl:
         return {name: user.definition() for name, user in self.users.items()}
 
     def mark_saved(self) -> None:
-        """Remember the current users as the ones that are stored in the ACL or config file."""
+        """Record that the ACL file or config file now holds the current users.
+
+        This copies them to `loaded`, the baseline for detecting unsaved changes.
+        """
         self.loaded = self.definitions()
 
     def verdict(self, user: User, call: Sequence[bytes]) -> tuple[int, int]:

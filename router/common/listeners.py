@@ -320,8 +320,9 @@ def _bind(
 ) -> Listener:
     """Listen on the first address in `found` whose family the kernel supports. Raises OSError.
 
-    If the port is in use, call `make_room(port, staged)`. If that returns True, it has shut down
-    this server's old sockets on the port, and the bind is retried once.
+    If the port is in use, call `make_room(port, staged)`, where `staged` is the pending change of
+    listening sockets. If it returns True, it has shut down this server's old sockets on the port,
+    and the bind is retried once.
     """
     problem: OSError | None = None
     for family, address in found:

@@ -51,16 +51,21 @@ SUFFIXES: Final = frozenset({".py", *EXTENSION_SUFFIXES})
 
 
 class PinnedFinder:
-    """A sys.meta_path finder that imports modules as they were when `add` preserved their files."""
+    """A sys.meta_path finder that imports the original version of a since-replaced module.
+
+    It handles only the packages passed to `add`, which preserves their files as they are at that
+    time.
+    """
 
     def __init__(self) -> None:
         self._modules: dict[str, PinnedFile] = {}
         self._bundled: dict[str, list[PinnedFile]] = {}  # shared libraries, by top-level package
 
     def add(self, package: str, *, copy: bool) -> None:
-        """Preserve the files of a top-level package's modules that are not imported yet.
+        """Keep a top-level package importable in its current version, even if pip replaces it.
 
-        With `copy`, .py files are copied into memory instead of memory-mapped. Raises OSError.
+        The files of its modules that are not imported yet are memory-mapped. With `copy`, .py files
+        are copied into memory instead. Raises OSError.
         """
         if package in self._bundled:
             return

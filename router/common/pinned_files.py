@@ -1,4 +1,8 @@
-"""Keeps files readable after an installer deletes or replaces them."""
+"""Keeps a running server's installed files readable, even if `pip install` replaces them.
+
+Each file is copied into memory or memory-mapped in advance ("pinned"), so it also survives
+deletion.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Parses the `key-group` directive, whose rules give keys an implied hash tag by prefix.
 
-The stored value is a string of PREFIX N pairs, or "none" for no rules. It is "" if the directive is
-unset or set to "auto".
+For example, the rule `bull: 2` hashes keys that start with `bull:` up to their second colon. The
+stored value is a string of such pairs, or "none" for no rules. It is "" if the directive is unset
+or set to "auto".
 """
 
 from __future__ import annotations

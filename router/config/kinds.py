@@ -420,7 +420,11 @@ class Addresses(TextValue):
 
 @dataclass(frozen=True, slots=True)
 class SavePoints(TextValue):
-    """Pairs of seconds and changes; an empty string means never."""
+    """Pairs of seconds and changes; an empty string means never.
+
+    This is the value of the `save` directive. "60 1000" saves a snapshot once 60 seconds have
+    passed and there have been 1000 changes.
+    """
 
     several: bool = True
     accumulates: bool = True

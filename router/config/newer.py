@@ -1,10 +1,10 @@
 """Lists directives of Redis 7.4, Redis 8 and Valkey, so that their config files load here.
 
-ALIASES has alternative names, which work wherever the original name does. WITHOUT_EFFECT has
-directives that shardis does not implement. They are valid in files and on the command line, and
-CONFIG REWRITE keeps their lines. CONFIG SET rejects them, except for those of modules.
+ALIASES has alternative names, which work wherever the original name does.
 
-Each of those is declared with `harmless` (any value is accepted and ignored) or `refuses` (only the
+WITHOUT_EFFECT has directives that shardis does not implement. They are valid in files and on the
+command line, and CONFIG REWRITE keeps their lines. CONFIG SET rejects them, unless they belong to a
+module. Each is declared with `harmless` (any value is accepted and ignored) or `refuses` (only the
 default is accepted). Use `refuses` if the directive restricts access or changes what clients see.
 """
 

@@ -51,7 +51,8 @@ def source_text(content: bytes) -> str:
 def normalized(content: bytes) -> bytes:
     """Return a config file's content as UTF-8, without a byte order mark.
 
-    UTF-16, which PowerShell writes, is converted. If the file has no LF, each CR becomes one.
+    UTF-16, which PowerShell writes, is converted. If the file contains no LF, every CR is replaced
+    with LF.
     """
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         content = content.decode("utf-16", "replace").encode()

@@ -42,9 +42,10 @@ def rewrite_file(path: str, directives: Iterable[tuple[str, Rewritten]]) -> None
 
 
 def rewritten(old: str, directives: Iterable[tuple[str, Rewritten]]) -> str:
-    """Return the config file text `old` with these directives' lines replaced or appended.
+    """Return the config file text `old`, updated for CONFIG REWRITE. O(lines + directives)
 
-    O(lines + directives).
+    `directives` pairs each directive's name with its new lines. These replace its old lines in
+    place. Any extra lines are appended to the file if they are marked as `forced`.
     """
     lines: list[str] = []
     places: dict[str, deque[int]] = {}  # directive -> its lines in the file

@@ -22,7 +22,7 @@ WORKERS_PER_SHARD_MAX: Final = 7
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
-    """Return the shard count for using the whole machine, which is the maximum of `shards auto`.
+    """Return the shard count that uses the whole machine. `shards auto` grows up to this.
 
     That is about one shard per three CPUs, leaving the rest for workers. With `cluster`, clients
     connect to the shards directly, so there is one shard per CPU. `cpus` defaults to the number of
@@ -35,9 +35,9 @@ def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
 def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
     """Return the default worker count: one per CPU that is not used by a shard or kept spare.
 
-    With `auto` (`shards auto`), the server may run with a single shard, which frees CPUs. The count
-    is raised to suit that case from the start, because connections cannot move to a worker that is
-    added later.
+    With `auto` (`shards auto`), the server may run with a single shard, which leaves more CPUs for
+    workers. It then gets enough workers for that case from the start, because existing connections
+    cannot move to a worker that is added later.
     """
     cpus = cpus or processors()
     beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0

@@ -133,10 +133,11 @@ class Host(Barriers):
         self.linked_appends = LinkedAppends(self.services)
 
     def _copy_bytes_max(self, grows: bool) -> int:
-        """Return the limit on this worker's bytes in flight between shards, or 0 for no limit.
+        """Return how many bytes this worker may have in flight when copying values between shards.
 
-        The workers share transit-memory-budget equally, rounded up. If a copy `grows` the dataset,
-        that budget is first capped by the memory left below maxmemory.
+        0 means no limit. The workers share transit-memory-budget equally, rounded up. `grows` means
+        that the copy will enlarge the dataset. The budget is then first capped by the memory left
+        below maxmemory.
         """
         budget = transit_budget(self.settings)
         if grows and (room := self.bytes_until_oom()) is not None:
@@ -422,7 +423,8 @@ class Host(Barriers):
     ) -> tuple[bytes, list[bytes]]:
         """Try a blocking command once, without blocking.
 
-        Return its raw reply, and the arguments to use for a retry.
+        Return its raw reply, and the arguments to use for a retry. In those, each `$` of an XREAD
+        is replaced by the stream's last ID, so that the retry misses no entries.
         """
         shards = Shards(self.services, session)
         shards.retry_args = args

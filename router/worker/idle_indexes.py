@@ -1,7 +1,7 @@
 """Drops the TEMPORARY search indexes that have been idle on all shards for their timeout.
 
-Shard 0 triggers an attempt again and again while it has an idle index, so a failed attempt needs no
-retry here.
+A failed drop is not retried here, because shard 0 keeps asking for one as long as it has an idle
+index.
 """
 
 from __future__ import annotations

@@ -64,10 +64,10 @@ class WorkerNode:
         return True
 
     async def _step(self, step: Callable[[], Awaitable[bool]]) -> bool:
-        """Run `step`, which deletes some keys, outside any slot migration pause.
+        """Run `step`, which deletes some keys, and return its result.
 
-        Like a client's command, the step waits while slots are paused, and a new pause waits for
-        it. The flag that `step` returns is passed on to the caller.
+        As with a client's command, the step first waits until no slots are paused for a migration,
+        and a new pause waits for the step to finish.
         """
 
         async def admitted() -> bool:
@@ -80,7 +80,10 @@ class WorkerNode:
         return bool(await task)
 
     async def _delete_some(self, slot: int) -> bool:
-        """Delete one batch of a lost slot's keys. Return whether there may be more to delete."""
+        """Delete one batch of keys from a slot that this node no longer owns.
+
+        Return whether there may be more to delete.
+        """
         host = self._host
         shard = host.dispatcher.shard_of(slot)
         query = [b"CLUSTER", b"GETKEYSINSLOT", b"%d" % slot, b"%d" % DELETE_BATCH_KEYS]

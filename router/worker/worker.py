@@ -270,9 +270,10 @@ class Worker(Host):
         return scripts
 
     def _reconnect(self, shard: int, epoch: int, turn: int) -> None:
-        """Reconnect to a shard whose links were dropped, unless it has died since.
+        """Reconnect to a shard after a disconnection, unless its process has died since.
 
-        `epoch` identifies the shard's process, and `turn` counts the reconnections to it.
+        `epoch` identifies the shard's process. `turn` is the number of this reconnection. Both are
+        part of the socket's path.
         """
         if self.shard_client.epochs[shard] == epoch and not self.dispatcher.is_up(shard):
             self.dispatcher.shard_up(shard, epoch, *self.connect(shard, epoch, turn))

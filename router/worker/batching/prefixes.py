@@ -99,11 +99,12 @@ class PrefixCounts:
         return self._interval - 1
 
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
-        """Count the common prefix of a script's keys, as a sample worth `requests` requests.
+        """Count the prefix that a sampled script's keys share, to help suggest key groups.
 
-        `undeclared` has the undeclared keys of all scripts in the batch, not just this one. So only
-        one of them is added to `declared`: the one that shares the longest prefix with the first
-        declared key. If `declared` is empty, all of them are used.
+        `requests` is the sample's weight. `declared` has the script's KEYS. `undeclared` has the
+        other keys used by any script in the same batch, so some may be unrelated. Only the one that
+        shares the longest prefix with `declared[0]` is therefore included, or all of them if
+        `declared` is empty.
         """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]

@@ -1,17 +1,19 @@
 """Keeps a slot migration invisible to a worker's blocked and WATCHing clients.
 
-While a slot is paused for the migration, a client that is blocked on it is *displaced*: it ignores
-wake-ups, and must rejoin its keys' wait queues afterwards. The router requests these steps:
+A migration pauses its slots before the cutover, the moment when they change owner. A client that is
+blocked on a paused slot is called *displaced*. It ignores wake-ups, and must rejoin its keys' wait
+queues afterwards. The router asks the worker to run these steps:
 
-    idle      wait until the clients displaced by an earlier attempt are back in their queues
-    count     return how many clients block on or watch the moving slots, and how many keys they use
-    awaited   find the clients blocked on the moving slots, and return the slots of all their keys
-    watch     while the slots are paused, repeat each WATCH of their keys on the target shard
-              (transactions/watches.py)
-    requeue   after the cutover, put displaced clients back in their queues, in the order in which
-              they blocked, but keep them paused. Return whether there are any such clients
-    resume    unpause those clients, once all workers have requeued and before paused commands run
-    leave     before a shard is removed, drop the watches that were left on it at the cutover
+    idle      Wait until clients displaced by an earlier migration attempt are back in their queues.
+    count     Count the clients that block on or watch the moving slots, and the keys that they use.
+    awaited   Find the clients blocked on the moving slots, and return the slots of all their keys.
+    watch     While the slots are paused, make the target shard track the watched keys in them too
+              (transactions/watches.py).
+    requeue   After the cutover, put displaced clients back in their queues, in the order in which
+              they blocked. They still ignore wake-ups. Return whether there are any such clients.
+    resume    Let those clients be woken again. This step comes after `requeue` in all workers, and
+              before the paused commands run.
+    leave     Before a shard is removed, drop the watches that were left on it at the cutover.
 
 If the slots are unpaused without `requeue` and `resume`, the worker runs both steps by itself.
 """
@@ -151,7 +153,7 @@ class Handover:
                 self._context.dispatcher.send_turn(shard, wait.id, True)
 
     async def _run(self, steps: list[Step]) -> bool:
-        """Run the steps in one transaction. Return False if a shard is unavailable."""
+        """Run (shard, command) pairs in one transaction. Return False if a shard is unavailable."""
         try:
             with Transaction(self._context, {shard: {} for shard, _ in steps}) as transaction:
                 await transaction.look(steps)

@@ -65,10 +65,11 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 
 
 class RoundTrips:
-    """Resumes a fiber as soon as the shards reply to its transaction, bypassing the event loop.
+    """Resumes a fiber (a greenlet) as soon as the shards reply, bypassing the event loop.
 
-    This repeats for as long as the fiber waits only for that transaction. Then the future `done`
-    resolves, either to the next thing that the fiber waits for or to the fiber's return value.
+    It does so each time that the fiber waits for `transaction`. Once the fiber waits for something
+    else, the future `done` resolves to that. If the fiber returns instead, `done` resolves to its
+    return value.
     """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:

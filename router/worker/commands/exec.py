@@ -120,7 +120,11 @@ class Block:
         return OVERSIZE_REPLY if is_oversize else array(replies)
 
     def _check_memory(self) -> None:
-        """Check maxmemory again, as other writes may have committed while EXEC awaited locks."""
+        """Reject the EXEC if the server is now over maxmemory and a queued command is `denyoom`.
+
+        This repeats an earlier check, because other writes may have committed while the EXEC waited
+        for its locks. If there is still room, make the EXEC restart should memory fill up later.
+        """
         needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:
             if needs_memory:

@@ -39,7 +39,8 @@ async def move_keys(
 ) -> bytes:
     """Move keys between shards, and return MIGRATE's reply. Raises CommandError, ShardLost.
 
-    If some keys are refused because the target has them, the others still move.
+    `exists` says what to do with a key that is already on the target shard. If such keys are
+    refused, the others still move before the error is raised.
     """
     wanted = list(dict.fromkeys(keys))
     reply = NO_KEY

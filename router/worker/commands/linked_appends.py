@@ -1,6 +1,7 @@
-"""Runs concurrent appends to linked time series as one transaction, so that they share its cost.
+"""Batches concurrent appends, such as TS.ADD, to time series that have compaction rules.
 
-A linked key is a time series with compaction rules, or a rule's destination (protocol/links.pxd).
+Such an append needs a transaction, because the rule's source and destination ("linked" keys; see
+protocol/links.pxd) may be on different shards. Each batch shares the cost of one transaction.
 """
 
 from __future__ import annotations
@@ -60,10 +61,11 @@ class LinkedAppends:
         self._latest: asyncio.Task[None] | None = None
 
     def take(self, session: Session, command: Command, args: list[bytes]) -> bool:
-        """Queue an append such as TS.ADD to share a transaction with others, and return True.
+        """Queue an append such as TS.ADD, so that concurrent appends can share one transaction.
 
-        Return False if the command is not an append, or if the session uses CLIENT TRACKING or is
-        pinned to a shard. The caller must then run the command.
+        Return True if it was queued. Return False if the command is not an append, or if the
+        session uses CLIENT TRACKING or sends all its commands to one fixed shard. The caller must
+        then run the command.
         """
         table = self._services.native_table
         if not appends(table, command.id) or session.tracks or session.pinned >= 0:

@@ -160,9 +160,11 @@ async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
 
 
 def next_round(exchange: Exchange, replies: list[bytes] | None) -> tuple[list[bytes], bool] | bytes:
-    """Send the shards' `replies` to the generator `exchange`, or start it if they are None.
+    """Advance a command that takes several round trips to the shards by one round.
 
-    Return (next request, whether only the first shard gets it), or the client's reply when done.
+    The generator `exchange` implements the command. It is sent the shards' `replies` to its last
+    request, or None to start it. Return (next request, True to send it to shard 0 only instead of
+    all shards), or the raw reply for the client once the command is done.
     """
     try:
         return next(exchange) if replies is None else exchange.send(replies)

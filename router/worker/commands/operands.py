@@ -156,11 +156,13 @@ async def run_at(
     sources: list[bytes],
     found: set[bytes],
 ) -> bytes | list[bytes]:
-    """Copy a command's remote keys to the shard `home`, run it there, and return its raw reply.
+    """Run a command on shard `home`, after copying its keys there. Return the raw reply.
 
-    `sources` are the command's source keys. `found` has the keys that SORT's BY and GET patterns
-    are so far known to refer to. If the SORT needs others too, return a list of those keys instead
-    of a reply, so that the caller can lock them and retry.
+    `sources` are the command's input keys.
+
+    A SORT also reads the keys that its BY and GET patterns refer to. `found` has those discovered
+    so far. If the SORT needs more, return a list of keys instead of a reply, so that the caller can
+    lock them and retry.
     """
     transaction = shards.transaction
     await shards.locate(found)

@@ -16,10 +16,11 @@ PAGE_KEYS_MAX: Final = 1024
 
 
 class PatternKeys:
-    """Copies the keys named by a SORT's BY and GET patterns to `home`, the shard that runs it.
+    """Copies the keys that a SORT's BY and GET patterns name to the shard that runs the SORT.
 
-    `fields` are the hash fields that the patterns read. Each round trip fetches one page of keys
-    from each shard, and the worker holds only one round trip's pages at a time.
+    `home` is that shard, and `fields` are the hash fields that the patterns read. Each round trip
+    fetches a limited number of keys (a page) from each shard. The worker holds only one round
+    trip's pages in memory at a time.
     """
 
     def __init__(
@@ -45,11 +46,13 @@ class PatternKeys:
         ]
 
     async def copy(self, replies: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Copy the keys that SORT's patterns name to the shard that sorts, in chunks (pages).
+        """Copy the keys that SORT's BY and GET patterns read to the shard that runs the SORT.
 
-        The caller has already sent `requests()` once, and passes the `replies`. Return (last pages,
-        keys too large for a page). The last pages are not copied yet: the caller sends them
-        together with the SORT.
+        Each round trip fetches one page (a batch of keys) from each shard. The caller makes the
+        first round trip, by sending `requests()`, and passes in its `replies`.
+
+        Return (the last round trip's pages, the keys too large for a page). Those pages have not
+        been delivered yet: the caller sends them together with the SORT.
         """
         transaction = self._transaction
         large: list[bytes] = []
@@ -66,10 +69,10 @@ class PatternKeys:
             replies = await transaction.look(self.requests())
 
     def settle(self, usages: list[bytes]) -> None:
-        """Update the original keys as if SORT had read them, and not their copies on its shard.
+        """Apply the side effects of SORT's reads to the original keys, since it read only copies.
 
-        This sets their LRU or LFU data, and deletes those that have expired. `usages` comes from
-        the shard that ran the SORT, and has that data for each batch (page) of copied keys.
+        This sets the keys' LRU or LFU data, and deletes those that have expired. `usages` comes
+        from the shard that ran the SORT, and has the LRU or LFU data for each batch of copied keys.
         """
         for (shard, keys), usage in zip(self._pages, usages, strict=True):
             self._transaction.tell(

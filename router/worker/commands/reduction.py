@@ -71,8 +71,8 @@ def request(scratch: bytes, partials: Partials) -> Args:
     """Build the command that makes a shard compute its share of a command like SINTER.
 
     `partials` maps the name of each partial result to the commands that compute it from the shard's
-    own keys. They write to the temporary key `scratch`. Its name must belong to another shard, so
-    that it cannot clash with a real key.
+    own keys. Those commands write to the temporary key `scratch`. Choose a `scratch` that hashes to
+    a different shard, so that it cannot clash with a real key on the shard that runs them.
     """
     args = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
     for key, calls in partials.items():
@@ -138,9 +138,10 @@ class Sources:
         return False
 
     async def gather(self, home: int, args: list[bytes]) -> list[bytes]:
-        """Shrink the source keys on other shards, and copy them to the shard `home`.
+        """Copy the source keys from other shards to the shard `home`, which will run the command.
 
-        Return the command to run there: `args`, rewritten if some source keys were merged into one.
+        Where possible, a shard sends a smaller partial result instead, such as the union of its
+        keys. Return the command to run: `args`, rewritten if some source keys were merged into one.
         """
         transaction, operands = self.shards.transaction, self.operands
         remote: dict[int, list[int]] = {}
@@ -184,12 +185,14 @@ class Sources:
         self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
 
     def _trims(self, indexes: list[int], scratch: bytes) -> Partials:
-        """Return {key: commands} that shrink one shard's source keys before they are copied.
+        """Return {key: commands} that shrink one shard's input keys before they are copied.
 
-        `indexes` are their positions in `self.keys`. The result of an intersection or difference is
-        a subset of one source, `self.bound`, so the commands keep only members of that key. They
-        store their output in the key `scratch`. Return {} if this is impossible, or not worth
-        copying `self.bound` to the shard.
+        In an intersection or difference, the result is a subset of one input, the key `self.bound`.
+        So the other inputs need only the members that `self.bound` has too. The commands store
+        those members in the key `scratch`.
+
+        `indexes` gives the positions of the shard's keys in `self.keys`. Return {} if they cannot
+        be shrunk, or if the saving is not worth copying `self.bound` to the shard.
         """
         strategy, operands, bound = self.strategy, self.operands, self.bound
         kinds = KINDS.get(strategy.type)
@@ -226,12 +229,14 @@ class Sources:
         return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
 
     async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
-        """Copy the *bound* to other shards, so that they can trim their source keys to its members.
+        """Copy the *bound*, a source key that contains the whole result, to other shards.
 
-        The bound is a source key that contains the whole result, such as the first key of SDIFF.
-        `targets` maps each receiving shard to one of its keys, used as a scratch name. `beside`
-        lists the source keys on the bound's shard. For a difference with a large bound, the other
-        keys in `beside` are subtracted first, so that less is copied.
+        An example is the first key of SDIFF. The other shards can then leave out the members that
+        are not in the bound when they send their own source keys.
+
+        `targets` maps each receiving shard to one of its keys, whose name is borrowed for temporary
+        results. `beside` lists the source keys on the bound's shard. For a difference with a large
+        bound, the other keys in `beside` are subtracted first, so that less is copied.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]

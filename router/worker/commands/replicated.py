@@ -15,13 +15,13 @@ async def write_as(
 ) -> list[bytes]:
     """Run `writes`, the per-shard parts of the command `whole`, and return their replies.
 
-    Replicas get `whole` instead of the parts, but only if the first write changes something. That
-    write must therefore count the changes for all of them. If `whole` is None, replicas get the
+    Replicas get `whole` instead of the parts, or nothing if the first write reports no change. So
+    the first write must count the changes of all the parts. If `whole` is None, replicas get the
     individual writes.
 
-    `sources` are the keys that the command has read. If `whole` is replicated, any expired sources
-    are deleted first. The transaction's timestamp must therefore be the same as when they were
-    read.
+    `sources` are the keys that the command has read. Before `whole` is replicated, those that have
+    expired are deleted. The transaction's timestamp must not have changed since they were read, or
+    a key that was read as live could be deleted.
     """
     if whole is None or not shards.context.coordinator.replicated:
         return await write_in_order(shards, writes)

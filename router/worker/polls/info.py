@@ -111,8 +111,8 @@ class InfoView:
     async def refresh(self, active_at: int, may_lag: bool) -> None:
         """Fetch the stats and key counts that `text()` needs for the INFO calls received so far.
 
-        The stats must include the client's own commands, which finished before `active_at`
-        (monotonic ns). With `may_lag`, they may otherwise be slightly outdated. Raises
+        The stats always include the client's own commands, which finished before `active_at`
+        (monotonic ns). With `may_lag`, they may miss other clients' most recent commands. Raises
         ControlClosed, ControlFailure.
         """
         await self._refresh_stats(active_at, may_lag)

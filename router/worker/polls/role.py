@@ -56,7 +56,10 @@ class RoleView:
 
     @property
     def state(self) -> RoleState | None:
-        """The role state that the router published in shared memory, or None if there is none."""
+        """The server's replication role and status, or None if the router has published none.
+
+        The router publishes them in shared memory.
+        """
         if self._bulletin.version[0] != self._version:
             self._version, fields = self._bulletin.read()
             self._state = fields and RoleState.decode(fields)
@@ -103,10 +106,11 @@ class RoleView:
         return status
 
     async def _let_router_act(self, status: Status) -> None:
-        """Wait briefly for the router to publish `status`, which shows that it has acted on it.
+        """Wait briefly until the router has acted on the replication status `status`.
 
-        The router decides whether commands are accepted or refused. Without this wait, a client
-        could see a replication link go up or down before that change has taken effect.
+        The router decides whether commands are accepted or refused, and then publishes the status
+        that it used. Without this wait, a client could see a replication link go up or down before
+        that change has taken effect.
         """
         facts = facts_of(status)
         for _ in range(ROUTER_LOOKS_MAX):

@@ -60,8 +60,8 @@ Route = Address | Literal["serve", "wait"]
 class PrimaryPort:
     """Handles one worker's connections on primary-port, which always leads to the primary.
 
-    A primary serves them itself, and a replica relays them to its primary. `role` returns the
-    replication role that the router last published, or None if there is none.
+    A primary serves these connections itself, and a replica relays them to its primary. The `role`
+    callback returns the replication role that the router last published, or None if there is none.
     """
 
     def __init__(
@@ -103,9 +103,10 @@ class PrimaryPort:
         return bool(self._pump or self._waiting)
 
     def disconnect(self) -> None:
-        """Close waiting connections now, and relayed ones once their pending replies are delivered.
+        """Close the connections that are relayed to the primary or are waiting for one.
 
-        Send no error: clients would raise it instead of reconnecting elsewhere.
+        Waiting connections close now, and relayed ones once their pending replies are delivered. No
+        error is sent, because clients would raise it instead of reconnecting elsewhere.
         """
         for task in self._waiting:
             task.cancel()
@@ -390,8 +391,9 @@ class PrimaryPort:
     async def _sleep(
         self, deadline: float, watched: socket.socket | None = None, *, writable: bool = False
     ) -> None:
-        """Wait until `deadline`, until the route changes, or until `watched` is readable.
+        """Wait until `deadline`, until `watched` is readable, or until the route changes.
 
+        The route says whether new clients are served here, relayed to a primary, or kept waiting.
         With `writable`, wait for `watched` to be writable instead. Never wait longer than
         RETRY_SECONDS.
         """

@@ -49,7 +49,7 @@ def begin_script(shards: Shards, declared: int) -> CallLog:
 
 
 class Attempt:
-    """Runs a script speculatively, in the current transaction of `shards`.
+    """Runs a script speculatively, within a cross-shard transaction (`shards.transaction`).
 
     To save round trips, the script gets guessed replies to its calls instead of waiting for the
     shards. It is rerun after a wrong guess. Use this class only inside a fiber, a greenlet that can
@@ -132,11 +132,11 @@ class Attempt:
         return replies
 
     def _admit(self, command: Command, args: list[bytes]) -> LockedRoute | None:
-        """Prepare to run the script: take its locks if needed, and do the cluster checks.
+        """Do the locking and the cluster checks that must come before the script starts.
 
-        Where possible, the locks are instead requested later, along with the script's first calls.
-        On a cluster node, check that the script may run here, and return a LockedRoute that checks
-        its calls against the slot map. Outside a cluster, return None.
+        Usually no locks are taken yet, because they can be requested along with the script's first
+        calls. On a cluster node, check that the script may run here, and return a LockedRoute that
+        checks its calls against the slot map. Outside a cluster, return None.
         """
         shards, gate = self.shards, self.shards.dispatcher.gate
         in_exec = shards.transaction.is_granted

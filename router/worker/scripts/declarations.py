@@ -26,11 +26,11 @@ class Declarations:
         self._found: dict[Name, int | None] = {}
 
     def of_block(self, session: Session, calls: list[list[bytes]]) -> int | None:
-        """Return the combined command flags (WRITE, DENYOOM, STALE) of a MULTI's script calls.
+        """Return the combined command flags (WRITE, DENYOOM, STALE) of the scripts in a MULTI.
 
-        Each of `calls` is an EVAL, EVALSHA or FCALL; see `Barriers.declared_flags`. Return None if
-        a script must first be looked up on the shards. The session is resumed once they have
-        replied.
+        Each of `calls` is a queued EVAL, EVALSHA or FCALL; see `Barriers.declared_flags`. If a
+        script's flags are not known yet, ask the shards in the background and return None.
+        `session` is resumed once they have replied, so that it can try again.
         """
         names: set[Name] = set()
 

@@ -108,16 +108,18 @@ class ScriptHost:
     def beats_copies(self, command: Command, args: list[bytes]) -> bool:
         """Whether a script is probably cheaper to run in this worker than on one shard.
 
-        In the worker, its calls cost round trips to the shards. On one shard, it would run as a
-        batch of one request, and the other shards' keys would have to be copied there.
+        In the worker, its calls cost round trips to the shards. To run it on one shard, its keys on
+        other shards must be copied there. This assumes that no other request would share those
+        copies.
         """
         return self._profile(name_of(command, args)).beats_copies
 
     def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
-        """Record a script's copying cost, and return whether to prefer running it in this worker.
+        """Record the cost of running a script on one shard. Return whether to run it here.
 
-        The alternative is a batch, which copies the script's keys to one shard and runs it there.
-        `cost` is the cost of that copying, expressed in round trips to the shards.
+        To run on one shard, the script needs copies of its keys from the other shards. `cost` is
+        the cost of that copying, in units of a round trip to a shard. Return True if running the
+        script in this worker is probably cheaper.
         """
         profile = self._profile(name_of(command, args))
         profile.copy_cost = cost

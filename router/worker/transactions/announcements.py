@@ -35,8 +35,9 @@ def needs_announcement(needs: Needs) -> bool:
 async def announce(needs: Needs, host: Barriers) -> Announcement:
     """Warn all workers that a transaction will change the time series in `needs.announced`.
 
-    From then on, they run appends to these keys as transactions, instead of as plain commands. Wait
-    until they have sent the commands that they had already routed to a shard.
+    Workers then run appends to these series (such as TS.ADD) as transactions, so that the appends
+    cannot race with this one. Return once every worker has sent the commands that it had already
+    routed to a shard.
 
     Call this before locking. The caller must `retract` the returned announcement afterwards.
     """

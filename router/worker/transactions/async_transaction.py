@@ -4,8 +4,9 @@
         replies = await transaction.look([(shard, command), ...])
         replies = await transaction.write([(shard, command), ...])
 
-The first request takes the locks. `write` commits, so a transaction has at most one. To write more
-than once, call `begin_undo` first and `commit` last; leaving the block before that rolls back.
+The first request takes the locks. `look` reads without side effects. `write` also commits, so it
+can normally be called only once. To write more than once, call `begin_undo` first and `commit`
+last; leaving the block before `commit` rolls back.
 """
 
 from __future__ import annotations
@@ -69,9 +70,10 @@ class ClientGone(Unanswerable):
 class Transaction:
     """A cross-shard transaction whose requests can be awaited.
 
-    When a shard is unavailable, a request raises ShardAbsent if nothing has taken effect yet, and
-    ShardLost if something may have. So ShardLost is raised during the commit. It is also raised in
-    an EXEC or a script (`begin_block`), whose commands may have had effects outside the shards.
+    If a shard is unavailable, a request raises one of two errors. ShardAbsent means that nothing
+    has taken effect yet. ShardLost means that something may have. That is the case during the
+    commit, and in an EXEC or a script (`begin_block`), whose commands may have had effects outside
+    the shards.
     """
 
     def __init__(
@@ -203,12 +205,14 @@ class Transaction:
     async def borrow(
         self, key: bytes, to: int, lent: bytes, source: int, name: bytes, *, stores: bool = False
     ) -> None:
-        """Copy the value of key `name` on shard `source` to shard `to`, where it is called `key`.
+        """Copy a key from one shard to another, for use in this transaction.
 
-        `lent` is the source's reply to SHARDIS.LEND: the serialized value, or its size if it is
-        large. A large value is sent in pieces, so that other clients are served in between.
-        `stores` means that the target will keep the value unchanged, so the pieces may also go to
-        its AOF (persistence/migration/staging).
+        The original is `name` on shard `source`, and the copy is `key` on shard `to`. `lent` is the
+        source's reply to SHARDIS.LEND: the serialized value, or only its size if it is large. A
+        large value is sent in pieces, so that other clients are served in between.
+
+        Set `stores` if shard `to` will keep the value unchanged. The pieces may then also be
+        written to its AOF (persistence/migration/staging).
         """
         is_large = lent.startswith(b":")
         size = integer(lent) if is_large else len(lent)
@@ -243,9 +247,9 @@ class Transaction:
     async def reserve(self, size: int, *, is_large: bool) -> None:
         """Wait until transit-memory-budget allows copying `size` more bytes between shards.
 
-        A copy counts against the budget if `is_large` is set, or if it may grow a dataset that is
-        close to maxmemory. If `self.oom_error` is set and memory is above maxmemory, raise the
-        exception that it returns.
+        The budget applies only if `is_large` is set, or if the copy may grow a dataset that is
+        close to maxmemory. A transaction that may grow the dataset has `self.oom_error` set. If
+        memory is then above maxmemory, raise `self.oom_error()`.
         """
         budget, grows = self.context.copy_budget, self.oom_error is not None
         if is_large and not self._has_large_copy:
@@ -304,10 +308,11 @@ class Transaction:
     async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
         """Take the locks, run the transaction's first commands, and return their replies.
 
-        `parts` has the commands for each shard. All shards must run them with the same clock time,
-        which is known only once the last shard has granted its locks. Reads without side effects
-        (the QUIET flag) don't wait for that: they are sent with the lock requests, and repeated on
-        any shard that ran them with an earlier time.
+        `parts` has the commands for each shard. They must all see the same clock time: the time at
+        which the last shard granted its locks. So they are normally sent only after that.
+
+        If `flags` has QUIET (reads without side effects), they are sent with the lock requests
+        instead. They are then repeated on any shard that ran them with an earlier time.
         """
         early = parts if flags & QUIET else {}
         replies = await self._round_trip(early, partial(self._send, early, flags))
@@ -347,21 +352,21 @@ class Transaction:
 
     @property
     def waited_ms(self) -> int:
-        """The milliseconds from the earliest shard's lock grant to the latest shard's.
+        """The milliseconds between the first and the last shard granting their locks.
 
-        The start is read from the clock that expires keys, which can lag. The end is read from the
-        wall clock.
+        The start is read from the clock that expires keys, and the end from the wall clock. The
+        former can lag, and any such lag counts as waiting.
         """
         first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
         return wall_time(self.time_ms) - first_ms
 
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
-        """Whether `shard` granted its locks at `time_ms`, the time that all commands must see.
+        """Whether `shard` granted its locks in the same millisecond as the last shard to do so.
 
-        A shard may run commands as soon as it grants its locks, but `time_ms` is the time of the
-        last shard's grant. If the two times differ, those commands must be repeated. `is_timeless`
-        means that the commands do not depend on the exact time, so the same tick of the LRU clock
-        is enough.
+        That millisecond, `time_ms`, is the time that all commands must see. A shard may run
+        commands as soon as it grants its locks, so they must be repeated if the result is False.
+        `is_timeless` means that the commands do not depend on the exact time, so the same tick of
+        the LRU clock is enough.
         """
         tick_ms = LRU_TICK_MS if is_timeless else 1
         return self._granted_ms[shard] // tick_ms == self._native.time_ms // tick_ms
@@ -463,11 +468,13 @@ class Transaction:
         return [answer[0] for answer in answers]
 
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
-        """Run the writes and return their replies. Also commit, unless `begin_undo` was called.
+        """Run the write commands in `steps`, commit, and return their replies.
 
-        The first step's shard commits before the others (it is the *leader*) if it is the only
-        writer, or if it uses values copied from other shards. Writes that use such copies must
-        commit first, because the shard could not redo them after a crash.
+        After `begin_undo`, this does not commit: the caller calls `commit` later.
+
+        The first step's shard is the *leader*, which commits before the others, in two cases. One
+        is that no other shard writes. The other is that its writes use values copied from other
+        shards, because it could not redo such writes after a crash.
         """
         parts = by_shard(steps)
         first = next(iter(parts), -1)
@@ -506,7 +513,7 @@ class Transaction:
     def forgo_redo(self, shard: int) -> None:
         """Stop keeping the commands that would replay this shard's writes after a crash.
 
-        If the shard then crashes during the commit, the outcome is in doubt.
+        If the shard then crashes during the commit, it is unknown whether its writes were applied.
         """
         self._native.forgo_redo(shard)
 

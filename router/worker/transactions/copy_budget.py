@@ -25,7 +25,7 @@ class CopyBudget:
 
     @property
     def is_near_oom(self) -> bool:
-        """Whether less memory is left below maxmemory than copies between shards may use."""
+        """Whether memory use is so close to maxmemory that it lowers the limit on copies."""
         return self._limit(True) < self._limit(False)
 
     async def reserve(self, owner: Hashable, size: int, *, grows: bool) -> None:

@@ -114,11 +114,14 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
 
 
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
-    """Return the subset of `keys` that hold a time series, before samples are appended to them.
+    """Return which of `keys` hold a time series, or None if appends to them cannot be batched.
 
-    Return None if one of the keys is a compaction destination of another, because the order of the
-    appends then matters. Raises NeedsMore, to retry with more locks, if the transaction may change
-    a key's compaction state (announcements.py) but has not locked that key's destinations.
+    They cannot if one key is a compaction destination of another, because the order of the appends
+    then matters.
+
+    If the transaction may change a key's compaction rules or start a new bucket (announcements.py),
+    that key's destinations must be locked too. If they are not, raise NeedsMore to retry with more
+    locks.
     """
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
@@ -166,8 +169,8 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
 class _Steps:
     """Builds a list of (shard, command) steps. Each command's first argument is its routing key.
 
-    `merge` extends a shard's latest command with more arguments instead of adding a step, unless
-    that would break the required order.
+    `merge` saves a step by appending arguments to a shard's latest command. If keyspace events must
+    be published in order, it does so only when that command is the last step in the list.
     """
 
     def __init__(self, shards: Shards) -> None:
@@ -204,8 +207,8 @@ async def _deliveries(shards: Shards, outputs: Args) -> list[Step]:
     """Return the (shard, command) pairs that carry out the writes listed in `outputs`.
 
     These are writes that a time series command causes on other keys, such as compaction
-    destinations. `outputs` is [key, packed command, key, packed command, ...]. Raises NeedsMore if
-    the keys are not locked yet.
+    destinations. `outputs` is [key, serialized command, key, serialized command, ...]. If any of
+    its keys is not locked yet, raise NeedsMore, which retries the transaction with those locks.
     """
     keys = dict.fromkeys(outputs[::2], True)
     shards.needs.require(keys)
@@ -238,8 +241,8 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
     compaction rules of other keys, fetch them and try again. Then apply any writes that the command
     makes to other keys.
 
-    Replicas rerun the command itself. SHARDIS.PART markers give it the right place in the
-    replication stream, relative to the writes of the other shards involved.
+    Replicas get the command itself, not those writes. Each shard involved is sent SHARDIS.PART,
+    which marks the command's position among that shard's other writes in the replication stream.
     """
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])

@@ -24,7 +24,8 @@ class NeedsMore(Exception):
 class LockConflict(NeedsMore):
     """A lock requested mid-transaction was refused, so the transaction must be retried.
 
-    `keys` is empty, because the refused keys are already among those that the retry will lock.
+    The inherited `keys`, which lists extra locks for the retry, is empty. The refused keys are
+    already among those that the retry will lock.
     """
 
     def __init__(self) -> None:

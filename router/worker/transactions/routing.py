@@ -20,10 +20,10 @@ from sessions.host.barriers import Rejected
 
 
 class LockedRoute:
-    """Checks a transaction's commands against the cluster's slot map. Create it after locking.
+    """Checks a transaction's commands against the cluster's slot map.
 
-    It keeps the map from the moment of its creation, so a later change cannot fail a script
-    halfway.
+    Create this object once the transaction holds its locks. It keeps using the map from that
+    moment, so a later change of the map cannot fail a script halfway.
     """
 
     def __init__(self, gate: Gate, shards: Shards) -> None:

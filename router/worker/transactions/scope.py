@@ -1,4 +1,4 @@
-"""Defines `Shards`, through which one client's cross-shard request locks keys and runs commands."""
+"""Defines `Shards`, the interface that a cross-shard request uses to lock keys and run commands."""
 
 from __future__ import annotations
 
@@ -129,11 +129,12 @@ class Shards(Caller):
         raise AssertionError("a command needs more than the whole server")
 
     def _publish_windows(self) -> None:
-        """Make the shards publish the open compaction buckets of this transaction's time series.
+        """Make the shards write each time series' current compaction bucket range to shared memory.
 
-        This covers the series in `needs.announced`. A bucket's time range goes into shared memory,
-        so that workers can send appends within it without a transaction
-        (protocol/link_windows.pxd). Call this after the commit, while the keys are still locked.
+        An append within that time range touches no other key, so workers can send it without a
+        transaction (protocol/link_windows.pxd). This covers the series whose compaction rules or
+        buckets this transaction may have changed (`needs.announced`). Call it after the commit,
+        while the keys are still locked.
         """
         needs = self.needs
         keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
@@ -185,9 +186,10 @@ class Shards(Caller):
     def note_command(self, command: Command) -> None:
         """Prepare to run `command` inside an EXEC or a script.
 
-        If the command cannot be rolled back, rule out anything that could force a retry after it
-        has run. A script might need more locks later, so it must lock the whole server first. If it
-        has not, raise NeedsMore, which restarts it with that lock.
+        This matters only if the command cannot be rolled back. The transaction then must not be
+        retried, so later maxmemory checks and the guessing of replies are turned off. A script must
+        also hold the lock on the whole server, since it could not restart to lock more keys. If it
+        does not, raise NeedsMore, which restarts it with that lock.
         """
         if not is_reversible(command):
             if self.in_script:
@@ -231,7 +233,7 @@ class Shards(Caller):
         return groups
 
     async def locate(self, keys: Iterable[bytes]) -> None:
-        """Find out which shard serves each key in a migrating slot, so that `self.of` is right.
+        """Find the shard of each key whose slot is migrating, and remember it for `self.of(key)`.
 
         The keys must be locked. A key belongs to the migration's source shard if it exists there,
         and otherwise to the target shard. See router/control/topology/shard_ports.

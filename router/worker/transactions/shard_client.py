@@ -53,8 +53,8 @@ WORKER: Final = Caller()
 class ShardClient:
     """Sends commands to individual shards, outside transactions.
 
-    `epochs` identifies each shard's current process, and `ranges` says which shard owns which
-    slots. The worker's Host updates both when the topology changes.
+    `epochs` has a number per shard that changes when the shard restarts. `ranges` says which shard
+    owns which slots. The worker updates both when the topology changes.
     """
 
     def __init__(self, host: Barriers, dispatcher: WorkerDispatcher) -> None:
@@ -113,9 +113,10 @@ class ShardClient:
 
 
 class Call:
-    """Collects the output of an internal session that runs one command.
+    """Collects the reply to one command that the worker itself sends to a shard.
 
-    The future `reply` gets the complete raw reply, or ShardLost if the session closes first.
+    The command runs in a session that has no client. The future `reply` gets the complete raw
+    reply, or ShardLost if that session closes first.
     """
 
     def __init__(self, reply: asyncio.Future[bytes]) -> None:

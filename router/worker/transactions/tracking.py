@@ -59,9 +59,9 @@ class TrackingSync:
             self.host.spawn(self._tell_anew(shard))
 
     async def _tell_anew(self, shard: int) -> None:
-        """Tell `shard` again which invalidations our clients need, and flush the clients' caches.
+        """Resend `shard` this worker's CLIENT TRACKING subscriptions, and flush client caches.
 
-        The flush is necessary because the clients may have missed some invalidations.
+        The tracking clients must flush their caches because they may have missed invalidations.
         """
         await self._tell_wanted(shard)
         self.dispatcher.trackers.forget_all()
