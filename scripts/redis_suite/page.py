@@ -141,9 +141,9 @@ def _unit_rows(
 
 
 def _failures(results: dict[str, Result]) -> tuple[Counter[str], list[str]]:
-    """Return the number of failed tests per cause, and a Markdown list of the tests for each cause.
+    """Group the failed tests by cause. Return (count per cause, Markdown sections).
 
-    The list of unexplained failures comes first.
+    Each section names one cause and lists its tests. Unexplained failures come first.
     """
     causes = Counter[str]()
     groups = defaultdict(list)
