@@ -69,11 +69,11 @@ async def primary_address(
 
 @subcommand("LEADER-EPOCH", 3)
 async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
-    """Reply with what a server in the group needs to know about this sentinel's elections.
+    """Reply with this sentinel's election state for a primary: [epoch, sentinels, error].
 
-    The reply is [latest vote or config epoch, number of sentinels including this one, error text].
-    The text is empty unless a server denies SHARDIS ELECT to this sentinel. Failovers with
-    min-sync-replicas need that command.
+    The epoch is that of this sentinel's latest vote, or the config epoch if that is higher. The
+    count of sentinels includes this one. The error is empty unless a monitored server denies
+    SHARDIS ELECT to this sentinel. Failovers with min-sync-replicas need that command.
     """
     group = group_named(service.state, args[2])
     reply.array(3)

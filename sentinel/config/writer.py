@@ -73,9 +73,10 @@ def merge(old: str, statements: Iterable[Statement], directives: Directives) -> 
 
 
 def _key(words: Sequence[str]) -> tuple[str, ...]:
-    """Return a key for the setting that a config line sets.
+    """Return a tuple that identifies which setting a config line sets.
 
-    The key is the directive, plus the option and any group name for a `sentinel` line.
+    For example, `port 26379` gives ("port",), and `sentinel auth-pass mymaster secret` gives
+    ("sentinel", "auth-pass", "mymaster").
     """
     match words[0].lower(), *words[1:]:
         case "sentinel", option, _:

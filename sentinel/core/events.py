@@ -1,4 +1,8 @@
-"""Emits sentinel events: logs them, publishes each on its own channel, and runs scripts."""
+"""Emits sentinel events, such as +sdown, and runs the user's scripts for them.
+
+Each event is logged, and published on the pub/sub channel of the same name. The scripts are
+notification-script and client-reconfig-script.
+"""
 
 from __future__ import annotations
 

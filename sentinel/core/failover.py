@@ -47,8 +47,9 @@ def start(state: State, group: Group, *, forced: bool, coordinated: bool = False
     Return False if the vote cannot be saved. A `forced` failover needs no votes from other
     sentinels. A `coordinated` failover hands over the primary role without losing writes.
 
-    With min-sync-replicas, a forced failover becomes a coordinated one, and so needs votes. The
-    sentinels' votes are how a restarted server learns which elections it may have taken part in.
+    With min-sync-replicas, a forced failover becomes a coordinated one, which needs votes. This is
+    because a restarted server relies on the sentinels' votes to learn which elections it may have
+    taken part in.
     """
     if fenced := fencing.applies(state, group):
         forced, coordinated = False, coordinated or forced

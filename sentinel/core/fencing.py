@@ -80,9 +80,9 @@ def is_stuck(state: State, group: Group) -> bool:
 def check_permission(state: State, group: Group, server: Server) -> None:
     """Periodically test whether `server` lets this sentinel run SHARDIS ELECT.
 
-    Failovers under min-sync-replicas need that command, so the test reveals an ACL rule or
-    rename-command before it makes one fail. `server.refusal` is set to a message if the command is
-    denied, and to "" otherwise.
+    With min-sync-replicas, a failover needs that command. The test warns in advance if an ACL rule
+    or rename-command blocks it. `server.refusal` is set to a message if the command is denied, and
+    to "" otherwise.
     """
     is_due = server.refusal or state.now - server.checked_at >= state.timings.info_period
     if server.ballot is None or not is_due or not server.link.ready:

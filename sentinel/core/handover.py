@@ -19,9 +19,10 @@ PAUSE_MS_MIN: Final = 3000
 
 
 def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
-    """Send FAILOVER TO `chosen` to the primary, unless it has been sent already.
+    """Ask the primary to hand its role to the replica `chosen`, with FAILOVER TO.
 
-    Each call also schedules an immediate INFO poll of both servers, to track their progress.
+    The command is sent only once. Every call also schedules an immediate INFO poll of both servers,
+    to track their progress.
     """
     primary = group.primary
     for server in (primary, chosen):
@@ -55,9 +56,10 @@ def has_failed(group: Group, failover: Failover) -> bool:
 
 
 def cancel(group: Group) -> None:
-    """Send FAILOVER ABORT to the primary.
+    """Send FAILOVER ABORT to the primary, so that it resumes accepting writes.
 
-    FAILOVER's own timeout does not cover a target replica that fails after it has caught up.
+    FAILOVER's own timeout is not enough: it does not apply if the target replica fails after it has
+    caught up.
     """
     if group.primary.link.is_open:
         group.primary.link.send(group.command(group.primary, "FAILOVER", "ABORT"))

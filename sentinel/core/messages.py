@@ -37,7 +37,7 @@ class Replication:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The relevant fields of an INFO reply."""
+    """The fields that a sentinel uses from a monitored server's INFO reply."""
 
     run_id: str
     role: str
@@ -96,7 +96,10 @@ def _is_blank(fields: dict[str, str]) -> bool:
 
 
 class Hello(NamedTuple):
-    """A sentinel's announcement of itself and of its configuration for one group."""
+    """A sentinel's announcement of itself and of its view of one monitored primary.
+
+    `group` is the name under which that primary and its replicas are monitored.
+    """
 
     host: str
     port: int

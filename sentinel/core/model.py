@@ -189,10 +189,11 @@ class Group:
 
     @property
     def advertised(self) -> Server:
-        """The primary to report to clients and other sentinels, along with `config_epoch`.
+        """The server that this sentinel reports as the primary to clients and other sentinels.
 
-        Once this sentinel has promoted a replica, that replica is returned, although `primary`
-        stays the old primary until the failover ends.
+        This is normally `primary`. During a failover it is the promoted replica, as soon as this
+        sentinel has promoted it, whereas `primary` changes only when the failover ends.
+        `config_epoch` is the epoch to report with this server.
         """
         failover = self.failover
         if failover and failover.chosen and failover.stage is Stage.RECONFIGURATION:
