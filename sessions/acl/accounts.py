@@ -182,9 +182,9 @@ class Accounts:
         return CHANGED % CHANGED_REASONS[verdict]
 
     def limits(self, number: int) -> bool:
-        """Whether the user with ID `number` may be denied some command, key or channel.
+        """Whether the user with ID `number` has any restriction on commands, keys or channels.
 
-        This is also true of a deleted user.
+        Also return True if the user has been deleted.
         """
         account = self.by_number.get(number)
         return account is None or account.permissions.limited

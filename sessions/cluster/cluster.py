@@ -220,9 +220,10 @@ class Cluster:
         return str(self.settings["cluster-announce-hostname"] or "")
 
     def endpoint(self, reached: Reached) -> str:
-        """Return the host name or IP for redirections, by cluster-preferred-endpoint-type.
+        """Return the hostname or IP for redirections, as cluster-preferred-endpoint-type selects.
 
-        This is "?" if a hostname is preferred but not set, and "" for unknown-endpoint.
+        The IP defaults to `reached`, the address that the client connected to. The result is "?" if
+        a hostname is preferred but not set, and "" for unknown-endpoint.
         """
         match self.settings["cluster-preferred-endpoint-type"]:
             case "hostname":
@@ -350,7 +351,7 @@ class Cluster:
             reply.bulk(value.encode())
 
     def write_shards(self, reply: Reply, reached: Reached, now_ms: int) -> None:
-        """Write the reply to CLUSTER SHARDS."""
+        """Write the CLUSTER SHARDS reply for a client connected to the address `reached`."""
         reply.array(len(self.nodes))
         for index, node in enumerate(self.nodes):
             ranges = self.owned(index)

@@ -226,7 +226,7 @@ def finish_now(command: Coroutine[Any, Any, T]) -> T:
 
 
 class Broken(Exception):
-    """The connection to a target has failed, and must be closed."""
+    """The connection to MIGRATE's target server has failed, and must be closed."""
 
     def __init__(self, doing: bytes, problem: OSError) -> None:
         super().__init__(doing)

@@ -141,7 +141,10 @@ def client_setinfo(session: Session, args: list[bytes], reply: Reply) -> None:
 
 @command("CLIENT|REPLY", arity=3, flags=OWN, **CONNECTION)
 def client_reply(session: Session, args: list[bytes], reply: Reply) -> None:
-    """Turn replies on or off, or skip the next one. Only ON itself gets a reply. O(1)."""
+    """Turn replies on or off, or skip the next one. O(1).
+
+    CLIENT REPLY ON replies with OK. OFF and SKIP send no reply.
+    """
     match args[2].lower():
         case b"on":
             session.set_replies(True)

@@ -1,7 +1,8 @@
 """Handles the subscribe and unsubscribe commands. PUBLISH is in shards/commands/pubsub.py.
 
-The handlers update the session's subscriptions and write the confirmations. Their caller notifies
-the shards (`Subscriptions.announce`), and sends the reply once the shards have acknowledged that.
+A handler only updates the session's subscriptions and writes the reply. The code that calls it then
+tells the shards about the change (`Subscriptions.announce`). The client gets the reply once the
+shards have acknowledged the change.
 """
 
 from __future__ import annotations

@@ -112,7 +112,10 @@ def client_tracking(session: Session, args: list[bytes], reply: Reply) -> None:
 
 
 def _require_fitting(session: Session, options: set[str], prefixes: list[bytes]) -> None:
-    """Raise CommandError if the options conflict with each other or with the current mode."""
+    """Raise CommandError if the CLIENT TRACKING options conflict.
+
+    They may conflict with each other, or with the tracking mode that the client is already in.
+    """
     now = session.trackers.flags_of(session)
     if prefixes and "bcast" not in options:
         raise CommandError(PREFIX_ALONE)

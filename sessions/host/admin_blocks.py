@@ -28,8 +28,8 @@ Some clients add such a command to every MULTI block.
 class Grant(TypedDict):
     """The router's reply to an EXEC that asks for exclusive use of the server.
 
-    If it is refused with an empty `error`, conditions may have changed: for example, a client pause
-    may have begun. The EXEC must then repeat the checks that precede every command (see `Readmit`).
+    If `granted` is False and `error` is empty, the EXEC must be resubmitted (see `Readmit`). The
+    checks that it passed on arrival may no longer hold: for example, a client pause may have begun.
     """
 
     granted: bool

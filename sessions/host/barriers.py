@@ -325,7 +325,7 @@ class Barriers:
         return reply
 
     async def hear_shards(self) -> None:
-        """Wait until all invalidations that the shards have sent so far have arrived here."""
+        """Wait for the CLIENT TRACKING invalidations in flight from the shards to this process."""
 
     async def _receive_invalidations(self, session: Session) -> None:
         """Wait for the CLIENT TRACKING invalidations that are on their way to this client.
@@ -390,8 +390,8 @@ class Barriers:
     def schedule_flush(self) -> None:
         """Schedule one flush of the sessions' queued output, as soon as the event loop is free.
 
-        Call this after queuing output from a task or callback. The reactor flushes by itself only
-        when it handles socket events.
+        Call this after queuing output from a task or callback. Output is flushed automatically only
+        when socket events are handled.
         """
         if not self.flush_due:
             self.flush_due = True

@@ -291,10 +291,11 @@ class ClientControl:
 
     @property
     def stats(self) -> dict[str, int]:
-        """Return {"paused_clients": count} for INFO during an EXCLUSIVE pause, or else {}.
+        """A corrected `paused_clients` stat for INFO during an EXCLUSIVE pause, or else {}.
 
-        An EXEC with admin commands uses that pause to hold back all other clients. The count
-        includes only the clients that were already paused before it began.
+        An EXEC that contains admin commands uses an EXCLUSIVE pause to hold back all other clients.
+        They should not show up as paused, so only the clients that were already paused before it
+        began are counted.
         """
         if self.mode != EXCLUSIVE:
             return {}
@@ -334,11 +335,11 @@ class ClientControl:
         return slots is None or holds_only_writes(slots) or await self.settle(shard)
 
     async def admit(self) -> None:
-        """Delay the start of a multi-shard command while any slots are paused by `hold`.
+        """Delay the start of a multi-shard command while a migration has paused any slots (`hold`).
 
-        Raises Readmit if the command was delayed and clients were paused (as by CLIENT PAUSE) in
-        the meantime. Such a pause does not wait for delayed commands (see `settle`), so the caller
-        must check again whether the command may run.
+        A client pause, such as CLIENT PAUSE, does not wait for the commands delayed here (see
+        `settle`). So if one was in effect during the delay, raise Readmit: the caller must check
+        again whether the command may run.
         """
         pauses_ended = self._pauses_ended
         if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):

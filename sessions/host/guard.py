@@ -73,9 +73,9 @@ def _has_just_read(session: Session) -> bool:
 class Guard:
     """Makes a process refuse commands when the router says so, or when the server is unhealthy.
 
-    This applies to the commands that Lua `scripts` call. It also applies to those of clients, if
-    the process serves any through a `reactor`. With `holding`, commands are also refused when
-    min-sync-replicas requires it. `settings` is the live configuration.
+    It covers the calls of Lua scripts, and the commands of clients. `reactor` serves those clients,
+    and is None if the process has none. `holding`, if given, holds back replies for
+    min-sync-replicas, and can also cause refusals. `settings` is the live configuration.
     """
 
     def __init__(
@@ -105,7 +105,8 @@ class Guard:
     def is_fenced(self) -> bool:
         """Whether writes are refused for a reason that should send clients to another server.
 
-        The reasons are FENCING_ERRORS, and having too few replicas.
+        That is the case if there are too few replicas, or if writes get one of FENCING_ERRORS, such
+        as READONLY or DAMAGED.
         """
         return bool(self._applied["writes"].startswith(FENCING_ERRORS)) or self._lacks_replicas()
 

@@ -1,7 +1,10 @@
 """Admits or rejects new client connections, and sets their socket options.
 
-    accepted -> admit (maxclients) -> refusal (protected mode) -> register -> ... -> closed
-                                                              \\-> release
+A new connection goes through these steps:
+
+1. `admit` counts it towards maxclients, or rejects it if there is no room.
+2. `refusal` checks protected mode. If that rejects it, `release` stops counting it.
+3. `register` gives it a client ID.
 
 `accept` runs all steps for a plain connection. For TLS, the handshake comes after `admit`: no error
 can be sent before it, and a peer that never completes it must still count towards maxclients.

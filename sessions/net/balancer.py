@@ -58,9 +58,9 @@ class Watched:
     def queue_length(self, workers: int) -> int:
         """Return the number of connections waiting to be accepted.
 
-        Unix sockets do not report that number. For them, return an estimate that grows with the
-        number of `workers` and for as long as the queue stays non-empty. Otherwise a burst would be
-        accepted one connection at a time, at the pace of the slowest worker.
+        Unix sockets do not report that number, so it is estimated. The estimate starts at 1, and
+        rises in steps of `workers` while the queue stays non-empty. With a constant 1, a burst
+        would be accepted one connection at a time, at the pace of the slowest worker.
         """
         if not self.poll.poll(0):
             return 0

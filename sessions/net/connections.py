@@ -82,7 +82,8 @@ class Connections:
     def take_over(self, channel: socket.socket | None, kinds: Sequence[str]) -> None:
         """Replace the listening sockets with those that the router has sent over `channel`.
 
-        `kinds` has the kind of each one, such as "tls". Raises OSError, ValueError.
+        `channel` must not be None. `kinds` has the kind of each socket, such as "tls". Raises
+        OSError, ValueError.
         """
         assert channel is not None
         self.listen(receive_listeners(channel, kinds))

@@ -28,7 +28,10 @@ CLIENT_FLAGS: Final = F.WRITE | F.READONLY | F.MAY_REPLICATE | F.NO_MANDATORY_KE
 
 
 class Reserve:
-    """Tracks the connections beyond maxclients that one process allows replicas and sentinels."""
+    """Tracks one process's reserved connections, which may exceed maxclients.
+
+    They let replicas and sentinels connect to a server that is full.
+    """
 
     def __init__(self) -> None:
         self._entering: WeakSet[socket.socket] = WeakSet()  # admitted, but no session yet
@@ -44,7 +47,10 @@ class Reserve:
         return bool(self._held)
 
     def enter(self, connection: socket.socket) -> bool:
-        """Give a connection a place reserved beyond maxclients. Return whether one was free."""
+        """Admit a connection beyond maxclients, using the reserve for replicas and sentinels.
+
+        Return True if it was admitted, or False if the reserve is full.
+        """
         if has_room := not self._is_full:
             self._entering.add(connection)
         return has_room

@@ -68,13 +68,14 @@ class TlsAcceptor:
         refusal: bytes | None = None,
         on_session: Callable[[Session], None] | None = None,
     ) -> None:
-        """Start a TLS handshake at the next unread byte of a non-blocking socket. Raises OSError.
+        """Take over a non-blocking socket, and start its TLS handshake. Raises OSError.
 
-        If `refusal` is set, send that error after the handshake and close the connection. Otherwise
-        call `on_session`, if given, with the new session before its first command runs.
+        The handshake must be the next data to be read from the socket. If `refusal` is set, send
+        that error after the handshake and close the connection. Otherwise call `on_session`, if
+        given, with the new session before its first command runs.
 
-        A connection without `on_session` is treated as a client of the main port. Only such clients
-        may use the connections reserved beyond maxclients (sessions/net/reserve).
+        If `on_session` is None, the connection counts as a client of the main port. Only such
+        clients may use the connections reserved beyond maxclients (sessions/net/reserve).
         """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         is_main_port = on_session is None

@@ -104,9 +104,10 @@ def client_context(settings: Settings) -> ssl.SSLContext:
 
 
 def outgoing_context(settings: Settings) -> ssl.SSLContext:
-    """Return a new `client_context`, or the previous one if the TLS files have become invalid.
+    """Return a TLS context for outgoing connections, built from the current TLS files.
 
-    Raises TlsError if there is no previous context, or the TLS directives have changed since.
+    If the files are invalid, return the last context that was built, provided that the TLS
+    directives have not changed since. If there is no such context, raise TlsError.
     """
     directives = tuple(value for name, value in settings.items() if name.startswith("tls-"))
     try:

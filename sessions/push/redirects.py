@@ -67,7 +67,10 @@ class RedirectListener:
         return path
 
     async def drain(self) -> None:
-        """Wait for the invalidations of all writes so far, from every process connected here."""
+        """Wait for the redirected invalidations that all writes so far have caused.
+
+        This asks every process that is connected to this listener to send its pending ones.
+        """
         requests = [link.start_request({"op": "drain"}) for link in self._links if not link.closed]
         await asyncio.gather(*requests, return_exceptions=True)
 
@@ -81,7 +84,7 @@ class RedirectListener:
 
 
 class RedirectLink:
-    """Sends redirected invalidations to one other process.
+    """Sends invalidations to another process, which serves a CLIENT TRACKING REDIRECT target.
 
     The first invalidation in an event loop iteration is sent at once, and the rest in batches.
     `on_broken` is called with the IDs of the tracking clients whose REDIRECT target has
@@ -196,9 +199,10 @@ class RedirectLinks:
             link.flush()
 
     async def settle(self) -> None:
-        """Wait until every invalidation so far is delivered, or its target is reported gone.
+        """Send all queued invalidations, and wait until each is delivered or known to have failed.
 
-        Give up after WAIT_SECONDS_MAX.
+        Delivery fails if the REDIRECT client has disconnected, for example. Give up after
+        WAIT_SECONDS_MAX.
         """
         for link in self._links.values():
             link.flush()
