@@ -31,7 +31,7 @@ def group_object(group: str) -> str:
 
 
 def default_group(client: Client, target: Target) -> str:
-    """Return the default name that identifies the backed-up server in a destination.
+    """Return the default name under which a backup records which server it belongs to.
 
     For a member of a Sentinel group, this is the group's name and the sentinels' addresses. For any
     other server, it is the server's address.

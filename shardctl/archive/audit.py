@@ -87,9 +87,10 @@ class AuditedStore:
 
 
 def last_restorable(catalog: Catalog, entries: list[Entry], replid: str) -> Mark | None:
-    """Return the last mark (time and offset) in `entries` that `catalog` can restore, or None.
+    """Return the latest point in `entries` that `catalog` can restore, or None.
 
-    Marks of the replication ID `replid` and of its ancestors take precedence over all others.
+    A point (a Mark) is a time with its replication ID and offset. Points of `replid` and its
+    ancestor IDs are preferred. Others are considered only if none of those can be restored.
     """
     lineage = catalog.lineage(replid)
     marks = [mark for one in entries if isinstance(one, Segment) for mark in one.marks]

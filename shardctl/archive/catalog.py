@@ -49,10 +49,10 @@ class Catalog:
             merge_range(self._ranges[entry.replid], entry.start, entry.end)
 
     def summary(self) -> list[Segment]:
-        """Return one `Segment`, with an empty name, per contiguous range of the stream. O(gaps)
+        """Return one unnamed `Segment` for each contiguous range of the stored stream. O(gaps)
 
-        The first segment of each replication ID carries that ID's last mark, so the result is
-        enough to rebuild the catalog's ranges and last marks.
+        The first segment of each replication ID also carries that ID's last mark (a time with its
+        offset). A catalog built from the result therefore has the same ranges and last marks.
         """
         tips = {replid: (tip,) for replid, tip in self._tips.items()}
         return [
@@ -67,11 +67,11 @@ class Catalog:
         return Catalog(chain(self.snapshots, records, self.summary(), added))
 
     def overtaken(self, now: Mark) -> list[Ended]:
-        """Return `Ended` records for old replication IDs that look newer than the current one.
+        """Find old replication IDs that look newer than the current one after a clock step.
 
-        `now` is the server's current time and position. After the clock steps back, another ID's
-        last mark can be dated later than `now`. IDs that are already recorded as ended, or whose
-        writes `now` includes, are left out. O(histories)
+        `now` is the server's current time, replication ID and offset. If the clock has stepped
+        back, an old ID's last timestamp can be later than `now`. Return an `Ended` record for each
+        such ID, unless it already has one or `now` includes all its writes. O(replication IDs)
         """
         return [
             Ended(tip.offset, tip.replid)
@@ -84,10 +84,11 @@ class Catalog:
         return tip.replid in self._ended and tip.offset <= self._ended[tip.replid].offset
 
     def tip(self, replid: str) -> Mark | None:
-        """Return the last recorded position (mark) of a replication ID, or None.
+        """Return the last mark (a timestamped stream position) of a replication ID, or None.
 
-        If the ID has no marks, return the last mark of the nearest ancestor whose marks do not go
-        past the branch point. O(depth)
+        If the ID has no marks yet, try the IDs that it descends from through failovers, nearest
+        first. Skip any whose last mark is past the offset at which the streams diverged.
+        O(ancestors)
         """
         tips = ((self._tips.get(one), limit) for one, limit in self.lineage(replid).items())
         return next((tip for tip, limit in tips if tip and tip.offset <= limit), None)
@@ -117,9 +118,10 @@ class Catalog:
         return max(tips.values(), key=lambda tip: (tip not in superseded, tip), default=None)
 
     def ends(self) -> list[Mark]:
-        """Return the last mark of each replication ID that no other ID continues, in clock order.
+        """Return the last recorded point of each abandoned replication history, in time order.
 
-        The catalog's latest mark is left out. O(histories²)
+        A history is the stream of one replication ID. It is abandoned if no other history continues
+        from its last point, and that point is not the catalog's latest. O(histories²)
         """
         tips = self._tips.values()
         return sorted(
@@ -130,11 +132,17 @@ class Catalog:
         )
 
     def includes(self, later: Mark | Snapshot, earlier: Mark | Snapshot) -> bool:
-        """Return whether the state at `later` includes every write up to `earlier`. O(depth)"""
+        """Return whether the data at position `later` has every write up to `earlier`.
+
+        A position is a replication ID and offset. O(ancestors of `later`'s ID)
+        """
         return earlier.offset <= self.lineage(later.replid, later.offset).get(earlier.replid, -1)
 
     def knows(self, replid: str) -> bool:
-        """Return whether `replid` has a snapshot, a segment or a branch record. O(snapshots)"""
+        """Return whether the backup has a snapshot, stream data or a parent ID for `replid`.
+
+        O(snapshots)
+        """
         is_named = replid in self._ranges or replid in self.branches
         return is_named or any(one.replid == replid for one in self.snapshots)
 
@@ -151,9 +159,10 @@ class Catalog:
         return limits
 
     def bases(self, replid: str, offset: int = sys.maxsize) -> list[Snapshot]:
-        """Return the snapshots of `replid` and its ancestors up to `offset`, newest first.
+        """Return the snapshots from which a restore to `offset` of `replid` could start.
 
-        O(snapshots)
+        They are sorted newest first. They include snapshots of the replication IDs that `replid`
+        descends from, if taken before the streams diverged. O(snapshots)
         """
         limits = self.lineage(replid, offset)
         usable = (one for one in self.snapshots if one.offset <= limits.get(one.replid, -1))
@@ -174,9 +183,9 @@ class Catalog:
         return offset
 
     def covers(self, mark: Mark) -> bool:
-        """Return whether `mark` can be restored from a snapshot and the stream after it.
+        """Return whether the backup can restore the data as of `mark`, a replication position.
 
-        O(snapshots + gaps)
+        That takes a snapshot, and the stream from there to `mark` with no gap. O(snapshots + gaps)
         """
         bases = self.bases(mark.replid, mark.offset)
         return bool(bases) and self.reach(mark.replid, bases[0].offset) >= mark.offset
@@ -200,7 +209,10 @@ class Catalog:
         return min((end for end in ends if end >= backlog_start), default=None)
 
     def is_abandoned(self, mark: Mark) -> bool:
-        """Return whether the state at `mark` includes writes that a failover discarded. O(depth)"""
+        """Return whether the data at `mark` includes writes that a failover discarded.
+
+        `mark` is a position in the backup: a replication ID and offset. O(ancestors of the IDs)
+        """
         current = self.lineage((self.latest or mark).replid)
         for replid, offset in self.lineage(mark.replid, mark.offset).items():
             if replid in current:

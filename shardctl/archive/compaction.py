@@ -164,9 +164,11 @@ def _plan(segments: Iterable[Segment]) -> Iterator[_Group]:
 
 
 def _split_at_gaps(segment: Segment) -> list[Segment]:
-    """Split a segment whose marks (recorded times) have a gap into one part per mark.
+    """Split a segment of the replication stream into one part per mark, if it spans a time gap.
 
-    The first part keeps all the stream bytes. A segment without such a gap is returned whole.
+    A mark is a recorded (time, offset) pair. There is a gap if the first and last marks are over
+    MARK_SECONDS_MAX apart. The first part keeps all the stream bytes. A pack (merged segments), or
+    a segment without a gap, is returned whole.
     """
     marks = sorted(segment.marks)
     if segment.is_pack or not marks or marks[-1].second - marks[0].second <= MARK_SECONDS_MAX:

@@ -91,11 +91,11 @@ class Destination:
             self.received.add(entry)
 
     def claim(self) -> None:
-        """Record in the store and the spool which Sentinel group or server this backup belongs to.
+        """Record which Sentinel group or server this backup belongs to.
 
-        Call this only once there is data to store, so that nothing is written if the server refuses
-        to be backed up. Raises StoreError if another backup process is claiming the same empty
-        store.
+        The record goes to the backup store, and to the local upload queue (the spool). Call this
+        only once there is data to store, so that nothing is written if the server refuses to be
+        backed up. Raises StoreError if another backup process is claiming the same empty store.
         """
         group, known = self.group, self.groups
         name = admission.group_object(group)
@@ -125,10 +125,11 @@ class Destination:
             self._stopping.wait(self._audit())
 
     def load_catalog(self) -> set[str]:
-        """List the store, and add its objects to the `stored` and `received` catalogs.
+        """List the backup's objects in the store, and add them to both in-memory catalogs.
 
-        Return the names of its `group-*` objects, which record the Sentinel groups or servers that
-        the backup belongs to.
+        `stored` has the uploaded objects, and `received` also those that await upload. Return the
+        names of the store's `group-*` objects, which record the Sentinel groups or servers that the
+        backup belongs to.
         """
         names = list(self.store.names())
         groups, spool = {name for name in names if name.startswith(GROUP)}, self.spool
@@ -157,9 +158,10 @@ class Destination:
         return groups
 
     def _audit(self) -> float:
-        """List and verify the store's objects, and rebuild the `stored` and `received` catalogs.
+        """List and verify the store's objects, and return the seconds until the next audit.
 
-        Return the seconds to wait before the next audit.
+        This rebuilds two catalogs: `stored`, of the objects in the store, and `received`, which
+        also includes those still waiting for upload.
         """
         began, replid, spool = time.monotonic(), self.replid, self.spool
         with self.lock:
@@ -203,8 +205,8 @@ class Destination:
     def upload(self, queue: deque[Entry]) -> None:
         """Upload the spooled objects in `queue`, in order. This works while the server is down.
 
-        Uploads are postponed while the store has no `group-*` object, as it may be an unmounted
-        volume.
+        Uploads are postponed while the store lacks its `group-*` object, which records the server
+        that the backup belongs to. Such a store may be an unmounted volume.
         """
         while queue and self.groups and not (self._is_vanished or self._awaits_snapshot(queue[0])):
             path = self.spool.path / queue[0].name
@@ -255,8 +257,9 @@ class Destination:
     def maintain(self, now: Mark) -> None:
         """Delete expired objects and compact the store, if due. `now` is the server's position.
 
-        This does nothing unless the store was audited recently. Audits start only once replication
-        has begun, so a backup process that the server refuses deletes nothing.
+        This does nothing without a recent audit, which checks that the uploaded objects are still
+        there. Audits start only once replication has begun. So if the server refuses to replicate
+        to this backup process, nothing is deleted.
         """
         if time.monotonic() > self.audited_until:
             return

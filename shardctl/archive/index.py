@@ -44,7 +44,11 @@ def pack_names(store: Store) -> set[str]:
 
 
 def pack_summary(store: Store) -> list[Entry]:
-    """Return catalog entries for the stream ranges stored under packs/. Raises StoreError."""
+    """Return entries that say which ranges of the replication stream the backup's packs cover.
+
+    A pack is an object merged from smaller pieces of the stream. The ranges come from the backup's
+    index, or from listing packs/ if there is no index. Raises StoreError.
+    """
     if not (indexes := _read(store)):
         return list(parse(store.names(PACKS)))
     return [
@@ -73,7 +77,10 @@ def write(
 
 
 def _read(store: Store) -> list[bytes]:
-    """Return the contents of all indexes, or [] if one is corrupt or has just been replaced."""
+    """Return the contents of each of the store's index objects, which list the backup's packs.
+
+    Return [] if one is corrupt, or has been replaced since it was listed.
+    """
     try:
         return [b"".join(unpack(store, name)) for name in list(store.names(INDEX))]
     except (MissingError, CorruptError):

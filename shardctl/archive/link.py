@@ -66,9 +66,11 @@ class Link(ReplicationClient):
             raise
 
     def announce(self) -> None:
-        """Tell the server that it has a continuous backup, so that INFO reports the backup's age.
+        """Register this continuous backup with the server, so that INFO reports the backup's age.
 
-        No replication stream is started. A 0.3.0 server replies with a tiny snapshot.
+        This sends a special PSYNC that starts no replication stream. A server of version 0.3.0
+        treats it as a sync request, so the request is limited to functions to keep that snapshot
+        tiny.
         """
         self._introduce()
         self._call("REPLCONF", "capa", "eof", "rdb-only", 1, "rdb-filter-only", "functions")

@@ -70,9 +70,11 @@ class Segment(NamedTuple):
 
     @property
     def is_pack(self) -> bool:
-        """Whether this object is a pack, whose first line lists all its marks (times and offsets).
+        """Whether this is a pack: a segment that covers an unbroken period of time.
 
-        Packs are made by compaction, and for idle periods. Their marks have no time gaps.
+        Packs are made by merging smaller segments, and for idle periods. A pack's first line lists
+        all its marks, which are times with the replication offset that the server had reached by
+        then.
         """
         return not self.name.startswith("stream-")
 
@@ -116,7 +118,10 @@ Entry = Snapshot | Segment | Branch | Ended
 
 
 def parse(names: Iterable[str]) -> Iterator[Entry]:
-    """Parse object names into catalog entries, skipping the names of other objects."""
+    """Yield the Segment, Snapshot, Branch or Ended that each backup object's name encodes.
+
+    Names that match none of these formats are skipped.
+    """
     for name in names:
         if found := SEGMENT.fullmatch(name):
             replid, pairs = found[1], (text.split("_") for text in found[5].split("-")[1:])
@@ -137,7 +142,11 @@ def marker_time(prefix: str, names: Iterable[str]) -> int:
 
 
 def expired_offsets(names: Iterable[str]) -> dict[str, int]:
-    """Map each replication ID to the offset below which retention has deleted its objects."""
+    """Return {replication ID: offset below which its backup data has expired}.
+
+    The retention policy records these offsets in the names of marker objects. `names` is a listing
+    of the object store.
+    """
     matches = (re.fullmatch(rf"{EXPIRED}{ID}-(\d+)", x) for x in names if x.startswith(EXPIRED))
     return dict(sorted((found[1], int(found[2])) for found in matches if found))
 
@@ -152,9 +161,10 @@ def segment_stem(replid: str, start: int, end: int, time_ms: int, marks: Iterabl
 
 
 def stream_order(mark: Mark) -> tuple[int, int]:
-    """Return a sort key that orders the marks of one replication ID by offset, then by time.
+    """Return a sort key for a mark (a timestamped stream position): its offset, then its time.
 
-    Time alone would not do, because the clock can step back.
+    Use it for marks of one replication ID. Time alone would not do, because the clock can step
+    back.
     """
     return mark.offset, mark.time_ms
 
@@ -259,9 +269,10 @@ def unpack(store: Store, name: str) -> Iterator[bytes]:
 
 
 def read_segment(store: Store, segment: Segment) -> tuple[list[Mark], bytes]:
-    """Download a segment, and return all its marks (times and offsets) and its stream bytes.
+    """Download one stored piece of the replication stream, and return (marks, stream bytes).
 
-    Raises ArchiveError, OSError.
+    Each mark pairs a time with the offset that the server had reached by then. All marks are
+    returned, whereas `segment.marks` may hold only some. Raises ArchiveError, OSError.
     """
     data = b"".join(unpack(store, segment.name))
     if not segment.is_pack:

@@ -109,7 +109,10 @@ class Archive:
         self.segments = sorted(one for one in entries if isinstance(one, Segment))
 
     def problem(self, mark: Mark) -> str:
-        """Return a message naming the missing object that is needed to restore `mark`, or ""."""
+        """Return why the point in time `mark` cannot be restored, or "" if it can.
+
+        The message names the snapshot or stream segment that is missing from the store.
+        """
         bases = self.catalog.bases(mark.replid, mark.offset)
         if not bases:
             return f"{self.store}/snapshot-{mark.replid}-* or its branch record is missing"
@@ -165,9 +168,10 @@ class Archive:
         return periods
 
     def ended(self) -> list[Mark]:
-        """Return the last mark of each replication ID that no later ID continues, if restorable.
+        """Return the last point of each abandoned replication history, if it is restorable.
 
-        The archive's latest mark is left out.
+        A history is the stream of one replication ID. It is abandoned if no other history continues
+        from its last point, and that point is not the backup's latest.
         """
         return list(filter(self.catalog.covers, self.catalog.ends()))
 
@@ -214,7 +218,7 @@ class Archive:
         return self.catalog.bases(mark.replid, mark.offset)[0]
 
     def stream(self, base: Snapshot, mark: Mark) -> Iterator[bytes]:
-        """Yield the replication stream from the snapshot `base` up to `mark`.
+        """Yield the replication stream from the snapshot `base` up to the point in time `mark`.
 
         Each byte is yielded once, even where segments from two backup processes overlap.
         """

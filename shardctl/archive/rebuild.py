@@ -1,6 +1,7 @@
 """Converts a continuous backup into the base and incr files of an AOF.
 
-No keys expire while that AOF is replayed.
+A server expires no keys while it replays an AOF, so the commands find their keys even if the TTLs
+have run out since the backup.
 """
 
 from __future__ import annotations

@@ -262,8 +262,9 @@ class Receiver:
 def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list[Branch]:
     """Add the server's last change of replication ID (a branch) to `catalog`, if it is new.
 
-    `info` is the server's INFO replication. The previous ID must be in the catalog, unless
-    `partial` says that the catalog is incomplete. Return a list of the added branch, or [].
+    Return [branch] if it was added, and [] otherwise. `info` is the server's INFO replication. A
+    branch is added only if the catalog knows the previous ID, or `partial` says that the catalog is
+    incomplete.
     """
     branch = branch_of(info)
     is_new = branch.offset >= 0 and branch.replid not in catalog.branches

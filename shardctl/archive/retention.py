@@ -79,7 +79,8 @@ def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> N
 class _Plan:
     """Decides which backup objects to delete, without I/O.
 
-    Nothing is deleted unless the server's current replication ID can be restored.
+    Nothing is deleted unless the backup can restore the latest position that it has recorded for
+    the server's current replication stream.
     """
 
     def __init__(self, entries: set[Entry], now: Mark, seconds: float, forget_ms: int) -> None:
@@ -126,9 +127,10 @@ class _Plan:
                 self.unneeded.add(snapshot)
 
     def _keep_from(self, mark: Mark) -> None:
-        """Keep the last snapshot at or before `mark`, and all later data of its replication ID.
+        """Keep what is needed to restore the point `mark`, and later points of its replication ID.
 
-        If there is no such snapshot, keep the stream from its start.
+        That is the last snapshot at or before `mark`, and all data after that snapshot. If there is
+        no such snapshot, keep the stream from its start.
         """
         bases = self._catalog.bases(mark.replid, mark.offset)
         for history, limit in self._catalog.lineage(mark.replid).items():
@@ -138,7 +140,10 @@ class _Plan:
         return any(low <= end and start <= high for low, high in self._needed[replid])
 
     def replacements(self) -> set[Snapshot]:
-        """Return the kept snapshots that must be verified before the older ones are deleted."""
+        """Return the kept snapshots that supersede a snapshot that this plan deletes.
+
+        The caller must verify that they are intact before it deletes anything.
+        """
         doomed = [one for one in self.unneeded if isinstance(one, Snapshot)]
         return {x for x in self._bases if any(self._catalog.includes(x, one) for one in doomed)}
 
@@ -181,7 +186,11 @@ def _last_of_each(marks: list[Mark], is_wanted: Callable[[Mark], bool]) -> list[
 
 
 def _continued(catalog: Catalog, marks: list[Mark]) -> dict[str, int]:
-    """Map each ancestor of the marks' replication IDs to the last offset inherited from it."""
+    """Return {ancestor replication ID: the last offset of its stream that `marks` build on}.
+
+    Each mark is a restore point, with a replication ID and offset. For example, if ID B branched
+    from ID A at offset 100, a mark at offset 150 of B gives {A: 100}.
+    """
     limits: dict[str, int] = {}
     for mark in marks:
         for replid, limit in catalog.lineage(mark.replid, mark.offset).items():

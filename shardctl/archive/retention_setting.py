@@ -39,9 +39,10 @@ class RetentionSetting:
         return self._given or self._stored[1] or DEFAULT_SECONDS
 
     def read(self, names: Iterable[str]) -> list[str]:
-        """Read the newest retention setting from the store's object names.
+        """Find the newest saved retention period in `names`, the store's listing, and remember it.
 
-        Return the names of all objects that hold a version of the setting.
+        The period is saved in an object's name, as `retention-VERSION-SECONDS`. Return all names of
+        that form.
         """
         found = list(filter(None, map(NAME.fullmatch, names)))
         self._stored = max([self._stored, *((int(one[1]), int(one[2])) for one in found)])

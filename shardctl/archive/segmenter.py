@@ -48,9 +48,10 @@ class Segmenter:
 
     @property
     def idle_until_ms(self) -> int | None:
-        """The latest time, in Unix ms, at which no write had followed the offset `self.start`.
+        """The Unix time in ms up to which the server is known to have had no new writes.
 
-        None unless the current segment is being held open because no writes have arrived.
+        That is, no writes after the offset `self.start`. None unless the current segment is being
+        kept open because the server is idle.
         """
         return self._marks[-1].time_ms if len(self._marks) >= MARKS_PER_SEGMENT else None
 
@@ -65,15 +66,20 @@ class Segmenter:
             self.seal()
 
     def flush(self) -> None:
-        """Finish and write the current segment if it is being held open for lack of writes."""
+        """Finish and write the current segment, but only if it has been open longer than usual.
+
+        That happens while the server is idle: a segment stays open longer when no writes arrive.
+        """
         if len(self._marks) >= MARKS_PER_SEGMENT:
             self.seal()
 
     def take_marks(self, pending: deque[Mark], lineage: dict[str, int]) -> None:
-        """Attach each mark (time and offset) in `pending` once the stream has reached its offset.
+        """Move marks from `pending` to the current segment, once the stream reaches their offsets.
 
-        `lineage` maps this replication ID and its ancestors to their last valid offsets. Marks of
-        other IDs, past those offsets or before the start of the stream are dropped.
+        A mark is a time, with the replication ID and offset that the server had reached by then.
+        `lineage` maps this stream's ID and its ancestors to their last valid offsets. A mark is
+        dropped if it has another ID, is past its ID's last offset, or is before the start of the
+        stream.
         """
         while pending:
             mark = pending[0]

@@ -77,9 +77,10 @@ class Source:
     def _admit(self, client: Client, info: dict[str, str]) -> str:
         """Check that the server belongs to this backup, and return the name that identifies it.
 
-        That name is the --group option, the server's Sentinel group or its address. If the store
-        has only other names, the server must have a replication ID that is in the backup, or have
-        been promoted from one. Raises ArchiveError otherwise.
+        That name is the --group option, the server's Sentinel group or its address. If the backup
+        was made under a different name, the server's replication ID must be in the backup. For a
+        promoted replica, its previous ID also counts, unless the old primary kept running. Raises
+        ArchiveError if the check fails.
         """
         destination = self._destination
         group = self._group_name or admission.default_group(client, self.target)
@@ -148,7 +149,11 @@ def branch_of(info: dict[str, str]) -> Branch:
 
 
 def has_current_offset(info: dict[str, str]) -> bool:
-    """Return whether the offset in this INFO replication includes the server's latest writes."""
+    """Return whether the replication offset in `info` covers the server's latest writes.
+
+    `info` is the parsed INFO replication. The offset may be out of date if the server has no
+    backlog, has lost the link to its primary, or reports that its replication has stalled.
+    """
     if "stalled_reason" in info and not info["stalled_reason"].endswith(SILENT_REPLICA):
         return False
     return info["repl_backlog_active"] == "1" and "master_link_down_since_seconds" not in info

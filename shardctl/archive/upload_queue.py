@@ -95,11 +95,13 @@ class UploadQueue(Spool):
         super().require_room(size, share)
 
     def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
-        """Compress `chunks` into a new spool file, and return the object's catalog entry.
+        """Compress `chunks` into a new backup object on local disk, and return its catalog entry.
 
-        The object's name starts with `stem`. Until `commit` is called, it is not uploaded, and a
-        crash discards it. Raises SpoolFull if the disk is full or the spool would exceed the
-        fraction `share` of its size limit, and OSError for other failures.
+        The object's name starts with `stem`. It is queued for upload only when `commit` is called;
+        a crash before that discards it.
+
+        `share` is the fraction of its size limit that the queue's directory may fill. Raises
+        SpoolFull if that would be exceeded or the disk is full, and OSError for other failures.
         """
         try:
             file = SpoolFile(self, f"{PARTIAL}{stem}", share)

@@ -40,7 +40,8 @@ class Line(NamedTuple):
 class Capture:
     """Iterates over the commands in a stream of MONITOR output, and counts the malformed lines.
 
-    Accepts gzip, UTF-16 as PowerShell writes it, and RESP's leading "+". Raises OSError.
+    The stream may be gzipped, or in UTF-16 as written by PowerShell. Lines may start with "+", as
+    they do in raw RESP. Iterating may raise OSError.
     """
 
     def __init__(self, stream: BinaryIO) -> None:

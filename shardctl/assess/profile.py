@@ -227,7 +227,10 @@ class Profile:
         client.watched = []
 
     def _client(self, name: str) -> Client:
-        """Find or add a client's state. At the limit, forget the least recently seen client."""
+        """Return the state of the client `name`, creating it if needed.
+
+        At most CLIENTS_MAX clients are kept; the least recently seen one is dropped.
+        """
         known = self._clients.pop(name, None)
         client = self._clients[name] = known or Client()
         if len(self._clients) > CLIENTS_MAX:

@@ -78,7 +78,10 @@ class Verdict:
 
 
 def fixed_shards(cpus: int) -> int:
-    """Return the shard count to assume when estimating cross-shard requests on `cpus` cores."""
+    """Return the shard count that the assessment assumes for a machine with `cpus` CPUs.
+
+    It is the maximum of `shards auto`, but at least two, so that requests can span shards.
+    """
     return max(default_shards(cpus=cpus), 2)
 
 
@@ -162,8 +165,8 @@ def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, s
 def _losses(profile: Profile, statistics: Statistics) -> Iterator[tuple[Speed, str]]:
     """Yield a verdict and an explanation for each kind of traffic that Redis may serve faster.
 
-    If such traffic does not dominate, its verdict is FASTER, which leaves the overall verdict
-    unchanged.
+    The verdict is SLOWER if that traffic dominates the workload. Otherwise it is FASTER, which has
+    no effect, because the overall verdict is the worst of all those given.
     """
 
     def speed(share: float) -> Speed:

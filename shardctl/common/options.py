@@ -181,7 +181,10 @@ def with_connection(function: Command) -> Command:
 
 
 def _given(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the options given on the command line, including the fields of a URL option."""
+    """Return the options given on the command line, with --url expanded into host, port and so on.
+
+    An explicit option overrides the same part of the URL.
+    """
     source = click.get_current_context().get_parameter_source
     named = {name: options[name] for name in options if source(name) is ParameterSource.COMMANDLINE}
     return {**options["url"], **named}

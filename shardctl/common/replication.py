@@ -57,7 +57,11 @@ class Replication:
 
     @property
     def lag_bytes(self) -> int | None:
-        """The largest lag of the server's link to its primary and of its replicas, or None."""
+        """The largest replication lag in bytes, or None if no lag is known.
+
+        This covers both the server's lag behind its primary, and each replica's lag behind the
+        server.
+        """
         lags = [one.lag_bytes for one in (self.link, *self.replicas) if one is not None]
         return max((lag for lag in lags if lag is not None), default=None)
 

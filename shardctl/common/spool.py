@@ -28,12 +28,19 @@ class Spool:
         self._lock = threading.Lock()
 
     def require_room(self, size: int, share: float) -> None:
-        """Raise unless the finished files and `size` more bytes fit in this share of the limit."""
+        """Raise the overflow exception if the spool has no room for `size` more bytes.
+
+        `share` is the fraction of the size limit that may be used. Files that are still being
+        written do not count as used space.
+        """
         if self._bytes + size > share * self._bytes_max:
             raise self._overflow()
 
     def add_bytes(self, size: int) -> None:
-        """Count a finished file, or a deleted one if `size` is negative."""
+        """Add a finished file's `size` to the spool's total.
+
+        Pass a negative `size` when a file is deleted.
+        """
         with self._lock:
             self._bytes += size
 

@@ -200,7 +200,10 @@ def _process(kind: str, index: int, value: str) -> Process:
 
 
 def _replicator(info: dict[str, str]) -> Process | None:
-    """Parse the replicator's INFO line, which has no command count."""
+    """Parse the INFO line of the replication process, or return None if there is none.
+
+    That line has no command count, so 0 is used.
+    """
     line = info.get("replicator")
     return _process("replicator", 0, f"commands=0,{line}") if line else None
 

@@ -12,7 +12,8 @@ URL_SYNTAX: Final = "redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
 def parse_url(text: str, syntax: str = URL_SYNTAX) -> tuple[dict[str, Any], int | None]:
     """Parse a URL, and return the `Target` fields that it sets and its database number, if any.
 
-    Raises ValueError. The message never repeats the input, which may hold a password.
+    Raises ValueError. For a malformed URL, the message shows `syntax` as the expected form. It
+    never repeats the input, which may hold a password.
     """
     invalid = ValueError(f"expected {syntax}")
     try:

@@ -77,7 +77,7 @@ class Advice:
 
 
 def advise(target: Target, text: str) -> list[Advice]:
-    """Return the key group rules to suggest for the server at `target`.
+    """Suggest key groups for the server at `target`: prefix rules that put related keys in a slot.
 
     `text` is the server's reply to INFO cluster crosskeys. Raises ProtocolError, OSError.
     """

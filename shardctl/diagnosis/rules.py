@@ -1,7 +1,7 @@
 """Recommends key groups to an operator: rules that give keys an implied hash tag by prefix.
 
-These are the rules that a server with `shards auto` would learn from its traffic, generalized so
-that none contains an ID from a key name.
+These are the rules that a server with `shards auto` would learn from its traffic. They are
+generalized so that none contains an identifier, such as the 1234 in `user:1234:cart`.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ IDENTIFIER: Final = re.compile(
 
 
 def recommend(sample: Sample, groups: KeyGroups) -> tuple[KeyGroups, int]:
-    """Return `groups` plus the rules learned from `sample`, and the number of rules left out.
+    """Return (`groups` plus the key group rules learned from `sample`, rules omitted).
 
-    A rule is left out if it cannot be written without an ID from a key name.
+    The second item is a count. A rule is omitted if its text would have to contain an identifier
+    from a key name, such as a user's number or email address.
     """
     learned = learn_groups(sample, groups)
     # `shards auto` rejects a rule that puts most keys in one slot. For a queue we suggest it
@@ -57,11 +58,14 @@ def _with_hot_keys(sample: Sample) -> list[Request]:
 
 
 def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
-    """Return `rule` with its prefix cut before any ID, or None if the rule needs the ID.
+    """Generalize a key group rule so that it contains no ID, such as a user number.
 
-    A prefix that yields only one hash tag, such as `bull:mail:` at depth 2, is widened to `bull:`.
-    That is skipped if the wider prefix would match any of `others`, the sampled keys that no rule
-    covers.
+    The prefix is cut before its first ID. Return None if nothing is left, or if the rule's tag
+    contains an ID.
+
+    A prefix without an ID that gives all its keys the same hash tag is widened by one segment:
+    `bull:mail:`, hashed up to the second colon, becomes `bull:`. It is not widened if it would then
+    match any of `others`, the sampled keys that no rule covers.
     """
     prefix = _before_id(rule.prefix)
     names_one_group = rule.depth > 1 and prefix.count(rule.separator) == rule.depth

@@ -53,8 +53,8 @@ class Member:
     def pid(self) -> int | None:
         """The PID of this server or sentinel, or None if it has exited.
 
-        After a live upgrade, the new PID comes from the PID file. It is trusted only if that
-        process is in the session of the one that the demo started.
+        A live upgrade replaces the original process, so the PID is then read from the PID file.
+        That PID is trusted only if it is in the same Unix session as the original process.
         """
         if self.process.poll() is None:
             return self.process.pid

@@ -34,8 +34,8 @@ def failover(target: Target, as_json: bool, group: str) -> None:
 def move_primary_away(target: Target) -> None:
     """Before a restart or upgrade, fail over to a replica if `target` is a primary with sentinels.
 
-    This applies only to servers with `sentinel-group`. For versions after 0.3.0 it only prints a
-    notice, as they fail over by themselves.
+    This applies only to servers with `sentinel-group`. A server newer than 0.3.0 fails over by
+    itself, so in that case this function only prints a notice.
     """
     with Client(target) as client:
         if not _leads_group(client):

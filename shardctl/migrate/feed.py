@@ -49,9 +49,10 @@ FLUSHES: Final = frozenset({b"FLUSHALL", b"FLUSHDB", b"SFLUSH", b"SWAPDB"})
 
 
 class Stream:
-    """Splits a primary's replication stream into batches that can be mixed with other primaries'.
+    """Splits one primary's replication stream into self-contained batches of commands.
 
-    Each batch starts with a SELECT and holds only whole transactions.
+    Each batch starts with a SELECT and holds only whole transactions, so the batches of several
+    primaries can be interleaved.
     """
 
     def __init__(

@@ -45,9 +45,9 @@ def findings(target: Server, *, is_scan: bool) -> Iterator[Finding]:
 def await_replicas(target: Server, history: str) -> None:
     """Wait until all of the target's replicas have caught up, so that a failover loses no keys.
 
-    `history` is the target's earlier replication ID. Raises MigrationError if that ID has changed,
-    or on timeout. It waits for missing replicas too, since one may have been promoted in the
-    target's place.
+    Disconnected replicas are waited for too, since one may have been promoted in the target's
+    place. `history` is the target's replication ID from earlier in the migration. Raises
+    MigrationError if the ID has changed, which means a failover, or on timeout.
     """
     goal = target.replication()
     deadline = time.monotonic() + target.address.timeout_seconds

@@ -158,10 +158,10 @@ class Relay(Link):
         return super().finish(sources, target)
 
     def left_out(self, source: Server) -> list[str] | None:
-        """Return the names of the keys of `source` that may have been skipped as unsupported.
+        """Return the keys of `source` that may have been skipped because their type is unsupported.
 
-        Every skipped key is listed, but other keys may be too. Return None if the relay does not
-        skip unsupported types.
+        The list has every skipped key, but may also have keys that were copied. Return None if this
+        migration is not set to skip unsupported types.
         """
         types = next(one for one in self._feeds if one.address == source.address).types
         if types is None:

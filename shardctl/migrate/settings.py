@@ -69,9 +69,10 @@ def how_to_keep(copied: Mapping[str, str], target: Server) -> str:
 
 
 def _visible(source: Server) -> dict[str, str]:
-    """Return those of the source's settings in NAMES that can be read.
+    """Return the source server's value for each setting in NAMES, omitting any it does not reveal.
 
-    Managed services disable CONFIG, so all but notify-keyspace-events are read from INFO.
+    Managed services disable CONFIG, so the values come from INFO. Only notify-keyspace-events needs
+    CONFIG GET.
     """
     info: Mapping[str, str] = source.info()
     values = {

@@ -83,9 +83,11 @@ def _limits(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def is_higher(theirs: str, ours: str) -> bool:
-    """Return whether any limit in the source's value `theirs` exceeds that in the target's `ours`.
+    """Return whether a limit is higher on the source (`theirs`) than on the target (`ours`).
 
-    0 means unlimited. A percentage is not compared with a byte count.
+    Both are values of the same directive. If it has several limits, as client-output-buffer-limit
+    does, one higher limit is enough. 0 means unlimited. A percentage is not compared with a byte
+    count.
     """
 
     def allowed(word: str) -> float:

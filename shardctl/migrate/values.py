@@ -1,6 +1,7 @@
-"""Compares DUMP payloads by their contents, as servers encode and order equal values differently.
+"""Decodes DUMP payloads, so that values from two servers can be compared.
 
-This module needs the compiled extensions.
+Equal values can have different payloads, because servers differ in encoding and element order. This
+module needs the compiled extensions.
 """
 
 from __future__ import annotations

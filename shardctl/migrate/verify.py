@@ -241,7 +241,11 @@ class Verifier:
 
 
 def _reply_sizes(server: Server, values: dict[str, Value]) -> dict[str, int | None]:
-    """Estimate each key's reply size for its command in READS, which may read only a part."""
+    """Estimate the reply size in bytes for reading each key's value, or None if unknown.
+
+    Only the start of a large value counts: up to STRING_BYTES_MAX bytes or ELEMENTS_MAX elements
+    (see READS).
+    """
     collections = [key for key, value in values.items() if value.type != "string"]
     sizes = measure(server, collections, ELEMENTS_MAX)
     for key, value in values.items():

@@ -25,9 +25,9 @@ Key = tuple[int, int, str, str]
 
 
 def keys(client: Client, pattern: str, pause_seconds: float) -> Iterator[Key]:
-    """Yield (bytes, database, type, name) for each key that matches `pattern`, in any database.
+    """Yield (size in bytes, database, type, name) for each key that matches `pattern`.
 
-    Sleep for `pause_seconds` between SCAN calls. O(N)
+    Scan all databases, and sleep for `pause_seconds` between SCAN calls. O(N)
     """
     for database in sorted(take_keyspace(client)):
         client.call("SELECT", str(database))

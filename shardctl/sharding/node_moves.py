@@ -93,9 +93,10 @@ class Primaries(contextlib.ExitStack):
                 refuse(f"Cannot rebalance: {error}")
 
     def require_database(self, source: int, target: int, database: int) -> None:
-        """Raise ServerError if the target node lacks `database`, as MIGRATE would use another one.
+        """Raise ServerError if the target node has no database with the number `database`.
 
-        `source` and `target` are indexes into `nodes`.
+        Without this check, MIGRATE would put the keys in the wrong database. `source` and `target`
+        are indexes into `nodes`; `source` is only for the error message.
         """
         try:
             with selected(self.clients[target], database):

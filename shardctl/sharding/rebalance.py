@@ -112,9 +112,10 @@ def _planned_shards(status: Status, weights: Sequence[str]) -> int:
 
 
 def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
-    """Clear the plan's moves if the imbalance is within `threshold` percent.
+    """Clear the plan's moves if no shard or node is over `threshold` percent above its target.
 
-    The moves are kept if they empty a shard or node whose share is 0.
+    `shares` has the weight of each shard or node. The moves are always kept if they take slots from
+    one whose weight is 0.
     """
     drains = any(shares[source] == 0 for _, source, _ in plan.moves)
     if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
@@ -126,7 +127,9 @@ def take_cluster_plan(
 ) -> Plan:
     """Plan slot moves that balance a cluster's primaries, as `take_plan` does for shards.
 
-    `weights` are the NODE=WEIGHT options. Weight 0 empties a node.
+    `by` is the metric to balance, such as "keys". `weights` are the NODE=WEIGHT options; weight 0
+    empties a node. Unless a node must be emptied, the plan has no moves if the imbalance is within
+    `threshold` percent.
     """
     numbered = []
     for text in weights:

@@ -125,8 +125,9 @@ def convert(
 ) -> None:
     """Replay the AOF `files`, and save the result as the RDB file `target`.
 
-    `edit`, if given, may modify the keyspace before it is saved. `is_import` is passed to `load`.
-    Raises BackupError if any command fails.
+    `edit`, if given, may modify the keyspace before it is saved. With `is_import`, an AOF whose
+    base file Redis wrote is replayed with Redis's rules for JSON paths. Raises BackupError if any
+    command fails.
     """
     keyspace, context = load(files, is_import=is_import)
     if edit is not None:

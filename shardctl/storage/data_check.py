@@ -51,7 +51,10 @@ def problems(
 
 
 def _recovery_warnings(root: Path, names: Names) -> list[str]:
-    """Return the warnings for AOF recovery. Raises LogError if startup would refuse the AOFs."""
+    """Return warnings if startup would discard AOF data, or resume an unfinished recovery.
+
+    Raises LogError if startup would refuse to load the AOFs.
+    """
     if pending := sorted(root.glob(f"{FOLDER_PREFIX}*/{PENDING}")):
         return [f"{pending[0]} marks an unfinished recovery. A start resumes it"]
     logs = [(log, names.read_manifest(log)) for log in expected_logs(root, names, 0)]

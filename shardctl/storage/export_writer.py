@@ -1,6 +1,7 @@
-"""Writes the shards' snapshots as one RDB file, converted if the chosen server needs that.
+"""Merges the shards' snapshots into one RDB file, for `shardctl export`.
 
-This module needs the compiled extensions.
+If necessary, the file is converted for the Redis or Valkey version that is to load it. This module
+needs the compiled extensions.
 """
 
 from __future__ import annotations
@@ -83,9 +84,10 @@ def _joined(*warnings: str) -> str:
 
 
 def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
-    """Raise MergeError if the files hold module types that the `wanted` server cannot load.
+    """Raise MergeError if the files hold module types that the target server cannot load.
 
-    If `wanted` is None, return a warning that names any module types instead. Otherwise return "".
+    `wanted` describes that server. If it is None, nothing is raised, and the result is a warning
+    that names the module types found. Return "" if there is no warning.
     """
     if wanted is not None and set(MODULES) <= set(wanted.modules):
         return ""
@@ -194,9 +196,11 @@ class _Converter:
                 self._write(label + value[:1] + _string(key) + value[1:])
 
     def _timed_hash(self, view: HashView, database: int) -> bytes:
-        """Encode a hash that has field TTLs as an RDB type byte and value, in the wanted format.
+        """Encode a hash with field TTLs as an RDB type byte and value for the target server.
 
-        Return b"" if all its fields have expired.
+        Return b"" if all its fields have expired. If the target has no field TTLs, raise
+        MergeError, or drop them with --drop-field-ttls. `database` is used only in the error
+        message.
         """
         fields = []
         for name, value in view.items():

@@ -66,9 +66,10 @@ def _report_keys(
     scratch: Path,
     report: Callable[[str], None],
 ) -> None:
-    """Report which files contain each duplicate key.
+    """Report which of `files` contain each duplicate key. `keys` has (database, name) pairs.
 
-    This reads the files again, so that a merge need not remember the origin of every key.
+    This reads the files again, so that a merge need not remember the origin of every key. An AOF is
+    first converted to an RDB file at the path `scratch`.
     """
     holders: dict[tuple[int, bytes], list[str]] = {one: [] for one in keys}
 
@@ -126,6 +127,9 @@ class _Merged:
                 del loader  # it would keep the mmap from being closed
 
     def _count_duplicate(self) -> bool:
-        """Count a duplicate key or function library, and return whether to report it by name."""
+        """Count a duplicate key or function library, and return whether to report it by name.
+
+        Only the first DUPLICATES_SHOWN_MAX duplicates are reported by name.
+        """
         self.duplicates += 1
         return self.duplicates <= DUPLICATES_SHOWN_MAX

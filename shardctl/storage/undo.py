@@ -173,7 +173,11 @@ def _load(
 
 
 def _targets(dataset: Dataset, into_db: tuple[str, ...]) -> dict[int, int]:
-    """Map each backup database that is to be restored to its database on the server."""
+    """Return {database in the backup: database on the server} for the databases to restore.
+
+    `into_db` holds the --into-db options, each of the form [FROM:]TO. Without any, every database
+    keeps its number.
+    """
     if dataset.point.database is not None:  # keys deleted from other databases must stay deleted
         dataset.databases = [dataset.point.database]
     sources = dataset.databases
@@ -241,11 +245,11 @@ def _restore(
 
 
 def _finish_interrupted(client: Client, request: str) -> bool:
-    """Delete the temporary keys that interrupted undos have left on the server.
+    """Delete the temporary keys that interrupted runs of `shardctl undo` left on the server.
 
-    `request` identifies this undo by its point in time and options. Return True if an interrupted
-    undo had already committed the same request, so that nothing remains to do. Exit with an error
-    if that commit left some keys unrestored.
+    `request` identifies the current run by its point in time and options. Return True if an
+    interrupted run with the same `request` had already restored the keys, so that nothing remains
+    to do. If that run failed to restore some of them, exit with an error instead.
     """
     from shardctl.undo import staging
 
@@ -292,9 +296,10 @@ def _report(result: Result, as_json: bool) -> None:
 def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) -> Archive:
     """Wait until the continuous backup at `source` is recent enough, and return it.
 
-    It must reach the Unix time `second` or, if that is None, the server's current position `now`.
-    Otherwise an earlier flush could be mistaken for the last one. Exit if that takes more than
-    `wait` seconds. With a `wait` of 0, return the backup as it is.
+    It must reach the Unix time `second` or, if that is None, the server's current replication
+    position `now`. A lagging backup could lack the last FLUSHALL or FLUSHDB, and an earlier one
+    would be undone instead. Exit after `wait` seconds without success. With a `wait` of 0, return
+    the backup as it is.
     """
     from shardctl.storage.point_in_time import await_archive
 

@@ -1,6 +1,6 @@
 """Compares a backup with the server, and decides which keys `shardctl undo` must write.
 
-Only `read_counters` can change anything on the server.
+Planning only reads from the server, except that `read_counters` may increment ID counters.
 """
 
 from __future__ import annotations
@@ -114,10 +114,11 @@ def read_counters(
 
 
 def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
-    """Compare the backup's keys with the server's, and record the result in `transfer`.
+    """Compare one database of the backup with the server's, to decide which keys to restore.
 
-    `transfer` must not have been compared before. O(keys in the backup, plus the size of the values
-    that exist on both sides)
+    `transfer` names the two databases, and receives the result. Call this only once for it.
+    `policy` selects the keys, and says how to resolve conflicts. O(keys in the backup, plus the
+    size of the values that exist on both sides)
     """
     values = transfer.values
     client.call("SELECT", str(transfer.target))
@@ -161,9 +162,10 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
 
 
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:
-    """Return the conflicting keys that hold an integer counter in both the backup and the server.
+    """Return the keys that are integer counters in both the backup and the server.
 
-    At most BATCH_KEYS_MAX keys are checked on the server.
+    Only keys whose two values differ are considered, and at most BATCH_KEYS_MAX of them are checked
+    on the server.
     """
     candidates = (key for key in transfer.conflicts if counter_value(transfer.values, key))
     keys = next(batched(candidates), [])

@@ -1,7 +1,8 @@
-"""Renumbers restored keys whose IDs were issued again after a flush reset their counter.
+"""Gives restored keys new IDs where their old IDs have been reused since a flush.
 
-For a counter `jobs:id`, the keys of ID 7 are `jobs:7` and `jobs:7:*`. The lists, sets and sorted
-sets under `jobs:` that mostly hold such IDs are rewritten to match.
+A flush resets a counter such as `jobs:id`, so the application issues the same IDs again. The keys
+of ID 7 are `jobs:7` and `jobs:7:*`. A list, set or sorted set under `jobs:` is updated to the new
+IDs too, if most of its members are such IDs.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ MEMBERS: Final = {b"RPUSH": slice(2, None), b"SADD": slice(2, None), b"ZADD": sl
 
 
 def counter_value(values: Values, key: bytes) -> int | None:
-    """Return the value of a key in the backup that looks like an ID counter, or None.
+    """Return `key`'s value in the backup if the key looks like an ID counter, or else None.
 
     A counter holds a non-negative integer, and its name has a prefix, as in `jobs:id`.
     """
@@ -67,7 +68,11 @@ class Renumbering:
         return b"%b%d%b" % (found[1], int(found[2]) + self.offset, found[3] or b"")
 
     def commands(self, key: bytes, name: bytes) -> Iterator[Command]:
-        """Yield the commands that restore the collection `key` as `name`, with renumbered IDs."""
+        """Yield the commands that restore the list, set or sorted set `key` under the name `name`.
+
+        A member that is the ID of a renumbered key, such as 7 for `jobs:7`, is replaced by the new
+        ID.
+        """
         for command in map(list, self._values.pieces(key, name)):
             if members := MEMBERS.get(command[0]):
                 command[members] = map(self._member, command[members])

@@ -81,7 +81,10 @@ def has_database(client: Client, database: int) -> bool:
 
 
 def spare_databases(client: Client, reserved: Iterable[int]) -> list[int]:
-    """Return the empty databases that no client has selected, highest first."""
+    """Return the empty databases that no client has selected, highest first.
+
+    Database 0 and those in `reserved` are left out.
+    """
     count = bisect_left(range(DATABASES_MAX), True, key=lambda one: not has_database(client, one))
     client.call("SELECT", "0")
     selected = {int(one["db"]) for one in parse_clients(client.call("CLIENT", "LIST"))}
@@ -103,7 +106,11 @@ def _split_fingerprints(chunk: bytes) -> Iterator[bytes]:
 
 
 def read_fingerprints(client: Client, database: int) -> set[bytes]:
-    """Return the hashes of the key names that an interrupted undo was staging in `database`."""
+    """Return hashes of the names of the keys that an interrupted undo put in `database`.
+
+    An undo first writes the restored keys to such a spare database, and records these hashes there
+    so that its keys can be told from an application's.
+    """
     client.call("SELECT", str(database))
     chunks = (client.call("HGET", MARKER, f"keys:{at}") for at in itertools.count())
     found = map(bytes_of, itertools.takewhile(bool, chunks))
@@ -134,10 +141,10 @@ def _in_use(database: int) -> UndoError:
 
 
 def leftovers(client: Client) -> dict[int, dict[str, str]]:
-    """Find the staging databases that interrupted undos have left behind.
+    """Find the databases in which interrupted undos have left their staged keys.
 
-    Map each database number to the fields of its MARKER hash. Raises UndoError if another undo is
-    still running.
+    Map each database number to the "owner", "done" and "left" fields of its MARKER key, a hash that
+    the module docstring describes. Raises UndoError if another undo is still running.
     """
     markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
     found = {one: marker for one, marker in markers.items() if "owner" in marker}
@@ -186,10 +193,10 @@ def fits_one_commit(transfers: list[Transfer], policy: Policy) -> bool:
 
 
 class Staging:
-    """Stages an undo's keys in unused databases, then moves them into their target databases.
+    """Stages the keys to restore in unused databases, then moves them to their target databases.
 
-    `pairs` gives the staging database for each transfer. Every method raises OSError, ServerError
-    or UndoError.
+    Each of `pairs` is (staging database, Transfer), where a Transfer lists the keys for one target
+    database. Every method may raise OSError, ServerError or UndoError.
     """
 
     def __init__(self, client: Client, pairs: list[tuple[int, Transfer]], policy: Policy) -> None:
@@ -235,8 +242,9 @@ class Staging:
         """Move the staged keys into their target databases, and yield the result of each step.
 
         All keys move in one atomic step, unless that would block the server for too long. In that
-        case, the keys that cannot be queues move first, in batches. Sets, sorted sets, streams and
-        lists follow, in one step if possible and otherwise in batches.
+        case, sets, sorted sets, streams and lists move last, because they may be queues that refer
+        to other keys. The other keys move first, in batches. The rest then move in one step if
+        possible, and otherwise in batches too.
 
         `request` identifies the undo, and `left` counts the keys already known not to be restored.
         The atomic step records both in the MARKER hash.
@@ -282,8 +290,9 @@ class Staging:
     def invalidate_caches(self) -> Iterator[None]:
         """Send client-side caching invalidations for the restored keys, yielding after each batch.
 
-        Clients may have cached the keys as missing, and SWAPDB does not notify them. Tracking is by
-        key name, so a write in a staging database is enough.
+        Clients may have cached the keys as missing, and the SWAPDB that restores them sends no
+        invalidations. So each key is created and deleted again in a staging database. That is
+        enough, because tracking goes by key name, whatever the database.
         """
         client = self._client
         if parse_info(client.call("INFO", "clients"))["tracking_clients"] != "0":

@@ -25,9 +25,10 @@ def raise_if_server_wide(error: ServerError) -> None:
 
 
 class Writer:
-    """Writes restored keys in batches, checking memory before each and waiting for replicas after.
+    """Writes restored keys to the server in batches.
 
-    Every method raises OSError, ServerError or UndoError.
+    It checks that the server has enough memory before each batch, and waits for the replicas after
+    each batch. Every method may raise OSError, ServerError or UndoError.
     """
 
     def __init__(self, client: Client) -> None:
