@@ -40,7 +40,7 @@ def hpexpireat() -> None:
 @writing("HPERSIST", arity=-5)
 @native_only
 def hpersist() -> None:
-    """Remove the TTL of fields. O(log N) for each."""
+    """Remove the TTL of hash fields. O(log N) per field, in a hash of N fields."""
 
 
 @reading("HTTL", tips=("nondeterministic_output",))

@@ -123,10 +123,11 @@ def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RESERVE", arity=3, flags=READS)
 def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reserve AOF disk space for a value that SHARDIS.STORE is about to store. O(1)
+    """Reserve AOF disk space before storing a value that is copied from another shard. O(1)
 
-    Arguments: the key, and the value's size in bytes. If the space cannot be reserved, discard the
-    chunks that SHARDIS.BORROW has received for the key, and reply with an error.
+    Arguments: the key, and the value's size in bytes. The value arrives in chunks (SHARDIS.BORROW),
+    and is then stored by SHARDIS.STORE. If the space cannot be reserved, discard the chunks
+    received so far, and reply with an error.
     """
     parcel = ctx.transaction.borrowed.get(args[1])
     size = 0 if isinstance(parcel, StagedParcel) and parcel.is_staged(ctx) else int(args[2])
@@ -219,9 +220,9 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command that writes to another shard's key, using a temporary copy of the key.
 
-    Arguments: that key, then the command. This shard's data is unchanged. The reply has two
-    elements: the key's new value, serialized as by SHARDIS.LEND, and the command's result, in the
-    format of SHARDIS.WITH's reply.
+    The arguments are that key, then the command. This shard's data is unchanged. The reply has two
+    elements. The first is the key's new value, in the format of `lend`. The second is an array with
+    the command's reply and key access stats, as `with_keys` describes.
     """
     changes = ctx.keyspace.changes
     ctx.transaction.borrowed.setdefault(args[1], Parcel())
@@ -341,25 +342,26 @@ def put() -> None:
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Make locks that a transaction took late count as held since its start. O(keys)
+    """Treat a transaction's newly locked keys as if it had locked them at its start. O(keys)
 
-    Arguments: the transaction's position in the request order that all shards share, then the keys
-    that it has just locked. Reply 1 on success. Reply 0 if a request at a later position has
-    already used one of the keys; the transaction must then restart.
+    Arguments: the transaction's position in the global order of requests, then those keys. Reply 1
+    on success. Reply 0 if a later request has already used one of the keys; the transaction must
+    then restart.
     """
     reply.integer(ctx.scripts.lock_queries.backdate(int(args[1]), args[2:]))
 
 
 @command("SHARDIS.ORDER", arity=-2, flags=READS)
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with three numbers that order this transaction relative to other requests.
+    """Report which requests come just after and just before this transaction on this shard.
 
-    A position is a request's sequence number in the order that all shards share. The numbers are:
+    A worker uses this to check that a blocking command runs in the same order on all shards. A
+    request's *position* is its sequence number in the order that all shards share. The reply is:
 
-    1. The position of the first request that waits for the transaction's locks. A single-shard
-       request counts only if the transaction is a woken blocking command.
+    1. The position of the first request that is waiting for the transaction's locks. A
+       single-shard request counts only if the transaction is a woken blocking command.
     2. The position of the last request that used any of the given keys.
-    3. The Unix time in ms assigned to the first waiting request, if it already has one.
+    3. The first waiting request's timestamp (Unix time in ms), if it is already fixed.
 
     A number is 0 if there is no such request or time. Arguments: the number of shards, then the
     keys. O(keys + waiting requests)
@@ -371,13 +373,15 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SPECULATE", arity=-6, flags=READS)
 def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a batch of commands, roll it back, and reply with its replies and writes.
+    """Dry-run a batch of cross-shard commands, using copies of the other shards' keys.
 
-    protocol/probes defines the reply, the roles and the flags. Arguments:
+    The batch is rolled back. The reply has the commands' replies and writes, or says why they could
+    not run. protocol/probes defines the reply, the roles and the flags. Arguments:
 
     1. The commands' binary headers (CommandHeader structs).
     2. The commands in RESP.
-    3. One role byte per command, such as IN_EXEC. Client tags may follow (see SHARDIS.BEHALF).
+    3. One role byte per command, which says, for example, that it is inside an EXEC. The clients'
+       IDs and tracking flags may follow (see SHARDIS.BEHALF).
     4. 1 if keys that the commands do not declare can still be locked, otherwise 0.
     5. One byte of flags, such as LARGE, for each key that SHARDIS.PROBE or SHARDIS.COPIES flagged.
     6. Those flagged keys, in the same order.
@@ -422,7 +426,7 @@ def scripted(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.ANNOUNCE", arity=-4, flags=WRITES)
 def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Publish keyspace events, also for other shards' keys.
+    """Publish keyspace events. Their keys need not belong to this shard.
 
     Arguments: the database, key and event name of each event.
     """
@@ -435,8 +439,8 @@ def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set keys' LRU clocks or LFU counters, after their copies were used on another shard. O(keys)
 
-    Arguments: a packed list of keys with their clocks or counters, then any further such pairs as
-    plain arguments.
+    The first argument is a packed list of (key, clock or counter) pairs. More pairs may follow
+    unpacked, as two arguments each.
     """
     set_usages(ctx, args[1])
     for at in range(2, len(args), 2):
@@ -446,10 +450,12 @@ def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.STORE", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a value received by SHARDIS.BORROW under its key, such as a RENAME's target. O(N)
+    """Store a value copied from another shard, as the target of a command like RENAME. O(N)
 
-    Arguments: the key, the keyspace event to publish, and optionally the RENAME's source. The
-    source's `rename_from` event is published here, as it must come between the target's events.
+    SHARDIS.BORROW must already have delivered the value under the target's name.
+
+    Arguments: the target key, the keyspace event to publish, and optionally a RENAME's source key.
+    The source's `rename_from` event is published here, as it must come between the target's events.
     """
     if args[2] in (b"rename_to", b"restore", b"copy_to"):
         ctx.clear(args[1])  # delete first: only a new key wakes blocked clients
@@ -533,8 +539,8 @@ def part_of_command() -> None:
 
     The AOF gets this shard's write, but replicas must get the original command. So the shard puts a
     marker in its replication stream (protocol/marks.pxd). When the shards' streams are merged, the
-    markers are replaced by the original command. That command is left out if the shard that carries
-    it ran a write that changed nothing.
+    markers are replaced by the original command. There is one exception: if the shard that got the
+    original command runs a write that changes nothing, the command is not replicated.
     """
 
 
@@ -545,7 +551,7 @@ def part_of_command() -> None:
     keys=Keys(1, -1, flags="RO ACCESS"),
 )
 def meet(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Delete those of the keys that have expired, as a normal lookup would. O(keys)"""
+    """Delete any of the given keys that have expired, as a normal lookup would. O(keys)"""
     for key in args[1:]:
         ctx.meet(key)
     reply.ok()

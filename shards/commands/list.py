@@ -304,7 +304,7 @@ def lmpop() -> None:
 )
 @native_only
 def blmpop() -> None:
-    """Like LMPOP, but block while all the lists are empty. O(N+M)."""
+    """Like LMPOP, but block while all the lists are empty. O(N+M) for N keys and M elements."""
 
 
 @command(

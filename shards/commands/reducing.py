@@ -60,11 +60,11 @@ def pfsummary() -> None:
 
 @command("SHARDIS.REDUCE", arity=-2, flags=READS)
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Compute this shard's partial results for a command like SUNION, and reply with them.
+    """Combine this shard's inputs to a command like SUNION, and reply with the results.
 
-    Arguments: a scratch key, then one or more groups of (source key, argument count, command). Each
-    command stores into the scratch key, and its result replaces that source key in the cross-shard
-    command. Consecutive groups with the same source key build one result.
+    Arguments: a scratch key, then one or more steps of (source key, argument count, command). Each
+    step's command, such as SUNIONSTORE, writes to the scratch key. Consecutive steps with the same
+    source key build one result, which stands in for that key in the cross-shard command.
 
     Each result is serialized as by SHARDIS.LEND. This command must be wrapped in a SHARDIS.INTO for
     the scratch key, which makes the writes to that key temporary.
@@ -97,7 +97,7 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNMISS", arity=2, flags=READS)
 def unmiss(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Subtract the argument from the keyspace_misses stat. O(1)
+    """Subtract a count, the command's only argument, from the keyspace_misses stat. O(1)
 
     In a cross-shard command such as SINTER, a shard may send a partial result in place of a source
     key. If that result is empty, the command sees a missing key and counts a miss. This undoes such

@@ -43,9 +43,10 @@ def apply(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.ADDPIECE", arity=3, flags=WRITES)
 def add_piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Buffer one chunk of a batch of replicated commands too large for SHARDIS.APPLY. O(N)
+    """Buffer one chunk of a large batch of replicated commands. O(N)
 
-    Arguments: the chunk's offset in the batch, and its bytes.
+    A batch is sent in chunks if it is too large for a single SHARDIS.APPLY command. Arguments: the
+    chunk's offset in the batch, and its bytes.
     """
     ctx.replica.add_piece(int(args[1]), args[2])
     reply.ok()
@@ -65,11 +66,11 @@ def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Load a chunk of a full sync's RDB data into staging databases, which clients can't see. O(N)
 
-    The data arrives as a series of small RDB files. Arguments: a chunk of such a file, and 1 if it
-    is the file's last chunk. Chunks are buffered until the last one arrives.
+    The data arrives as a series of small RDB files, each split into chunks. The arguments are a
+    chunk and a flag, which is 1 for a file's last chunk. A file is buffered until it is complete.
 
-    The reply is 1 if loading has paused inside a large value, otherwise 0. Sending an empty last
-    chunk resumes a paused load.
+    The reply is 1 if loading has paused inside a large value, otherwise 0. To resume loading, send
+    an empty chunk with the flag set to 1.
     """
     reply.integer(ctx.replica.stage(args[1], is_last=args[2] == b"1"))
 

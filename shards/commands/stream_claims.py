@@ -35,9 +35,10 @@ def watch(ctx: Context, key: bytes, group: bytes, idle_ms: int) -> None:
 
 
 def wake_claimers(ctx: Context, now_ms: int) -> None:
-    """Retry the clients blocked in XREADGROUP CLAIM if a pending entry has been idle long enough.
+    """Wake the clients blocked in XREADGROUP CLAIM if a pending entry has been idle long enough.
 
-    Call this on every cron tick. A client that still finds nothing registers again, with `watch`.
+    Call this on every cron tick. A woken client retries its command. If it finds nothing to claim,
+    it calls `watch` again and stays blocked.
     """
     waits = ctx.serving.claim_waits
     for (database, key, group), wait in list(waits.items()):

@@ -1,7 +1,7 @@
 """Detects duplicate entries for XADD IDMP, by remembering each producer's recent idempotency IDs.
 
-shards/types/producers.pxd describes how this state is stored. Every change to it is propagated as
-an XGROUP command, so a replica of any version can apply the change.
+The IDs are stored in a reserved consumer group of the stream (shards/types/producers.pxd). Changes
+are therefore propagated as ordinary XGROUP commands, which a replica of any version can apply.
 """
 
 from __future__ import annotations

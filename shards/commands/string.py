@@ -378,7 +378,10 @@ def unconditional_msetex(args: list[bytes], part: list[bytes]) -> list[bytes]:
 )
 @native_only
 def msetex() -> None:
-    """Set several keys with one expiry; NX if none exist, XX if all do. O(N) for N keys."""
+    """Set several keys with the same expiry. O(N) for N keys.
+
+    With NX, set them only if none of them exists. With XX, only if all of them exist.
+    """
 
 
 @command(

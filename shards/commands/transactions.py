@@ -73,9 +73,10 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def anchor() -> None:
     """Reply with this transaction's position in the request order that all shards share. O(1)
 
-    Also set the timestamp of all earlier requests now (actors/ipc/timeline). Otherwise one that has
-    yet to run could see a later time than this transaction. That matters if the transaction later
-    locks a key that such a request has used.
+    Also fix the time that earlier requests will see, so that it is no later than now
+    (actors/ipc/timeline). Otherwise an earlier request that has yet to run on some shard could see
+    a later time than this transaction does. That matters if the transaction goes on to lock a key
+    that the request has used.
     """
 
 
@@ -90,5 +91,7 @@ def calls() -> None:
     2. A limit in bytes on the size of their replies plus their memory growth, or 0 for no limit.
     3. The transaction's position in the request order that all shards share, as SHARDIS.ANCHOR
        reports it. The constant CALLS_WITH_LOCKS (-1) means that it is not known yet.
-    4. Optionally the TIME that the script has read (or 0), followed by more keys to lock first.
+    4. Optional: the time in microseconds that the script got from TIME (or 0), and then extra keys
+       to lock before the commands run. Locking fails if a key is already locked, or was used after
+       that position or time.
     """

@@ -24,9 +24,9 @@ WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # as in shards.lane.hand
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Add a blocked client to the wait queues of its keys, unless one of the keys exists. O(keys)
 
-    Arguments: the data type that the client waits for, the terms, and then the keys. The terms are
-    "" or a `Terms` struct (actors/ipc/delegations), which lets this shard serve the client without
-    going through its worker.
+    Arguments: the data type that the client waits for, a `Terms` struct or "", and then the keys.
+    The struct (actors/ipc/delegations) describes the client and its command, so that this shard can
+    serve the client without going through its worker.
 
     The reply is 0 if the client was queued, and 1 if a key exists. It is 2 instead of 1 if there is
     only one key and other clients are still blocked on it.
@@ -56,11 +56,11 @@ def xpeek() -> None:
 @command("SHARDIS.XBLOCK", arity=-9, flags=FLAGS, keys=STREAMS)
 @native_only
 def xblock() -> None:
-    """Add a client to the wait queues of its streams if its XREAD would block. O(keys)
+    """If a client's XREAD would block, add the client to each stream's wait queue. O(keys)
 
-    Arguments: the key count, the group, the consumer, the keys, then the XREAD. Reply 1, without
-    running the XREAD, if it would not block. Otherwise run it only for its side effects, queue the
-    client, and reply 0.
+    Arguments: the key count, a group and a consumer (empty except in SHARDIS.XBLOCKGROUP), the
+    keys, then the XREAD command. If the XREAD would not block, reply 1 without running it.
+    Otherwise run it for its side effects, discard its reply, queue the client, and reply 0.
     """
 
 
@@ -92,11 +92,11 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Remove a blocked client from all wait queues, and reply 0. O(keys)
+    """Remove a blocked client from all wait queues, unless it may be about to be served. O(keys)
 
-    The ID of the current transaction identifies the client. If one of the given keys exists, or
-    this shard has already woken the client and reserved keys for it, leave the client queued and
-    reply 1.
+    Reply 0 if it was removed. Reply 1 and leave it queued if one of the given keys exists, or if
+    this shard has already woken the client and reserved keys for it. The ID of the current
+    transaction identifies the client.
     """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])

@@ -90,7 +90,10 @@ class AofWriter:
         self._record.begin_file(self._files.manifest.increments[-1].sequence, size)
 
     def _reserve(self, size: int) -> bytes:
-        """Reserve `size` bytes of disk for a large write. Return b"", or a MISCONF error."""
+        """Reserve `size` bytes of disk space for a large write.
+
+        Return b"" on success, or the text of a MISCONF error on failure.
+        """
         problem = self.write_error or self.space_error or self.log.reserve(size)
         return MISCONF_AOF + os.strerror(problem).encode() if problem else b""
 

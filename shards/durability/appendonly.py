@@ -249,7 +249,7 @@ class AppendOnly:
         return b"".join(pieces)
 
     def apply(self, changes: dict[str, Any]) -> None:
-        """Apply the directives that a CONFIG SET has changed to the AOF.
+        """Reconfigure the AOF after a CONFIG SET. `changes` maps directives to new values.
 
         The caller must already have stored the new values in the shard's configuration.
         """

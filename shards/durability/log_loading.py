@@ -105,11 +105,11 @@ def replayable_sizes(paths: Sequence[Path]) -> list[int]:
 
 
 def _is_complete(first: Path) -> bool:
-    """Whether an AOF's first file is known not to have been cut short by a power failure.
+    """Whether an AOF's first file must be read in full, including any zeros at its end.
 
-    That is true of a base file, which is fsynced before it is used. It is also true of a
-    single-file AOF that contains only zeros: the start of such a file is fsynced too, so a power
-    failure cannot explain the zeros.
+    Trailing zeros are normally ignored, as a power failure can leave them. That cannot happen to a
+    base file, which is fsynced before it is used. Nor can it explain a single-file AOF that is all
+    zeros, because the start of such a file is fsynced too.
     """
     if first.name.endswith(".incr.aof"):
         return False
@@ -151,7 +151,7 @@ class LogLoading:
         return self._json_rules != SHARDIS_0_2
 
     async def load(self) -> None:
-        """Replay the files. Raises LoadError, OSError."""
+        """Load the AOF's base file, then replay its incr files. Raises LoadError, OSError."""
         self._serve_all_slots()
         try:
             await self._load_files()

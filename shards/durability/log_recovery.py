@@ -57,10 +57,11 @@ class LogRecovery:
     allow_torn: bool
 
     async def run(self, ask: Callable[[Recovering], Awaitable[Any]]) -> Recovered:
-        """Wait until this shard's AOF is repaired and fsynced. Raises LoadError.
+        """Wait until this shard's AOF is repaired after any crash, and fsynced. Raises LoadError.
 
-        `ask` sends a request to the router and returns its answer. The router may choose this shard
-        to repair the AOFs of all shards.
+        Return what recovery found, such as the transactions that this shard must redo. `ask` sends
+        a request to the router and returns its answer. The router may choose this shard to repair
+        the AOFs of all shards.
         """
         answer = await ask({"op": "recover"})
         if "lead" in answer:

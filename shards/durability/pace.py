@@ -1,4 +1,4 @@
-"""Paces a shard's snapshot: full speed while the shard is idle, part of the time under load.
+"""Paces a shard's snapshot: it runs at full speed on an idle shard, and is throttled under load.
 
     pace = Pace(now, commands)                     `commands` counts the commands run so far
     step_us = pace.next_step_us(now, commands)     work on the snapshot for this long,
@@ -6,8 +6,8 @@
     await asyncio.sleep(pace.pause_seconds)        then serve clients for a while
 
 Steps are short, because the shard runs no commands during a step, so every active writer has to
-wait for it to end. A step's time budget grows with the time since the previous step, so a shard
-that starts its steps late does not save more slowly.
+wait for it to end. A step that starts late may run longer, so that delays do not slow down the
+snapshot.
 """
 
 from __future__ import annotations

@@ -26,8 +26,8 @@ NEVER_MS: Final = (1 << 63) - 1
 class PeerSync:
     """Fsyncs the AOFs of other shards that are late with their own fsync.
 
-    `board` holds all shards' AOF positions and fsync deadlines in shared memory, and `index` is
-    this shard's. `directory_of` returns a shard's AOF directory, and `name` is appendfilename.
+    `board` holds all shards' AOF positions and fsync deadlines in shared memory. `index` is this
+    shard's number. `directory_of` returns a shard's AOF directory, and `name` is appendfilename.
     """
 
     def __init__(
@@ -61,7 +61,10 @@ class PeerSync:
                 self._start(shard, partial(self._in_flight.discard, shard))
 
     async def sync_all(self, shards: int) -> None:
-        """Fsync the AOF of every other shard that has unsynced writes, even if not yet overdue."""
+        """Fsync the AOF of every other shard that has unsynced writes. `shards` is the shard count.
+
+        This does not wait for a shard to be late with its own fsync.
+        """
         for shard in self._board.overdue(shards, NEVER_MS):
             if shard != self._index:
                 done = asyncio.Event()

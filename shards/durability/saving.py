@@ -358,7 +358,10 @@ class Saving:
     # Loading
 
     async def load(self, loading: Loading) -> None:
-        """Load the RDB files of `loading`, regularly yielding to other tasks. Raises LoadError."""
+        """Run the RDB loader `loading` to completion, yielding to other tasks between steps.
+
+        Raises LoadError.
+        """
         self.executor.runner.refresh_time()
         while True:
             delay_us = int(self.values["key-load-delay"])

@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 
 def of_value(ctx: Context, key: bytes, digest: bytes = EMPTY) -> bytes:
-    """Return `digest` with the value of `key`, in the current database, mixed in. O(n)
+    """Mix the value of `key` into `digest`, and return the new digest. O(n)
 
-    Call this inside `with unseen(ctx)`, so that expired keys are included and no access is
-    recorded.
+    The key is looked up in the current database. Call this inside `with unseen(ctx)`, so that
+    expired keys are included and no access is recorded.
     """
     digest = mix_value(ctx, key, digest)
     if ctx.expire_ms(key) not in (None, -1):

@@ -11,21 +11,22 @@ To seal slots is to stop serving them on the source, so that the target can take
                             of keys per slots-read; 0 means as many as fit
             slots-read      write up to "bytes" of keys to shared memory (actors/ipc/passage): first
                             the existing keys, then those changed since. Data that does not fit is
-                            split, and each part but the last is marked "cut". With "seals", write
-                            all remaining keys, then seal the slots: hide them and refuse their
-                            commands. Does nothing after the deadline "until"
+                            split, and each part but the last is marked "cut". If "seals" is set,
+                            write all remaining keys, then seal the slots: hide them and refuse
+                            their commands. The message is ignored after the deadline "until"
             slots-awaited   -> the slots of all keys awaited by the clients blocked on these slots
             slots-left      -> the slots with changed keys still to send; all migrating slots if
                             there are many such keys
-    target  slots-await     wait until old keys of these slots are deleted -> the number of keys
-                            that unexpectedly remain in them. If that is 0, the import begins
-            slots-put       store these keys, hidden from counts, scans and commands. With "sealed",
-                            they are the last ones, and the slots are then served. "until" is as
-                            above. With "indexed", reply once search has indexed the keys
+    target  slots-await     wait until old keys of these slots are deleted, then begin the import
+                            -> 0, or the number of keys that unexpectedly remain and prevent it
+            slots-put       store these keys, hidden from counts, scans and commands. If "sealed" is
+                            set, they are the last ones, so start serving the slots. If "indexed" is
+                            set, reply only once they are in the search indexes. The message is
+                            ignored after the deadline "until"
                             -> how many bytes to send next time; 0 if the copy must start over
             slots-received  -> the memory of the imported keys, which maxmemory does not count yet
-            slots-charge    count it towards maxmemory, after slots-credit has told the source to
-                            stop counting its own copies
+            slots-charge    start counting that memory towards maxmemory. First, slots-credit tells
+                            the source to stop counting its own copies
     both    slots-unseal    undo the seal: the source serves the slots again, the target hides them
             topology        assign the slots to the target; the source deletes their keys in the
                             background
@@ -36,9 +37,9 @@ To seal slots is to stop serving them on the source, so that the target can take
             slots-count     -> the key count of each slot, four bytes each, in one or all databases
             slots-have      -> which of these keys exist in database 0 here, one byte each
 
-Keys are sent in the format of persistence/migration/transfer. A large value is sent in chunks, as
-it was when the first chunk was sent, followed by the commands that have changed it since
-(shards/migration/following). If it is overwritten meanwhile, it is sent again.
+Keys are sent in the format of persistence/migration/transfer. For a large value, a snapshot is sent
+in chunks, followed by the commands that have changed the value since (shards/migration/following).
+If it is overwritten meanwhile, it is sent again.
 
 The target logs imported keys to its AOF as ordinary writes, and the source logs their deletion.
 After a crash in between, an AOF has keys of other shards, which `forget_foreign` deletes. None of
@@ -108,7 +109,7 @@ ALL_SLOTS: Final = b"\1" * SLOTS
 
 
 class Kind(IntEnum):
-    """The kind of data in a transferred item."""
+    """The type of a record that the source shard sends to the target in a slot migration."""
 
     WHOLE = WHOLE  # the serialized key; b"" if the key does not exist
     PIECE = 1  # a chunk of a large value
@@ -216,9 +217,10 @@ class Leaving:
         return left + sum(map(len, self.parts)) + self.following.waiting_bytes
 
     def left_slots(self) -> list[int]:
-        """Return the migrating slots that still have changed keys to send. O(1)
+        """Return the migrating slots with keys that were modified and still have to be sent. O(1)
 
-        To bound the cost, return all the migrating slots if WEIGHED_MAX or more keys have changed.
+        To bound the cost, return all the migrating slots if there are WEIGHED_MAX or more such
+        keys.
         """
         keys = [key for _, key in islice(self.changes.keys, WEIGHED_MAX)]
         if len(keys) == WEIGHED_MAX:
@@ -356,9 +358,10 @@ class Moving:
     the redirection error for a client on the shard's own port.
 
     At the cutover, the source stops serving the slots and the target starts serving them. The
-    topology changes only afterwards. To cut over, each shard first sets a flag in `passage` (shared
-    memory). It then checks the deadline against `clock`, and clears the flag if it is too late. So
-    after the deadline, the flags tell the router whether the cutover happened.
+    topology changes only afterwards. The router gives the cutover a deadline, measured by `clock`.
+    Each shard sets its "sealed" flag in `passage` (shared memory) before it checks the deadline,
+    and clears the flag if the deadline has passed. So after the deadline, the router can tell from
+    the flags whether the cutover happened.
     """
 
     def __init__(
@@ -638,7 +641,11 @@ class Moving:
             self._leaving = None
 
     def _unseal(self) -> None:
-        """Undo a cutover: the source serves its slots again, and the target hides them."""
+        """Undo this shard's part in handing over migrating slots to their new owner.
+
+        A source shard serves the slots again. On a target shard, the received keys become invisible
+        to clients again.
+        """
         if self._leaving is not None and self._leaving.sealed:
             self._show(self._leaving.slots)
             self._leaving.sealed = False
@@ -721,9 +728,10 @@ class Moving:
         return True
 
     async def _await_indexing(self, answer: int) -> int:
-        """Wait until search has indexed the imported keys, then return `answer`.
+        """Wait until the search indexes have caught up with the imported keys.
 
-        This is backpressure: after the cutover, queries would wait for keys that are not indexed.
+        Then return `answer` unchanged; it is the reply to the import request. Delaying that reply
+        is backpressure: after the cutover, queries would wait for keys that are not indexed.
         """
         while self._context.search.follower.imported:  # noqa: ASYNC110 - the follower does no I/O
             await asyncio.sleep(STEP_SECONDS)

@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 
 
 def current_definitions(ctx: Context) -> list[bytes]:
-    """Return the libraries and indexes, in the format of persistence/rdb/definitions."""
+    """Return the shard's function libraries and search index definitions, serialized.
+
+    The format is described in persistence/rdb/definitions.
+    """
     indexes = [] if ctx.search is None else pack_search(ctx.search.commands())
     return [*ctx.scripts.functions.codes, *indexes]
 

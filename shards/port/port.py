@@ -175,8 +175,8 @@ class ShardPort(Barriers):
     def drop_slots(self, slots: bytes | None) -> None:
         """Set the slots that this node treats as unassigned after CLUSTER DELSLOTS.
 
-        `slots` has one byte per slot, or is None if there are no such slots; see
-        router/control/topology/shard_ports/slot_assignment.py.
+        `slots` is a mask with one byte per slot, nonzero for those slots. None means that there are
+        none. See router/control/topology/shard_ports/slot_assignment.py.
         """
         self.dropped = slots
         assert self.topology is not None
@@ -329,7 +329,7 @@ class ShardPort(Barriers):
 
 
 async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> bytes:
-    """Run an EXEC with commands that need other processes, and return its raw reply.
+    """Run an EXEC whose queued commands need other processes, and return its raw reply.
 
     The whole shard is locked meanwhile. Raises CommandError.
     """
@@ -397,9 +397,10 @@ async def run_inside(
 
 
 class Node:
-    """Makes a DEBUG command sent to a shard's own port see that shard as the whole server.
+    """Presents one shard to the DEBUG command as if it were the whole server.
 
-    It implements shards.fanout.debug.Targets.
+    It implements shards.fanout.debug.Targets, for clients that are connected directly to the shard
+    in cluster mode.
     """
 
     def __init__(self, port: ShardPort, session: Session, record: Gathering | None = None) -> None:
@@ -421,7 +422,10 @@ class Node:
         return await self.run(0, args[0])
 
     def slots_of(self, shard: int) -> bytes:
-        """Return this node's slots as a mask with one byte per slot. `shard` is ignored."""
+        """Return this node's slots as a mask with one byte per slot.
+
+        `shard` is ignored, because a DEBUG command on a shard's own port sees only that shard.
+        """
         return self.port.owned
 
     async def ask_router(self, args: list[bytes]) -> bytes:

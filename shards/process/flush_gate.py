@@ -76,7 +76,7 @@ class FlushGate:
                 self.scheduler.wake(number)
 
     def release(self) -> None:
-        """Send the replies held since a FLUSHALL, without waiting for the empty snapshot any more.
+        """Stop holding replies back for the snapshot that a FLUSHALL saves, and send them.
 
         This avoids a deadlock: a transaction that blocks the save may itself be waiting for one of
         those replies.

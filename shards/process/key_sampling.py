@@ -38,7 +38,10 @@ class KeySampling:
         self._always = False
 
     def keep(self, always: bool) -> None:
-        """Set whether to keep sampling even when no client asks for the results (`key-survey`)."""
+        """Set whether keys are sampled all the time, or only while clients ask for the results.
+
+        `always` is True when the `key-survey` directive is set to "always".
+        """
         self._always = always
         if always and self._survey is None:
             self._start()

@@ -1,7 +1,7 @@
 """Manages a shard's connections to every worker and, in cluster mode, to the other shards.
 
-Workers are the processes that hold client connections. Other shards connect on behalf of the
-clients on their own ports.
+Workers are the processes that hold client connections. In cluster mode, each shard also accepts
+clients on a port of its own, and connects to the other shards on behalf of those clients.
 """
 
 from __future__ import annotations
@@ -81,10 +81,10 @@ class ShardLinks:
             self.loop.call_later(MEMBERS_SECONDS, self.scheduler.serve_all)
 
     def link_all(self, topology: Topology) -> None:
-        """Listen for every worker in `topology`, and close the links of peers that have left it.
+        """Listen for a connection from each worker in `topology`, and disconnect removed peers.
 
-        If shards have their own client ports (cluster mode), also listen for the other shards. They
-        subscribe to this shard's pub/sub messages on behalf of their clients.
+        If shards have their own client ports (cluster mode), also listen for connections from the
+        other shards. They subscribe to this shard's pub/sub messages on behalf of their clients.
         """
         present = {worker for worker, _ in topology.workers}
         present.update(PORTS + shard for shard, _, _ in topology.shards)
@@ -166,7 +166,7 @@ class ShardLinks:
         self.scheduler.add_links(main, bulk, number)
 
     def _epoch_of(self, worker: int) -> int:
-        """Return the epoch (start count) of `worker` that our link is for, or 0 if no link.
+        """Return the epoch (start count) of the linked process of `worker`, or 0 if not linked.
 
         A link counts even while it is waiting for the socket directory to be recreated.
         """
@@ -187,7 +187,11 @@ class ShardLinks:
         return None
 
     def _rebind(self) -> None:
-        """Listen again for unconnected peers, after the socket directory is recreated."""
+        """Recreate this shard's listening sockets after their directory is deleted and recreated.
+
+        Established connections are not affected. Links that could not be set up while the directory
+        was missing are set up now.
+        """
         for number, (main, bulk) in list(self._bound.items()):
             main.rebind()
             bulk.rebind()

@@ -129,7 +129,8 @@ class Loader:
     async def has_definitions(self) -> bool:
         """Whether this shard has the same function libraries and search indexes as the others.
 
-        The router asks this of a new shard, because they may have changed while it was joining.
+        The router checks this for a new shard, because a library or index may have changed while
+        the shard was joining.
         """
         definitions = await self.router.ask({"op": "libraries"})
         return definitions is None or definitions == current_definitions(self.runner.context)

@@ -478,7 +478,10 @@ class ShardProcess:
             self.scheduler.serve_more()
 
     def _moved(self, slot: int, session: Session) -> bytes:
-        """Build the MOVED error for a client on our port whose slot has migrated."""
+        """Build the MOVED error that redirects a client to the new owner of `slot`.
+
+        This is for clients that are connected directly to this shard's own port.
+        """
         assert self.port is not None
         owner = next(
             shard for first, last, shard in self.boot.topology.slots if first <= slot <= last

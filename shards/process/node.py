@@ -82,10 +82,9 @@ class ShardNode:
         self._scheduler.serve_more()
 
     def _declares_writes(self, args: list[bytes]) -> bool:
-        """Whether the script or function that `args` calls is declared as one that may write.
+        """Whether `args` calls a script or function whose declared flags lack `no-writes`.
 
-        It is if its flags lack `no-writes`. Return False for an unknown script, or one without a
-        shebang.
+        Return False for an unknown script, and for one without a shebang, which declares no flags.
         """
         return F.WRITE in command_flags([flags_of_call(args, self._scripts.flags_of)])
 

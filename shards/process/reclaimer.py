@@ -46,7 +46,10 @@ CHUNK_HEADER_BYTES: Final = 8
 
 
 class Reclaimer:
-    """Schedules heap sweeps and defragmentation. Create it before the first key is loaded."""
+    """Decides when to return free heap pages to the operating system, and when to defragment.
+
+    Create it before the first key is loaded, because it measures the empty shard's memory overhead.
+    """
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, keyspace: Keyspace, limit: MemoryLimit

@@ -38,7 +38,7 @@ def cms_query() -> None:
 )
 @native_only
 def cms_merge() -> None:
-    """Overwrite a count-min sketch with a weighted sum. O(width x depth) per source"""
+    """Overwrite a count-min sketch with a weighted sum of sketches. O(width x depth) per source"""
 
 
 @command("CMS.INFO", arity=2, tips=("dont_cache",), **READS_FAST)

@@ -48,13 +48,13 @@ AS_IN_REDIS: Final = (
 
 
 def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
-    """Return the JSON path to use for a write command, which may be a replayed one.
+    """Return a write's JSON `path`, as interpreted by the server that first ran the write.
 
-    Redis and shardis versions interpret some paths differently. A write from a primary or an AOF
-    follows the version that originally ran it. If the write must be logged as its result rather
-    than as the command, the returned path has `old_steps` set (see `log_write`).
+    This matters for writes replayed from a primary or an AOF, because versions of Redis and shardis
+    interpret some paths differently. The returned path has `old_steps` set if the write's result
+    must be logged instead of the command (see `log_write`).
 
-    `may_miss` means that Redis logs the command even if this path matches nothing.
+    Pass `may_miss` for a command that Redis logs even if this path matches nothing (JSON.MSET).
     """
     if not path.source:
         return path
@@ -105,12 +105,12 @@ def keeps_empty_root(ctx: Context) -> bool:
 
 
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
-    """Work out how the Redis that ran a write read its path, and return that as rule flags.
+    """Return flags that say how the Redis that first ran a JSON write interpreted `path`.
 
-    The flags (protocol/json_rules) describe differences between RedisJSON versions. `rules` says
-    which surely apply, and which may. Each possible combination is tried on the document. Those
-    under which the path matches nothing are ruled out, unless `may_miss` is set. Raises
-    CommandError if the remaining ones match different values.
+    Each flag (protocol/json_rules) is a difference between RedisJSON versions. `rules` holds the
+    flags that are known to apply, and those that might. Every possible combination is tried on the
+    document at `key`. Unless `may_miss` is set, a combination is ruled out if the path then matches
+    nothing. Raises CommandError if the remaining combinations match different values.
     """
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
@@ -212,11 +212,11 @@ def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
 
 
 def log_write(ctx: Context, key: bytes, path: Path, has_repeats: bool = False) -> None:
-    """Propagate a write as a plain JSON.SET or JSON.DEL if other versions may replay it wrongly.
+    """Propagate a JSON write's result instead of its command, if replay could differ.
 
-    That can happen if they read the path differently (`path.old_steps` is set), or if the path
-    matched a value twice (`has_repeats`). Call this after the change, with the path that
-    `path_for_write` returned.
+    The result is a plain JSON.SET or JSON.DEL. It is needed if another Redis or shardis version
+    would read the path differently (`path.old_steps` is set), or if the path matched a value twice
+    (`has_repeats`). Call this after the change, with the path that `path_for_write` returned.
     """
     if (path.old_steps or has_repeats) and ctx.logs:
         ctx.propagate(result_of(ctx, key, path))

@@ -59,9 +59,10 @@ def without_surplus(ctx: Context, args: list[bytes], count: int) -> list[bytes]:
 
 
 def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
-    """Measure JSON texts without parsing them, and return an Outline of each for limit checks.
+    """Return each JSON text's size and nesting depth (an Outline), without parsing it.
 
-    Return [] if the texts are small in total. Raises CommandError if one is too large to store.
+    This lets the caller check the document limits before parsing large input. Return [] if the
+    texts are small in total. Raises CommandError if one is too large to store.
     """
     if sum(map(len, texts)) <= limits.UNMEASURED_BYTES_MAX:
         return []

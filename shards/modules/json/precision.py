@@ -48,9 +48,10 @@ def _round(number: float, type_name: bytes) -> float:
 
 
 def narrow_arrays(value: Any, type_name: bytes) -> None:
-    """Round to the float type `type_name`, in place, the numeric arrays within `value`.
+    """Round the numeric arrays within `value` to the precision of a float type, in place.
 
-    An array is rounded only if it holds nothing but numbers, and at least one float.
+    `type_name` names the type, such as FP16. An array is rounded only if it holds nothing but
+    numbers, and at least one float.
     """
     if not isinstance(value, list | dict):
         return

@@ -74,7 +74,7 @@ def arrlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("JSON.OBJLEN", arity=-2, **READS)
 def objlen(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the numbers of members of the objects at a path. O(path)"""
+    """Return the number of keys in each object that a path matches. O(path)"""
     lengths(ctx, args, reply, b"object")
 
 

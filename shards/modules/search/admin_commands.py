@@ -84,8 +84,8 @@ def apply_change(ctx: Context, args: list[bytes]) -> None:
 def note_failure(ctx: Context, args: list[bytes], error: CommandError) -> list[bytes] | None:
     """Record that an index is missing or incomplete because replaying the command `args` failed.
 
-    INFO reports these records. Return an internal command that makes the same record on replicas
-    and in the AOF, or None if the failure needs no record.
+    INFO reports such failures. Return an internal command to propagate, so that replicas and the
+    AOF record the failure too. Return None if there is nothing to record.
     """
     command, name, reason = args[0].upper(), args[1], error.message
     if command == RESTORE:
@@ -138,7 +138,10 @@ def exists(ctx: Context, name: bytes) -> bool:
 @command("FT._CREATEIFNX", arity=-2, **ADDS)
 @definition_change
 def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Create an index, which is then built in the background. O(fields)"""
+    """Create an index, which is then built in the background. O(fields)
+
+    Return the command to propagate, or None if FT._CREATEIFNX finds that the index exists.
+    """
     if ctx.database != 0:
         raise CommandError(b"Cannot create index on db != 0")
     if is_conditional(args) and exists(ctx, args[1]):
@@ -158,9 +161,10 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT._RESTOREIFNX", arity=4, **ADDS)
 @definition_change
 def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Create an index from Redis's binary definition, unless it exists. O(its size)
+    """Create an index from Redis's binary definition, unless the index exists. O(definition size)
 
-    The equivalent FT commands are propagated instead of this one.
+    The return value is the command to propagate. It is None when an index is created, because the
+    equivalent FT commands are propagated instead.
     """
     from shards.modules.search.schema.serialized import restore_commands
 
@@ -182,7 +186,10 @@ def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT._ALTERIFNX", arity=-5, **ADDS)
 @definition_change
 def alter(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Add fields to an index, which are then filled in the background. O(fields)"""
+    """Add fields to an index. They are indexed in the background. O(fields)
+
+    Return the command to propagate, or None if FT._ALTERIFNX finds that the field already exists.
+    """
     index = find_index(ctx, args[1], info.UNKNOWN_INDEX)
     words = Words(args, 2)
     scans = not words.accept(b"SKIPINITIALSCAN")

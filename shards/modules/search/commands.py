@@ -58,8 +58,8 @@ def merge_search(args: list[bytes], replies: list[bytes]) -> bytes:
 def needs_survey(args: list[bytes]) -> bool:
     """Whether an FT.SEARCH should start with an extra round trip to all shards (a survey).
 
-    The survey collects scoring statistics or the first sort values, so that each shard can then
-    return fewer candidates.
+    The survey collects scoring statistics, or the SORTBY values of each shard's top matches. Each
+    shard can then return fewer candidates.
     """
     return _round_tests()[0](args)
 
@@ -178,8 +178,9 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Return this shard's candidate matches for an FT.SEARCH, serialized for merging.
 
-    The last argument holds every shard's reply to SHARDIS.FT.SURVEY. The module query/merge
-    combines the candidates of all shards.
+    The last argument holds all shards' scoring statistics or sort values, if an earlier step
+    (SHARDIS.FT.SURVEY) collected them. The module query/merge combines the candidates of all
+    shards.
     """
     from shards.modules.search.query.merge import payloads
 

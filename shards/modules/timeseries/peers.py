@@ -84,9 +84,10 @@ def is_here(ctx: Context, key: bytes) -> bool:
 
 
 def is_unplanned(ctx: Context) -> bool:
-    """Whether a worker sent the running command assuming that its series has no compaction rules.
+    """Whether the running command was sent as a plain command, unprepared for compaction rules.
 
-    Such a command may not access a compaction source or destination.
+    A worker does that if it knows of no rules on the series, so it has locked no related keys. The
+    command therefore must not access a compaction source or destination.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return False
@@ -95,10 +96,11 @@ def is_unplanned(ctx: Context) -> bool:
 
 
 def admit(ctx: Context, keys: Iterable[bytes]) -> None:
-    """Check that the running command may access `keys`, which are linked to its series.
+    """Raise unless the running time series command may access the linked series `keys`.
 
-    They are the series' compaction source or destinations. If it may not, raise CommandError. A
-    script or a batch of commands gets NeedKeys instead, so that the worker runs it across shards.
+    These are the compaction source or destinations of the command's own series. The exception is
+    normally CommandError. In a script or a batch of commands it is NeedKeys, which makes the worker
+    run the request across shards.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return
@@ -198,8 +200,9 @@ def run_output(ctx: Context, args: Args) -> None:
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
     """Propagate the write command `args`, and update the series' compaction destinations.
 
-    `outputs` has the internal commands that update the destinations. If it is None, there are no
-    destinations to update, and `args` is propagated unchanged.
+    `outputs` has the internal commands that update the destinations, or is None if there are none
+    to update. Unless it is None, the AOF gets `args` wrapped in SHARDIS.LINKED, so that a replay
+    does not update the destinations twice. Replicas always get plain `args`.
     """
     if outputs is None:
         ctx.propagate(args)
@@ -211,10 +214,11 @@ def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
 
 
 def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:
-    """Return the commands that repair compaction links after a series `old` is renamed to `new`.
+    """Return the commands that update compaction rules after series `old` is renamed to `new`.
 
-    `links` holds the series' packed links from before the rename. The first command restores them
-    on `new`. The rest tell its source and destinations the new name.
+    `links` is the series' compaction source and rules from before the rename, serialized by
+    `Links.pack`. The first command restores them on `new`. The others tell the source and
+    destination series the new name.
     """
     told = ([b"SHARDIS.TS.RENAMED", peer, old, new] for peer in Links.unpack(links).peers)
     return [[b"SHARDIS.TS.LINK", new, links, b""], *told]

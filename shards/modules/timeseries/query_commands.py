@@ -230,10 +230,10 @@ def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.PEERS", arity=-2, **INTERNAL)
 def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the compaction source and rules of each given series on this shard. O(keys)
+    """Return the source key and compaction rules of each given time series. O(keys)
 
-    The reply is a marshalled dict that maps each key to that data in serialized form. Missing
-    series are left out.
+    The reply is a marshalled dict of {key: serialized source key and rules}. Keys that are not on
+    this shard are left out, and a key of another type maps to OTHER_TYPE.
     """
     found = ((key, peers.local_links(ctx, key)) for key in args[1:])
     reply.bulk(marshal.dumps({key: links for key, links in found if links != peers.NO_SERIES}))

@@ -115,9 +115,10 @@ def linked(ctx: Context, args: list[bytes], reply: Reply) -> None:
     A series' *links* name that source and those destinations. The arguments are the series' key,
     the number of other keys, each of those keys with its packed links, and then the command.
 
-    The reply is the command's raw reply. If other series must be written, it is an array of that
-    reply and, for each write, a key and a command in MessagePack. If the command needs links that
-    were not passed, it is an array of an empty string and the keys whose links are needed.
+    The reply is one of:
+    - The command's raw reply, if no other series must be written.
+    - [raw reply, key, command, ...], listing the writes to other series in MessagePack.
+    - ["", key, ...], if the command needs the links of these keys and they were not passed.
     """
     peers.run_planned(ctx, args, reply)
 
@@ -155,10 +156,10 @@ def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.WINDOWS", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
 @native_only
 def windows() -> None:
-    """Publish the open compaction bucket of each key to the workers. O(keys x databases)
+    """Tell the workers the time range of each key's open compaction bucket. O(keys x databases)
 
-    An append within that timestamp range changes no other series, so a worker can send it without a
-    transaction. See protocol/link_windows.pxd.
+    Appending a sample within that range changes no other series, so a worker can send the append
+    without a transaction. The ranges are kept in shared memory; see protocol/link_windows.pxd.
     """
 
 

@@ -45,8 +45,8 @@ class Reader(NamedTuple):
 class Page(NamedTuple):
     """The cursor state that a worker needs to build the next page, of up to `rows` rows.
 
-    `query` is the cursor's query. `mark` says where to resume: after a key, or at a position among
-    the `length` rows that the cursor has stored.
+    `query` is the cursor's query, and `length` is the number of rows that it has stored. `mark`
+    says where to resume. It is either the key to resume after, or an offset into the stored rows.
     """
 
     query: bytes
@@ -222,7 +222,7 @@ class Cursors:
         return cursor_id
 
     def drop_ahead(self) -> None:
-        """Free the rows that were read ahead. O(cursors)"""
+        """Free the rows that the open cursors have prefetched for their next pages. O(cursors)"""
         for cursor in self._open.values():
             cursor.keep_ahead(None)
 

@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Loader:
-    """Builds the tables of one query on a shard, and loads their columns on demand."""
+    """Turns the documents that an FT.AGGREGATE matches on a shard into a table.
+
+    The table has a row per document and a column per property. Columns are loaded on demand.
+    """
 
     view: View
     plan: Plan
@@ -143,9 +146,10 @@ def _either(preferred: list[Any], others: list[Any]) -> Column:
 def load_keys(
     view: View, plan: Plan, keys: Iterable[bytes], names: Iterable[Name]
 ) -> tuple[Rows, dict[Name, Any]]:
-    """Load the columns in `names` for those `keys` whose documents are visible on this shard.
+    """Load the columns `names` from the documents at `keys`.
 
-    Return the positions of the loaded keys in `keys`, and the columns by name.
+    Return (positions in `keys` of the documents loaded, {name: column}). A key is skipped if it is
+    not in this shard's index, has expired, or may not be read by the user.
     """
     found = {
         at: doc_id

@@ -161,9 +161,9 @@ def write_maps(
 
 
 def write_results(reply: Reply, result: Result) -> Sequence[int]:
-    """Write the rows in FT.AGGREGATE's format, and return the byte offsets of their boundaries.
+    """Write the rows of `result` in FT.AGGREGATE's format. Raises CommandError.
 
-    Raises CommandError.
+    Return the byte offset in `reply` at which each row starts, followed by the end offset.
     """
     if reply.resp == 2:
         return write_maps(reply, result)

@@ -55,10 +55,10 @@ def survey_in_time(view: View, plan: Plan) -> Any:
 
 
 def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
-    """Return this shard's part of an aggregation, by passing `arguments` to `shard_part`.
+    """Run this shard's part of an aggregation, and handle a timeout.
 
-    If the query times out, return an empty Part with a warning if it allows partial results.
-    Otherwise raise QueryTimeoutError.
+    All arguments are passed on to `shard_part`. On a timeout, return an empty Part with a warning
+    if the query allows partial results, or else raise QueryTimeoutError.
     """
     try:
         return shard_part(view, plan, *arguments)
@@ -91,10 +91,10 @@ def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ..
 
 
 def read_ahead(view: View, plan: Plan, name: str, *arguments: Any) -> Any:
-    """Prefetch a cursor's rows by running `ON_QUERIES[name]`, and return its result.
+    """Run the query operation called `name` to prefetch a cursor's rows, and return its result.
 
-    The plan's memory limit is set to AHEAD_LOAD_BYTES_MAX. Return None if the operation raises
-    CommandError.
+    `name` is a key of ON_QUERIES. The query's memory limit (`plan.bytes_max`) is first lowered to
+    AHEAD_LOAD_BYTES_MAX. Return None if the operation raises CommandError.
     """
     plan.bytes_max = AHEAD_LOAD_BYTES_MAX
     try:
@@ -164,11 +164,11 @@ def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
 def fetch(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int
 ) -> tuple[Any, Page | None]:
-    """Return (version stamp, Page) for the next read of a cursor on the index `name`.
+    """Return (version, Page) for a cursor on the index `name`, without advancing the cursor.
 
-    The stamp changes whenever this shard's rows may have changed. The Page is the cursor state
-    needed to fetch the next rows, or None if this shard does not have the cursor. A nonzero `count`
-    sets the page size. The cursor does not advance.
+    The version changes whenever this shard's rows may have changed. The Page holds the cursor state
+    that a worker needs to fetch the next rows. It is None if this shard does not have the cursor. A
+    nonzero `count` sets the page size, and `resp` is the client's RESP version.
     """
     index, reader, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:

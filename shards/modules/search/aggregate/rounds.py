@@ -188,9 +188,9 @@ def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
 def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
     """Prefetch a cursor's next rows by running `steps`, a generator from `_batch`.
 
-    The shards use a lower memory limit than for a normal read. Return the Batch, or None after an
-    error. The error is not raised, because it may come from a row beyond the page that the client
-    asked for.
+    Return the rows as a Batch, or None after an error. The error is not raised, because it may come
+    from a row beyond the page that the client asked for. While prefetching, each shard's memory use
+    is limited to AHEAD_LOAD_BYTES_MAX, which is less than for a normal read.
     """
     try:
         name, args, *rest = next(steps)

@@ -45,9 +45,9 @@ T = TypeVar("T")
 
 
 def survey(view: View, plan: Plan) -> Any:
-    """Return this shard's scoring statistics.
+    """Return this shard's statistics for scoring a query, such as document frequencies.
 
-    The matches are evaluated only for BM25STD.NORM, which needs the highest score.
+    The query itself is run only for the BM25STD.NORM scorer, which needs the highest score.
     """
     options = plan.options
     if options.scorer != "BM25STD.NORM":

@@ -127,9 +127,10 @@ def compacted(column: Any) -> Any:
 
 
 def restored(column: Any) -> Any:
-    """Convert a column that came through `unpack` back into its in-memory form.
+    """Convert a column that was deserialized from MessagePack to its in-memory form.
 
-    A tuple becomes a list again, and a dict from `compacted` becomes a `Coded` column.
+    A tuple becomes a list, and a dict becomes a dictionary-encoded (`Coded`) column. This is the
+    inverse of `compacted`.
     """
     checkpoint()
     if isinstance(column, dict):

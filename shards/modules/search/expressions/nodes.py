@@ -33,7 +33,7 @@ class Frame(NamedTuple):
     budget: Budget
 
     def select(self, rows: Rows) -> Frame:
-        """Return a frame of the given rows, which are in ascending order."""
+        """Return a frame with only the rows at the indexes `rows`, which must be ascending."""
         if len(rows) == self.length:
             return self
         return Frame(len(rows), lambda name: take(self.read(name), rows), self.budget)

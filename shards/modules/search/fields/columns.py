@@ -98,7 +98,7 @@ class SortKeys:
         self._free.append(code)
 
     def get(self, doc_id: int) -> bytes | None:
-        """Return a document's sort key, or None. O(1)"""
+        """Return a document's sort key, or None if it has no value for this field. O(1)"""
         code = self.codes[doc_id] if doc_id < len(self.codes) else 0
         return self.values[code] if code else None
 

@@ -35,7 +35,7 @@ def position(value: object) -> float:
 
 
 class GeoIndex(PointIndex):
-    """Finds the documents that have a position in a circle."""
+    """The index of a GEO field. It finds the documents within a given radius of a point."""
 
     def __init__(self, field: Field, definition: Definition) -> None:
         super().__init__()

@@ -52,13 +52,16 @@ class PointIndex:
             self.several_ids.remove(doc_id)
 
     def points(self, doc_id: int) -> Points:
-        """Return a document's values, or () if it has none. O(1)"""
+        """Return a document's numbers or geohashes in this field, or () if it has none. O(1)"""
         if doc_id not in self.docs:
             return ()
         return self.several.get(doc_id) or (self.first.item(doc_id),)
 
     def sort_value(self, doc_id: int) -> float | None:
-        """Return a document's first value, which SORTBY compares, or None if it has none. O(1)"""
+        """Return the document's value in this field for SORTBY, or None if it has none. O(1)
+
+        If the field has several values, the first is used.
+        """
         return self.first.item(doc_id) if doc_id in self.docs else None
 
     def memory(self) -> int:

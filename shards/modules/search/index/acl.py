@@ -95,7 +95,7 @@ def permitted_keys(
 
 
 def readable_keys(ctx: Context, index: bytes) -> KeyPatterns:
-    """Return the ACL key patterns of the documents that the user may see in queries on `index`."""
+    """Return the ACL key patterns that limit which documents the user sees in `index`."""
     return permitted_keys(ctx, READ, QUERIES, index)
 
 

@@ -53,11 +53,12 @@ class FieldExpiries:
         return key
 
     def backlog_after_ms(self) -> int:
-        """Return the Unix time in ms after which too many hashes will have an expired field.
+        """Return the Unix time in ms after which queries must wait for expired fields' reindexing.
 
-        Too many is more than OVERDUE_KEYS_MAX, the most that a query reindexes itself. Return NEVER
-        if there are not that many hashes in the queue. For a mass expiry, the time is NOTICE_MS
-        earlier, so that no query is in flight when it happens. O(log N)
+        A query reindexes up to OVERDUE_KEYS_MAX hashes with expired fields itself. The result is
+        the time when more than that many are due, or NEVER if there are not enough hashes with
+        field TTLs. If over twice that many are due at that time, the result is NOTICE_MS earlier,
+        so that no query is in flight when they expire. O(log N)
         """
         if len(self.by_key) <= OVERDUE_KEYS_MAX:
             return NEVER

@@ -57,8 +57,8 @@ def slot_bits(slots: bytes | None) -> int:
 class Follower:
     """Applies a shard's keyspace changes to its search indexes, and builds new indexes.
 
-    Background indexing is done by calls to `run_slice`. `on_work` is called when there is new work
-    of that kind.
+    Each call of `run_slice` does a little background indexing. The `on_work` callback signals that
+    `run_slice` has new work to do.
     """
 
     def __init__(self, ctx: Context, on_work: Callable[[], object]) -> None:
@@ -317,11 +317,11 @@ class Follower:
     def catch_up(
         self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
     ) -> bool:
-        """Bring an index up to date for a query. Return False if the time ran out first.
+        """Bring an index up to date for a query. Return False if that takes over `seconds`.
 
-        All writes so far are always applied. `seconds` only limits the time spent on expired hash
-        fields and on the index's build. If `needs_pending` is False, scans that only fill the
-        fields added by FT.ALTER are skipped.
+        Outstanding writes are always applied, however long that takes. The time limit covers only
+        reindexing hashes whose fields have expired, and finishing the index's build. Pass
+        `needs_pending=False` to skip building the fields that FT.ALTER has added.
         """
         now_ms = self._keyspace.now_ms
         if self._changed.keys or self._changed.is_replaced:
@@ -439,9 +439,10 @@ class Follower:
         self._sweep_after_ms = min(self._sweep_after_ms, time_ms)
 
     def _sweep(self, until: float) -> bool:
-        """Remove expired documents, and those already hidden from queries, from the indexes.
+        """Remove expired documents from the indexes, and any others that await removal.
 
-        Stop at the monotonic time `until`. Return True if none are left to remove.
+        The others are those in `Index.masked`, which queries already ignore. Stop at the monotonic
+        time `until`. Return True if none are left to remove.
         """
         for index in list(self._expiring):
             while self._sweep_step(index):
@@ -574,10 +575,11 @@ class Follower:
             self._expiries.update(key, expiry, covering)
 
     def _field_expiry(self, index: Index, key: bytes, any_field_ms: int) -> int:
-        """Return when the next hash field that `index` reads from `key` expires, or 0 if none will.
+        """Return the next expiry time among the fields of the hash `key` that `index` uses.
 
-        If the hash has none of those fields, return `any_field_ms`, the next expiry of any of its
-        fields: that expiry could delete the whole hash.
+        Return 0 if none of them has a TTL. If the hash has none of those fields, return
+        `any_field_ms`, the next expiry of any of its fields: that expiry could delete the whole
+        hash.
         """
         definition = index.definition
         fields = *definition.identifiers, *definition.filter_inputs.values()

@@ -35,9 +35,9 @@ class IdleTimes:
         self._deadlines.pop(index, None)
 
     def expired(self, *, is_suspended: bool) -> list[bytes]:
-        """Return the names of the indexes that have been unused for their timeout. O(indexes)
+        """Return the names of the TEMPORARY indexes that have been idle too long. O(indexes)
 
-        `is_suspended` turns expiry off, as on a replica: all timers restart instead.
+        With `is_suspended`, as on a replica, no index expires and all idle timers restart.
         """
         now = monotonic()
         for index in self._deadlines:

@@ -122,9 +122,9 @@ class Index:
 
         `deadline_ms` is the key's expiry time. Unchanged fields are not reindexed.
 
-        If a field rejects its value, remove any earlier version of the document and return None.
-        The exception is a field that FT.ALTER added and that is still being built: then an already
-        indexed document stays until `complete_fields` is called.
+        If a value is invalid for its field, remove any earlier version of the document and return
+        None. However, if FT.ALTER added that field and it is still being built, a document that is
+        already indexed stays until `complete_fields` is called.
         """
         doc_id = self.ids.get(key)
         language = self._language(document) if self.definition.language_field else None
@@ -194,7 +194,10 @@ class Index:
         return True
 
     def reject(self, key: bytes, error: Exception, attribute: bytes | None = None) -> None:
-        """Record an indexing failure, and remove the key's document from the index."""
+        """Record that `key` could not be indexed, and remove its document from the index.
+
+        `attribute` names the field that caused the error, if any.
+        """
         self._count_failure(key, error, attribute)
         self.delete(key)
 

@@ -74,7 +74,10 @@ def describe(ctx: Context, name: bytes, resp: int) -> bytes:
 
 
 def merge(descriptions: list[bytes]) -> bytes:
-    """Merge the shards' descriptions into the FT.INFO reply, in RediSearch's order."""
+    """Build the FT.INFO reply, with its fields in RediSearch's order.
+
+    `descriptions` has each shard's marshalled statistics for its part of the index.
+    """
     parts = [marshal.loads(description) for description in descriptions]
     reply = Reply(parts[0]["resp"])
     definition = parse_create(parts[0]["definition"])
@@ -135,10 +138,11 @@ def merge(descriptions: list[bytes]) -> bytes:
 
 
 def describe_errors(parts: list[dict[str, Any]], attribute: bytes | None) -> dict[str, Any]:
-    """Merge the shards' indexing failures for FT.INFO: their count, and a last error and its key.
+    """Merge the shards' indexing failures into the error fields of FT.INFO.
 
-    `parts` has each shard's data from `describe`. The failures are those of `attribute`, or of the
-    whole index if that is None.
+    `parts` has each shard's data from `describe`. Only the failures of the field `attribute` count,
+    or those of the whole index if it is None. The counts are summed. The last error and its key
+    come from the first shard that has one.
     """
     failed = [part["failed"][attribute] for part in parts if attribute in part["failed"]]
     reason, key = next((last for _, last in failed if last), (NOT_AVAILABLE, NOT_AVAILABLE))

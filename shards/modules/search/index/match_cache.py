@@ -1,4 +1,7 @@
-"""Caches the matches of recent cursor queries, so the next page retests only changed documents."""
+"""Caches which documents match the query of an FT.AGGREGATE cursor.
+
+To read the cursor's next page, the query then runs only on documents that have changed since.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,11 @@ class Known:
 
 
 class MatchCache:
-    """An LRU cache that holds, for each query, bitmaps of the tested and the matching documents."""
+    """An LRU cache of recent queries' results.
+
+    Each entry has two bitmaps: the documents that the query has been run on, and those that
+    matched.
+    """
 
     def __init__(self) -> None:
         self.queries: dict[Hashable, Known] = {}
@@ -53,7 +60,7 @@ class MatchCache:
         return known
 
     def changed(self, doc_id: int) -> None:
-        """Mark a new or changed document as untested for every cached query. O(queries)"""
+        """Note a new or changed document, so that each cached query tests it again. O(queries)"""
         for known in self.queries.values():
             known.tested.discard(doc_id)
         self._writes += 1

@@ -41,7 +41,8 @@ class Subsets:
     def added(self, doc_id: int) -> None:
         """Record that a document was added with the ID `doc_id`, which may be a reused one.
 
-        The next `get` of each cached bitmap then tests that document's key. Amortized O(1)
+        Cached results are updated lazily: the next `get` for each predicate checks whether this
+        document's key satisfies it. Amortized O(1)
         """
         if self._cached:
             self._log.append(doc_id)

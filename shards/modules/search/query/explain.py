@@ -37,7 +37,8 @@ def range_text(node: nodes.Range) -> bytes:
     """Format a numeric range for FT.EXPLAIN.
 
     The parser stores an exclusive bound such as `< 5` as the inclusive `<= 4.999999999999999`. To
-    undo that, each bound is written with `<` if the number then has fewer digits.
+    undo that, this considers both forms of each bound, and writes the one whose number has fewer
+    digits.
     """
 
     def shorter(bound: float, outwards: float) -> tuple[float, bytes]:

@@ -101,7 +101,10 @@ class Parser(Scanner):
                 return union([intersection(operands) for operands in alternatives])
 
     def operand(self, fields: Fields) -> nodes.Node:
-        """Parse one operand of an intersection."""
+        """Parse one operand of an intersection: a clause or, in dialect 1, a union such as `a|b`.
+
+        `fields` holds the fields that enclosing `@field:` modifiers allow, or None for any field.
+        """
         choices = [self.with_attributes(self.clause(fields))]
         while self.dialect == 1 and self.skip_separators() == b"|":
             self.at += 1
@@ -109,7 +112,11 @@ class Parser(Scanner):
         return union(choices)
 
     def scope(self, operator: bytes, fields: Fields) -> nodes.Node:
-        """Parse the operands that `-` or `~` applies to in dialect 1."""
+        """Parse the operands that follow `operator` (`-` or `~`), and return their intersection.
+
+        This is for dialect 1, where `-` extends to the next `-`, `~` or quote, and `~` to the next
+        `~`.
+        """
         operands = [self.operand(fields)]
         while self.skip_separators() not in SCOPE_ENDS[operator] or NEGATIVE_NUMBER.match(
             self.text, self.at

@@ -1,4 +1,4 @@
-"""Parses the clauses that test one field (tags, ranges, geo and vectors) and query attributes."""
+"""Parses a query's single-field clauses (tag, range, geo, vector) and `=>{...}` attributes."""
 
 from __future__ import annotations
 

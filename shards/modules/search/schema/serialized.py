@@ -71,10 +71,10 @@ def restore_commands(args: list[bytes]) -> list[list[bytes]]:
 
 
 def expanded(commands: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
-    """Yield the saved commands that define search indexes, decoding any saved by Redis.
+    """Yield saved search index definitions as plain commands, such as FT.CREATE.
 
-    Redis's binary definitions arrive wrapped in a single pseudo-command. It is replaced with the
-    equivalent commands, such as FT.CREATE.
+    Redis saves definitions in a binary format. These arrive wrapped in one pseudo-command, which is
+    replaced with the equivalent commands. All other commands are yielded unchanged.
     """
     for command in commands:
         if len(command) == 4 and command[:2] == [RESTORE, SNAPSHOT]:

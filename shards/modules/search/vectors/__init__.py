@@ -1,8 +1,8 @@
 """Indexes VECTOR fields for exact (FLAT) and approximate (HNSW) nearest-neighbour search.
 
-The NumKong library computes distances. The exception is FLOAT32 on AVX2, where our own kernels read
-the stored vectors in place. NumKong accumulates FLOAT32 in double precision, so the graph traversal
-there uses our faster single-precision kernels.
+The NumKong library computes distances, except for FLOAT32 vectors on CPUs with AVX2. Those use our
+own kernels, which read the stored vectors in place. For HNSW graph traversal, our kernels sum in
+single precision, which is faster than NumKong's double precision.
 
 Either way, each distance is computed separately, so it cannot depend on where the vector is stored.
 The alternatives fall short:

@@ -69,7 +69,10 @@ class Flat:
         return False
 
     def search(self, probe: Probe) -> dict[int, float]:
-        """Return {document: distance} for the query's matches. O(the allowed rows)."""
+        """Run the vector query `probe` by brute force, and return {document ID: distance}.
+
+        O(N) for the N vectors that pass the query's filter.
+        """
         return probe.select(*self._rows.scan(probe.vector, probe.allowed, probe.deadline))
 
     def memory(self) -> int:

@@ -118,10 +118,10 @@ class Graph:
             self.unlinked.add(row)
 
     def look_up_next(self) -> None:
-        """Check that a search of the graph can still find one stored vector (row).
+        """Search for the next stored vector, to check that it is still reachable in the graph.
 
-        If it cannot, queue the row for reinsertion. Successive calls cycle through all rows. O(log
-        rows).
+        If it is not, queue it for reinsertion. Successive calls cycle through all N vectors. O(log
+        N)
         """
         self.lookups_due -= 1
         row = self._lookup_hand = (self._lookup_hand + 1) % self.rows.count

@@ -187,7 +187,7 @@ class Rows:
         return self.space.distances(measured)
 
     def check(self) -> None:
-        """Assert that rows and documents refer to each other. O(rows)."""
+        """Assert that the document-to-rows and row-to-document mappings agree. O(rows)."""
         expected = [DEAD] * self.count
         for document, rows in self.documents.items():
             assert rows
