@@ -254,6 +254,7 @@ def test_memory_stats_shows_each_database_where_redis_does(client: Values, oracl
         assert list(ours) == list(redis)
         assert all(isinstance(value, int) for value in ours.values())
         assert [value > 0 for value in ours.values()] == [value > 0 for value in redis.values()]
+    assert own[b"overhead.total"] + own[b"dataset.bytes"] == own[b"total.allocated"]
     assert own[b"overhead.total"] > sum(sum(one.values()) for one in databases[0])
     theirs.close()
 

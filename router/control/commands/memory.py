@@ -42,7 +42,7 @@ async def memory_fields(
     used = total(shards, "used_memory")
     stats.peak_memory = max(stats.peak_memory, used)
     startup = total(shards, "startup_memory")
-    overhead = startup + total(shards, "overhead_memory")
+    overhead = total(shards, "overhead_memory")
     clients = total(workers, "client_bytes")
     shard_resident = stats.resident.total(shards)
     resident = shard_resident + stats.resident.total([own_process_stats(), *workers])
