@@ -23,6 +23,7 @@ COUNTERS: Final = PROCESSOR_TIME | {
     *("input_bytes", "output_bytes", "reads", "writes", "cycles", "cycle_us"),
     *("cross_shard", "dependent", "batches", "batched", "batch_us"),
     *("link_messages", "link_reads", "evicted_scripts"),
+    *("query_limit_disconnections", "output_limit_disconnections"),
     *("held_replies", "held_us", "held_timeouts"),
     *("denied_auth", "denied_command", "denied_key", "denied_channel", "denied_tls_cert"),
 }

@@ -44,6 +44,15 @@ def test_a_successor_goes_on_with_the_counters_but_not_with_the_levels() -> None
     assert (third["hits"], third["clients"]["input_bytes"]) == (8, 3)
 
 
+def test_disconnections_at_buffer_limits_survive_a_restart() -> None:
+    ledger, worker = Ledgers().stats, child(0)
+    counts = {"query_limit_disconnections": 2, "output_limit_disconnections": 3}
+    told(ledger, [worker], counts)
+    worker.epoch = 2
+    (restarted,) = told(ledger, [worker], {})
+    assert counts.items() <= restarted.items()
+
+
 def test_who_is_too_busy_to_answer_is_taken_at_the_last_word() -> None:
     ledger, shards = Ledgers().stats, [child(0), child(1)]
     told(ledger, shards, {"hits": 5, "used_memory": 900}, None)
