@@ -25,7 +25,7 @@ def search(figures: Figures) -> Fields:
     parts = defaultdict(list)
     skipped: dict[bytes, bytes] = {}
     memory = 0
-    for shard in figures.shards:
+    for shard in filter(None, figures.shards):
         memory += shard.get("search_bytes", 0)
         skipped.update(shard.get("skipped_indexes", ()))
         for name, *counts in shard.get("indexes", ()):
