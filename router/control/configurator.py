@@ -96,8 +96,9 @@ class Configurator:
         Changes are serialized, so all processes see them in the same order. The caller may reply
         +OK once this returns.
 
-        `local` means that the client is on this machine, and `in_exec` that its EXEC is holding
-        locks. With `keeps_users`, setting requirepass does not change the default user's password.
+        `local` means that the client is on this machine, which matters for protected directives.
+        `in_exec` means that the CONFIG SET is inside an EXEC, which holds locks. With
+        `keeps_users`, setting requirepass does not change the default user's password.
         """
         for may_wait in (True, False):
             async with self.scheduler.run(Operation.CONFIGURE):

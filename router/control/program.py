@@ -19,8 +19,8 @@ AnswerSections = Callable[[Child, SectionsRequest], Awaitable[Sections]]
 class Program:
     """The code that the router runs: the child processes' main functions and the command table.
 
-    Tests substitute small stand-ins. `info_sections` builds the handler of the workers' requests
-    for INFO sections.
+    Tests substitute small stand-ins. `info_sections` is a factory: it returns the function that
+    answers a worker's request for INFO sections.
     """
 
     worker_main: Callable[[Boot], None]

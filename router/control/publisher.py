@@ -64,7 +64,11 @@ class Publisher:
             self.invalidate()
 
     def refresh(self) -> None:
-        """Publish any state that has changed. O(directives + shards) if none has."""
+        """Update the configuration and role that workers read from shared memory, if they changed.
+
+        Also invalidate the workers' cached INFO if it is outdated. O(directives + shards) if
+        nothing has changed.
+        """
         parts = self._parts
         config = parts.config
         if config.values != self._values:
@@ -85,9 +89,10 @@ class Publisher:
         self._board.changed_at[0] = time.monotonic_ns()
 
     def _info_state(self) -> object:
-        """Return a value that changes whenever INFO's status fields change.
+        """Return the state behind INFO's status fields, to detect when cached INFO is outdated.
 
-        It covers the fields that can change without an admin command, but not the processes' stats.
+        The value includes the fields that can change without an admin command, such as whether a
+        save is running. It does not include the processes' stats.
         """
         parts = self._parts
         saver, rewriter, resync, bus = parts.saver, parts.rewriter, parts.resync, parts.bus

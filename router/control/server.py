@@ -81,8 +81,8 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
 async def _run(server: Assembly) -> int:
     """Start the child processes, serve clients until a shutdown or upgrade, and stop them.
 
-    Return the exit code, REPLACED after an upgrade, or GO_ON if an upgrade failed and the server
-    must start again.
+    Return the process's exit code or, after an upgrade, one of two special values: REPLACED if the
+    new server has taken over, and GO_ON if it failed and this server must start again.
     """
     config, startup, supervisor = server.config, server.startup, server.supervisor
     logger.info("Server initialized")
@@ -168,8 +168,8 @@ async def _begin_serving(server: Assembly) -> None:
 def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
     """Return the background coroutines that run for as long as the server serves clients.
 
-    Some of their objects are built and hooked up here instead of in `Assembly`. They must not act
-    while the data is loading, and must start afresh after a failed upgrade.
+    Some components, such as the watchdog, are built here instead of in `Assembly`. That keeps them
+    from acting while the data is loading, and lets them start afresh after a failed upgrade.
     """
     config, supervisor, replication = server.config, server.supervisor, server.replication
     holds, shape = server.moves.holds, (server.reshaper, server.regrouping)

@@ -1,4 +1,4 @@
-"""Applies CONFIG SET to the control process itself."""
+"""Applies CONFIG SET to the router process itself, for example to its title and OOM score."""
 
 from __future__ import annotations
 

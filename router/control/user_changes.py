@@ -42,10 +42,10 @@ class UserChanges:
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
-        """Send a command's ACL change to all processes, and record it for the sentinel group.
+        """Send a command's ACL change to all processes, and share it with the sentinel group.
 
-        `named` lists further users to record as changed. ACL DELUSER needs it, because a deleted
-        user may exist only on other members of the group.
+        `named` lists further users to share as changed. ACL DELUSER needs it, because a deleted
+        user may exist only on other servers of the group.
         """
         if self.sharing is not None:
             self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])
@@ -53,9 +53,9 @@ class UserChanges:
             await self.send_users(message)
 
     async def send_users(self, message: ChangeUsers) -> None:
-        """Send an ACL change to all processes. On return, the old permissions apply nowhere.
+        """Send an ACL change to all processes, and wait until none can use the old permissions.
 
-        A stuck worker could resume with the old permissions, so it is killed.
+        Stuck workers are killed, because they could resume with the old permissions.
         """
         supervisor = self.supervisor
         # Shards with their own port have clients too.

@@ -94,7 +94,10 @@ class Bus:
             raise StartError(f"the cluster bus cannot listen on port {self._port}") from None
 
     async def loaded(self) -> None:
-        """Report that the shards have loaded their data, so that the node may announce itself."""
+        """Tell the bus that the shards have loaded their data.
+
+        This node may then announce itself to the rest of the cluster.
+        """
         await self._adopt_keys()
         self._role.is_loaded = True
         self._report_now()
@@ -157,7 +160,10 @@ class Bus:
             self._report_now()
 
     def follow(self, notices: list[list[bytes]]) -> None:
-        """Forward the cluster commands in the primary's replication stream to the bus."""
+        """Forward to the bus the CLUSTER commands that this replica received from its primary.
+
+        Each of `notices` is one command's arguments after CLUSTER, such as those of SETSLOT.
+        """
         self._notify({"op": "follow", "notices": notices})
 
     def reset_stats(self) -> None:
@@ -171,7 +177,10 @@ class Bus:
         await self._request({"op": "publish", "messages": messages})
 
     async def execute(self, caller: Mapping[str, Any], args: list[bytes]) -> bytes:
-        """Run a CLUSTER or DEBUG subcommand in the bus; return its reply. Raises CommandError."""
+        """Run a CLUSTER or DEBUG subcommand in the cluster bus process, and return its RESP reply.
+
+        `caller` describes the client (see `Caller` in actors/ipc/messages). Raises CommandError.
+        """
         call = Call(args, caller.get("resp", 2), caller.get("tls", self._config["tls-cluster"]))
         is_query = call.name in queries.HANDLERS
         wait = QUERY_SECONDS_MAX if is_query or caller.get("exec") else CHANGE_SECONDS_MAX

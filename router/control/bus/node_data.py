@@ -1,6 +1,7 @@
-"""Acts on workers and shards for the cluster bus, when the whole server is one cluster node.
+"""Carries out the cluster bus's requests that involve this server's workers and shards.
 
-It publishes the cluster's state, counts and deletes keys, and relays pub/sub messages.
+It sends them the cluster's state, counts and deletes keys, and relays pub/sub messages. It is used
+only when the whole server is one cluster node (`cluster-member server`).
 """
 
 from __future__ import annotations
@@ -29,9 +30,11 @@ FLUSH_WAIT_SECONDS: Final = 2.0
 
 
 class NodeData:
-    """Publishes cluster views, deletes the keys of lost slots, and relays pub/sub messages.
+    """Carries out the cluster bus's requests on this server's workers and shards.
 
-    Before serving, set `to_bus` to a function that sends pub/sub messages to the bus.
+    It tells them the cluster's state, deletes the keys of slots that other nodes now own, and
+    relays pub/sub messages. Before serving, set `to_bus` to a function that sends pub/sub messages
+    to the bus.
     """
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
@@ -52,10 +55,10 @@ class NodeData:
         return any(slot == one for one, _ in (*self.view.migrating, *self.view.importing))
 
     async def publish_view(self, view: ClusterView, lost_slots: Sequence[int] = ()) -> bool:
-        """Publish a new cluster view, and wait until every responsive process has applied it.
+        """Publish the cluster's new state, and wait until every responsive process has applied it.
 
-        Return True if no shard has keys in `lost_slots`, the slots that this node no longer owns,
-        and False if one has or did not answer. Takes no locks.
+        `lost_slots` are slots that this node no longer owns. Return True if all shards confirm that
+        they have no keys in those slots. Takes no locks.
         """
         before, self.is_up = self.view, view.ok
         self.shared_view.publish(view)
@@ -83,7 +86,10 @@ class NodeData:
         return totals
 
     async def delete_slots(self, slots: Iterable[int]) -> None:
-        """Start deleting the keys of slots that the published view assigns to other nodes."""
+        """Start deleting the keys in `slots`, which now belong to other cluster nodes.
+
+        Call `publish_view` first, so that the shards know the new owners.
+        """
         # Do not wait: until we reply, the bus does not renew this node's lease for serving keys.
         self._start_deletion(list(slots))
 

@@ -66,9 +66,10 @@ class NodeRole:
         return status._replace(data_age_ms=int((time.monotonic() - self._contact_at) * 1000))
 
     def hurry(self, seconds: float) -> None:
-        """Poll the replication offset more often for `seconds`.
+        """Poll this replica's replication offset more often for the next `seconds`.
 
-        During a manual failover, paused clients wait until this replica has caught up.
+        This shortens a manual failover, in which the primary's clients are paused until this
+        replica is seen to have caught up.
         """
         self._hurried_until = time.monotonic() + seconds
         self._poll_due.set()
@@ -107,8 +108,9 @@ class NodeRole:
     async def apply(self, assignment: Assignment) -> None:
         """Apply the role, cluster view and write pause that the bus has assigned to this node.
 
-        A demotion publishes the view first, so that clients are redirected before the role changes.
-        A promotion publishes it last, so that clients are served only once the node is a primary.
+        The view is the cluster state by which workers and shards redirect clients. On a demotion
+        they get it first, so that clients are redirected before the role changes. On a promotion
+        they get it last, so that clients are served only once the node is a primary.
         """
         async with self._applying:
             if assignment.is_replica:
@@ -157,10 +159,10 @@ class NodeRole:
             self._replication.writes.release(FAILOVER)
 
     async def _hand_over(self, seconds: float) -> None:
-        """Pause writes for `seconds` for a manual failover, and report to the bus until cancelled.
+        """Pause writes for `seconds`, so that a replica can catch up for a manual failover.
 
-        The bus gets the final replication offset, and the addresses of the replicas that have
-        synced with this server's current replication ID.
+        Then keep the bus informed of the final replication offset, and of the replicas that have
+        synced with this server's current replication ID. This runs until its task is cancelled.
         """
         replication = self._replication
         replication.writes.hold(FAILOVER, seconds)

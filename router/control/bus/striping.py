@@ -1,4 +1,8 @@
-"""Interleaves a new cluster node's slots across its shards (`cluster-member server`)."""
+"""Spreads a new cluster node's slots over its shards, round-robin in small blocks.
+
+Any slot range that the node is assigned then uses all shards. This applies only when the whole
+server is one cluster node (`cluster-member server`).
+"""
 
 from __future__ import annotations
 

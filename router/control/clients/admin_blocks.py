@@ -66,7 +66,9 @@ class Block:
 
 @dataclass(eq=False, repr=False)
 class AdminBlocks:
-    """Gives one EXEC with admin commands at a time exclusive use of the server.
+    """Suspends all other clients while an EXEC that contains admin commands runs.
+
+    Only one such EXEC runs at a time.
 
     `_drain_stream` waits until all writes so far are in the replication stream. `_check_scripts`
     raises CommandError while a script is past busy-reply-threshold. `_is_configuring` returns
@@ -87,9 +89,9 @@ class AdminBlocks:
     async def begin(self, process: Child, names: Collection[str]) -> Grant:
         """Try to suspend all other clients for an EXEC that contains the admin commands `names`.
 
-        The result says whether the EXEC may run, and may hold an error for its client. Requests are
-        never queued. After a refusal without an error, `process`, which serves that client, must
-        check the EXEC again and retry.
+        `process` serves the EXEC's client. The result says whether the EXEC may run, and may hold
+        an error for that client. Requests are never queued, so a refusal without an error means
+        "retry". Before it retries, `process` must check again that the EXEC is allowed.
         """
         observes, now = all(map(_only_observes, names)), self._pause.clock()
         is_early = observes and now < self._next_observer_at
@@ -118,14 +120,14 @@ class AdminBlocks:
         return not CONFIGURING.isdisjoint(names) and self._is_configuring()
 
     async def _settle(self, block: Block, *, must: bool) -> None:
-        """Tell all processes to suspend their clients, and wait for the commands in flight.
+        """Suspend all other clients for the EXEC `block`, and wait for the commands in flight.
 
-        Return early after a timeout, or if a process is stuck, because that is when a failover most
-        needs its EXEC with REPLICAOF to run.
+        Normally, stop waiting after a timeout or if a process is stuck. A failover sends REPLICAOF
+        in an EXEC, which has to run in exactly that situation.
 
-        `must` is for an EXEC with CLIENT PAUSE, after which no write may still complete. The wait
-        is then not cut short for a stuck process, and a timeout raises CommandError. A busy script
-        raises CommandError with or without `must`.
+        With `must`, keep waiting for a stuck process, and raise CommandError on a timeout. This is
+        for an EXEC with CLIENT PAUSE, after which no write may complete. A busy script always
+        raises CommandError.
         """
         supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
         message: Pause = {**self._pause.announcement(), "for_block": True}
@@ -146,11 +148,12 @@ class AdminBlocks:
         await self._drain_stream()  # so that the replication offset includes those commands
 
     def _watch(self, block: Block) -> None:
-        """Poll a running EXEC with admin commands, and end its pause if its process has died.
+        """Keep checking on `block`, an EXEC with admin commands that has paused other clients.
 
-        If any script or process is busy or stuck, let other clients resume, so that PING, SCRIPT
-        KILL and reads from healthy shards get through. Writes stay paused, unless all of the EXEC's
-        admin commands are in OBSERVING.
+        End the pause if the process that runs the EXEC has died. If any script or process is busy
+        or stuck, let other clients resume, so that PING, SCRIPT KILL and reads from healthy shards
+        get through. Writes stay paused, unless all of the EXEC's admin commands are read-only
+        (OBSERVING).
         """
         if block.process.epoch != block.epoch or block.process.link is None:
             self._release(block)

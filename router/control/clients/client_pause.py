@@ -73,8 +73,8 @@ class ClientPause:
     def is_outdated(self) -> bool:
         """Whether the pause state differs from the one last sent to the processes.
 
-        That happens when a CLIENT PAUSE expires during an internal pause, because the processes
-        know only the later end time.
+        For example, CLIENT PAUSE ALL may expire during a longer internal write pause. The processes
+        were sent only one mode and one end time, so they must be told to resume reads.
         """
         return self.state != self._announced
 
@@ -94,7 +94,10 @@ class ClientPause:
             await self.block_ended.wait()
 
     def extend(self, mode: str, seconds: float) -> None:
-        """Pause in `mode` for `seconds` from now, without shortening or relaxing a pause."""
+        """Pause clients in `mode` ("write" or "all") for `seconds` from now.
+
+        If a pause is already in effect, keep the stricter mode and the later end time.
+        """
         before, until = (self.mode, self.until) if self.until > self.clock() else ("", 0.0)
         self.mode = max(before, mode, key=PAUSE_MODES.index)
         self.until = max(until, self.clock() + seconds)

@@ -112,7 +112,7 @@ class MonitorFeed:
             await self._switch(False)
 
     def _take_late(self, process: Child, answer: Any) -> None:
-        """Keep MONITOR lines that a busy shard sent late, for the next merge."""
+        """Keep the MONITOR lines in a reply that arrived too late, and send them next round."""
         if self.on:
             self._late.append((process, answer))
             self.due.set()

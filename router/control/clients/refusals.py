@@ -72,7 +72,10 @@ class Refusals:
 
     @property
     def state(self) -> Refused:
-        """The current refusals, as fields of the "refuse" message."""
+        """Which commands all processes must refuse now, and with which error replies.
+
+        These are the fields of the "refuse" control message that tells the processes.
+        """
         loading = self.supervisor is not None and self.supervisor.answers_loading
         disk_error, restrictions = next(iter(self._writes.values()), b""), self.restrictions
         loading_ping = self._loading_ping if loading else b""
@@ -88,7 +91,7 @@ class Refusals:
 
     @property
     def is_starting(self) -> bool:
-        """Whether workers that started during the load still reply with LOADING."""
+        """Whether workers are still replying with LOADING because of a slow load at startup."""
         had_long_load = self.supervisor is not None and self.supervisor.had_long_load
         return had_long_load and not self._announced_loaded
 
@@ -101,9 +104,10 @@ class Refusals:
         return any(reason.startswith("aof") for reason in self._writes)
 
     def restrict(self, restrictions: Restrictions) -> None:
-        """Store new replication restrictions, and send them to all processes without waiting.
+        """Set which commands are refused because of the replication state, as with READONLY.
 
-        Each process applies them before any later control message.
+        The change is sent to all workers and shards without waiting. Each applies it before any
+        later control message.
         """
         if restrictions != self.restrictions:
             self.restrictions, self._told = restrictions, None
@@ -136,7 +140,7 @@ class Refusals:
         await self.tell()
 
     async def tell(self) -> None:
-        """Send the current refusals, and wait until every process has applied them."""
+        """Tell all workers and shards which commands to refuse, and wait until they comply."""
         state = self.state
         self._announced_loaded |= not state["loading"]
         if state != self._told and self.supervisor is not None:

@@ -1,7 +1,7 @@
 """Implements the CLUSTER subcommands that change slot ownership, and CLUSTER SLOT-STATS.
 
-Each shard appears as a cluster node with its own port (router/control/topology/shard_ports). On the
-server's main port, these subcommands act for the first node, as all CLUSTER subcommands do.
+Each shard appears as a cluster node with its own port (router/control/topology/shard_ports). A
+CLUSTER subcommand sent to the server's main port generally acts as if it was sent to shard 0.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def node_to_change(config: Config, caller: Caller) -> int:
 @admin_command("CLUSTER|ADDSLOTS", arity=-3, **CHANGES)
 @admin_command("CLUSTER|ADDSLOTSRANGE", arity=-4, **CHANGES)
 async def addslots(call: Call, config: Config, claims: SlotAssignment) -> None:
-    """Assign slots to this node. O(their keys)"""
+    """Assign slots to this node. O(keys in those slots)"""
     node = node_to_change(config, call.caller)
     slots = claims.require(node, _slots_in(call.args), dropped=True)
     # An EXEC keeps the shard locked, so no slot can move there until the EXEC ends.
@@ -166,7 +166,10 @@ async def flushslots(
 
 @admin_command("CLUSTER|BUMPEPOCH", arity=2, tips=("nondeterministic_output",), **CHANGES)
 async def bumpepoch(call: Call, config: Config, supervisor: Supervisor) -> None:
-    """Return this node's epoch unchanged, since the router decides slot ownership. O(1)"""
+    """Reply STILL with this node's config epoch, without increasing it. O(1)
+
+    There is no need to, because the router decides slot ownership, rather than the highest epoch.
+    """
     node = node_of(config, call.caller)
     call.reply.status(b"STILL %d" % supervisor.plan.nodes[node][2])
 

@@ -11,5 +11,8 @@ from router.control.admin import Call, admin_command
 @admin_command("SHARDIS", arity=-2)
 @admin_command("SLOWLOG", arity=-2)
 async def container(call: Call) -> None:
-    """Declare the containers. The dispatcher runs their subcommands."""
+    """Raise the unknown-subcommand error for a command that only has subcommands, such as ACL.
+
+    Known subcommands never get here, because the dispatcher calls their own handlers.
+    """
     raise unknown_subcommand(call.args)

@@ -50,7 +50,11 @@ AOF_RESERVE_BYTES: Final = 8 << 20
 async def shardis_key_groups(
     call: Call, config: Config, supervisor: Supervisor, rewriter: Rewriter, regrouping: Regrouping
 ) -> None:
-    """Return the key groups in effect, those of the next start and its disk needs, as JSON."""
+    """Return the status of the key groups (prefix rules for slots), as JSON.
+
+    It includes the rules in effect, the rules that the next start will use, and the disk space
+    needed to convert the data files.
+    """
     used = supervisor.plan.page.total("used_memory")  # the data files are rarely larger than this
     directory, needed = Path(config["dir"]), used
     # Converting the AOFs needs room for both the temporary RDB files and the new base files.
@@ -80,7 +84,7 @@ async def shardis_key_groups(
 async def shardis_set_key_groups(
     call: Call, config: Config, acl: Acl, regrouping: Regrouping
 ) -> None:
-    """Store the key groups for the next start."""
+    """Store the key groups (implied hash tags by key prefix) to use from the next start."""
     with _as_command_error():
         groups = KeyGroups.from_words([text_of(word) for word in call.args[2:]])
     if groups and config["cluster-enabled"]:
@@ -95,7 +99,11 @@ async def shardis_set_key_groups(
 
 @admin_command("SHARDIS|REGROUP", arity=-3, flags=DATA | F.NO_MULTI)
 async def shardis_regroup(call: Call, config: Config, acl: Acl, regrouping: Regrouping) -> None:
-    """Start adding a key group, or removing it if only its prefix is given. Needs one shard."""
+    """Start adding or removing a key group, a rule that hashes keys by their prefix.
+
+    A prefix with a rule adds the group, and a prefix alone removes it. This works only while the
+    server has a single shard.
+    """
     if len(call.args) > REGROUP_ARGUMENTS_MAX:
         raise CommandError(SYNTAX)
     _require_permission(config, acl, call.caller)
@@ -118,10 +126,10 @@ def _require_permission(config: Config, acl: Acl, caller: Caller) -> None:
 async def _store(
     config: Config, regrouping: Regrouping, groups: KeyGroups, *, is_pending: bool = False
 ) -> None:
-    """Store the key groups for the next start. Raises RegroupError.
+    """Store the key group rules for the server's next start. Raises RegroupError.
 
     They go to the config file if the `key-group` directive is set, and otherwise to the data
-    directory. `is_pending` means that the running server keeps its current key groups until then.
+    directory. `is_pending` means that they take effect only after a restart.
     """
     had_pending = regrouping.has_pending
     # Set this before the write, so that the server learns no key groups of its own meanwhile.

@@ -136,7 +136,11 @@ def graph(name: str, event: Event, now: int) -> str:
 
 
 def _mark(height: int) -> str:
-    """Return a bar's character in a row, given the bar's height above that row's base."""
+    """Return the character for one cell of a bar in the output of LATENCY GRAPH.
+
+    `height` is how far the bar rises above the bottom of the cell. It is negative if the bar ends
+    below the cell.
+    """
     if height < 0:
         return " "
     return GRAPH_MARKS[height] if height < len(GRAPH_MARKS) else "|"

@@ -32,7 +32,7 @@ NEEDS_BUS = (
 @admin_command("CLUSTER|SAVECONFIG", arity=2, **CHANGES)
 @admin_command("CLUSTER|SET-CONFIG-EPOCH", arity=3, **CHANGES)
 async def ask_bus(call: Call, config: Config, bus: Bus | None) -> None:
-    """Run a subcommand in the cluster bus. O(nodes)"""
+    """Forward a CLUSTER subcommand to the cluster bus process, and relay its reply. O(nodes)"""
     if not config["cluster-enabled"]:
         raise CommandError(CLUSTER_DISABLED)
     if bus is None:
@@ -41,7 +41,10 @@ async def ask_bus(call: Call, config: Config, bus: Bus | None) -> None:
 
 
 def routed_to_bus(table: CommandTable) -> CommandTable:
-    """Return a copy of `table` in which the cluster bus handles CLUSTER NODES, SETSLOT, etc."""
+    """Return a copy of `table` that forwards CLUSTER subcommands to the cluster bus process.
+
+    Only the subcommands that the bus implements are forwarded, such as NODES and SETSLOT.
+    """
     from cluster.bus.commands import HANDLERS, queries
 
     def routed(declared: Command) -> Command:

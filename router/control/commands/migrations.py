@@ -37,7 +37,8 @@ NOT_BETWEEN_SERVERS = (
 def nodes_of(config: Config, supervisor: Supervisor, bus: Bus | None, caller: Caller) -> list[int]:
     """Return the indexes of the nodes that the caller's command applies to. Raises CommandError.
 
-    That is one node on a shard's own port, and all nodes on the main port.
+    A command sent to a shard's port applies to that shard's node. One sent to the main port applies
+    to all nodes.
     """
     node_of(config, caller)
     if bus is not None:
@@ -110,9 +111,10 @@ class MigrationParser:
         return found
 
     def source(self, ranges: Ranges) -> int:
-        """Return the index of the node that owns `ranges`.
+        """Return the index of the node that owns the slots in `ranges`, and mark them as seen.
 
-        Raises CommandError if the caller cannot migrate these slots.
+        Raises CommandError if that node is not in `self.nodes`, or if a slot is already migrating
+        or appeared in an earlier clause.
         """
         source = self.owners[ranges[0][0]]
         if source is None or source not in self.nodes:

@@ -57,5 +57,5 @@ async def module_unload(config: Config) -> None:
 
 
 def refuse(config: Config, reason: bytes) -> None:
-    """Raise CommandError with `reason`, or with NOT_ALLOWED unless enable-module-command is yes."""
+    """Raise CommandError: `reason` if enable-module-command is yes, and otherwise NOT_ALLOWED."""
     raise CommandError(reason if config.show("enable-module-command") == "yes" else NOT_ALLOWED)

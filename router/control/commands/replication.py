@@ -168,7 +168,7 @@ async def psync(
     failover: Failover,
     elections: Elections | None,
 ) -> None:
-    """Send all writes from an offset on, after a snapshot if the backlog does not reach it."""
+    """Stream writes to a replica from its offset, or do a full sync if that is not possible."""
     if parse_int64(call.args[2]) is None:
         logger.warning(
             "Replica %s asks for synchronization but with a wrong offset", call.caller["address"]

@@ -104,7 +104,7 @@ async def shardis_moves(call: Call, moves: SlotMover) -> None:
 
 @admin_command("SHARDIS|CANCEL-MOVE", arity=3, flags=DATA)
 async def shardis_cancel_move(call: Call, moves: SlotMover) -> None:
-    """Cancel a move. Slots that have already moved stay on their new shard."""
+    """Cancel the slot move with the given ID. Slots already moved stay on their new shard."""
     call.reply.integer(moves.cancel(_integer(call.args[2])))
 
 
@@ -142,7 +142,10 @@ async def shardis_backup(call: Call, rewriter: Rewriter) -> None:
 async def shardis_restart(
     call: Call, config: Config, supervisor: Supervisor, restarts: Restarts
 ) -> None:
-    """Restart processes (such as 'worker 0') one at a time, and return the restart ID."""
+    """Begin a rolling restart of the named processes, such as 'worker 0'.
+
+    Return an ID by which to follow the progress in SHARDIS RESTARTS.
+    """
     _require_own_port(config, call.caller)
     grace = _seconds(call.args[2])
     known = {child.name.encode(): child for child in (*supervisor.workers, *supervisor.shards)}
@@ -181,7 +184,10 @@ async def shardis_accept_loss(
     losses: DataLoss,
     elections: Elections | None,
 ) -> None:
-    """Let a damaged server serve its remaining data. Its replicas lose the same keys."""
+    """Let a damaged server serve its remaining data. Its replicas lose the same keys.
+
+    A server is damaged when it has stopped serving because a shard lost data.
+    """
     has_unloadable = rewriter.respawns.abandon(supervisor.shards)
     was_unsynced = replication.accept_unsynced()
     was_unsynced |= elections is not None and elections.accept_loss()
@@ -195,7 +201,12 @@ async def shardis_accept_loss(
 
 @admin_command("SHARDIS|ELECT", arity=-3, flags=LIFECYCLE)
 async def shardis_elect(call: Call, config: Config, elections: Elections | None) -> None:
-    """Take part in a sentinel's election, with min-sync-replicas."""
+    """Take part in a sentinel's election, with min-sync-replicas.
+
+    When min-sync-replicas is set, sentinels send this command to elect a new primary. PROMISE and
+    FLUSH make this server stop accepting writes and report how recent its data is. LEAD makes it
+    the primary, and CHECK only replies OK.
+    """
     _require_own_port(config, call.caller)
     if elections is None:
         raise CommandError(b"ERR This server has no sentinel-group")
@@ -215,7 +226,11 @@ async def shardis_elect(call: Call, config: Config, elections: Elections | None)
 
 @admin_command("SHARDIS|FORGET-REPLICAS", arity=2, flags=LIFECYCLE)
 async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
-    """Stop protecting replicas that are not connected: none will come back."""
+    """Stop protecting replicas that are not connected: none will come back.
+
+    A server that expects replicas to return stops serving if a shard loses data, because a full
+    sync would delete that data on the replicas too.
+    """
     await replication.forget_replicas()
     await DATA_DISK.drain()  # reply only once the marker file is gone from disk
     call.reply.ok()
@@ -223,7 +238,11 @@ async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
 
 @admin_command("SHARDIS|MIGRATE-FROM", arity=-3, flags=ROLE_FLAGS | F.NO_MULTI)
 async def shardis_migrate_from(call: Call, config: Config, components: Components) -> None:
-    """Like REPLICAOF, but keep the link out of the config file."""
+    """Like REPLICAOF, but keep the link out of the config file.
+
+    A restart then does not make this server a replica again, which would lose the writes made since
+    its clients switched over to it.
+    """
     only_checks = [word.upper() for word in call.args[2:]] == [b"CHECK"]
     if not only_checks and len(call.args) != 4:
         raise CommandError(SYNTAX)

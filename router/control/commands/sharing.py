@@ -53,7 +53,7 @@ def _may_run(config: Config, acl: Acl, caller: Caller, args: tuple[bytes, ...]) 
 
 
 async def script_load(call: Call, supervisor: Supervisor, sharing: Sharing | None) -> None:
-    """Compile and cache a script on all members, and return its SHA1. O(its length)"""
+    """Cache a script on all servers of the sentinel group, and return its SHA1. O(its length)"""
     assert sharing is not None
     request: LoadScripts = {"op": "load-scripts", "flush": False, "texts": [call.args[2]]}
     answers = list(filter(None, await supervisor.ask(supervisor.shards, request)))
@@ -69,7 +69,7 @@ async def script_load(call: Call, supervisor: Supervisor, sharing: Sharing | Non
 
 
 async def script_flush(call: Call, sharing: Sharing | None) -> None:
-    """Empty the script cache on all members. O(scripts)"""
+    """Empty the script cache on all servers of the sentinel group. O(scripts)"""
     assert sharing is not None
     if [word.upper() for word in call.args[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise CommandError(b"ERR SCRIPT FLUSH only support SYNC|ASYNC option")
@@ -79,9 +79,9 @@ async def script_flush(call: Call, sharing: Sharing | None) -> None:
 
 
 def routed_to_group(table: CommandTable) -> CommandTable:
-    """Return a copy of the table in which SCRIPT LOAD and SCRIPT FLUSH run in the router.
+    """Return a copy of `table` in which SCRIPT LOAD and SCRIPT FLUSH run in the router.
 
-    The router shares their effect with the other members of the group.
+    The router shares their effect with the other servers of the sentinel group.
     """
     handlers: dict[str, Handler] = {"SCRIPT|LOAD": script_load, "SCRIPT|FLUSH": script_flush}
 

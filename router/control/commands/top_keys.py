@@ -62,7 +62,7 @@ async def surveys(fanout: Fanout, caller: Caller) -> dict[int, SurveyFigures]:
 
 @admin_command("OBJECT|HOTKEYS", arity=-2, **ABOUT_KEYS)
 async def hotkeys(call: Call, fanout: Fanout) -> None:
-    """Show the keys with the most operations: [COUNT n]. O(shards)"""
+    """Show the keys with the most operations per second. COUNT limits how many. O(shards)"""
     count = count_of(options(call.args, b"COUNT"))
     known = await surveys(fanout, call.caller)
     seconds = int(min((one["seconds"] for one in known.values()), default=0))

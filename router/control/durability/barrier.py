@@ -77,14 +77,13 @@ class Barrier:
         alone: bool = False,
         epochs: Sequence[int] | None = None,
     ) -> list[Any]:
-        """Pause all shards, send them each of `questions`, and return the replies to the last one.
+        """Pause all shards, send them `questions` in turn, and resume them. Raises SaveError.
 
-        A question is a request, or a function that builds one from the replies to the previous
-        request. Writes are paused, and with `alone` so are reads. `epochs` is an earlier value of
-        `self.epochs`, or None for the current one.
+        Return the replies to the last question. Each question is a request, or a function that
+        builds one from the previous replies. The pause blocks writes, and also reads if `alone`.
 
-        Raises SaveError on failure. That includes a shard restart since `epochs` was read, because
-        the new process is neither prepared nor paused.
+        Fail if a shard restarts, because its new process is neither prepared nor paused. To detect
+        earlier restarts too, pass an earlier value of `self.epochs` as `epochs`.
         """
         answers: list[Any] = []
         epochs = epochs or self.epochs
@@ -146,9 +145,9 @@ class Barrier:
         return living == self._living
 
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
-        """Wait for `answers` as long as the shards keep making progress on earlier requests.
+        """Wait for the shards' `answers`, as long as the requests ahead of the barrier advance.
 
-        Raises SaveError if they make none for HOLD_SECONDS_MAX.
+        Raises SaveError if those requests make no progress for HOLD_SECONDS_MAX.
         """
         future = asyncio.ensure_future(answers)
         progress, stall = None, StallTimer(HOLD_SECONDS_MAX)
@@ -162,10 +161,10 @@ class Barrier:
             _discard(future)
 
     async def _progress(self, before: list[Any] | None) -> list[Any]:
-        """Return a progress value for each shard, which changes as it executes earlier requests.
+        """Return one value per shard, which changes as it runs the requests ahead of the barrier.
 
-        If a shard does not reply, for example during a slow script, return the previous result,
-        `before`, unless that is None.
+        `before` is the previous result, or None on the first call. If there is one, it is returned
+        unchanged when a shard does not reply, for example during a slow script.
         """
         shards = self._supervisor.shards
         answers = await self._supervisor.ask(shards, {"op": "hold-progress"}, patient=False)

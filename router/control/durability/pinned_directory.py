@@ -11,10 +11,10 @@ from actors.system.disk_queue import DATA_DISK
 
 
 def run_pinned(directory: Path, job: Callable[[Path], None]) -> asyncio.Future[None]:
-    """Queue `job` for the disk, and pass it a path to `directory` that survives a rename.
+    """Run `job(path)` on the disk thread, where `path` leads to `directory` even after a rename.
 
-    This works only for the working directory, because no other can be opened without waiting for
-    the disk. For any other directory, `job` receives the ordinary path.
+    Only the working directory gets such a path, because opening any other could block the event
+    loop on the disk. For any other directory, `path` is just `directory`.
     """
     try:
         descriptor = os.open(".", os.O_PATH) if directory == Path.cwd() else None

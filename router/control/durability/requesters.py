@@ -20,10 +20,10 @@ class Requesters:
         self._nodes = set() if node is None else {node}
 
     def join(self, node: int | None) -> bool:
-        """Count `node` as another requester of the running job, and return True.
+        """Let a request on shard `node`'s port share the running job, and return whether it may.
 
-        Return False instead if `node` has already requested the job, or if this request or the
-        first one did not come from a shard's port.
+        Each node may share a job only once. Requests on other ports (`node` is None) cannot share a
+        job, and a job that they started cannot be shared.
         """
         if node is None or not self._nodes or node in self._nodes:
             return False

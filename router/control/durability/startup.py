@@ -19,7 +19,7 @@ from router.config import Config
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
-    """Finish interrupted changes to the data files, and validate the files that will be loaded.
+    """Clean up after an interrupted save or resharding, and validate the files to be loaded.
 
     `logs` is the AOF's directory. `logged` means that the AOF is loaded instead of a snapshot.
     """
@@ -39,9 +39,10 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
 
 
 def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Raise LayoutError if a single shard's AOF is inconsistent with the slot map.
+    """Raise LayoutError if a one-shard server's AOF is inconsistent with the stored slot map.
 
-    Several shards check this in their joint recovery, which a single shard does not run.
+    With several shards, the same check runs when they recover their AOFs together. A single shard
+    skips that recovery.
     """
     try:
         plan = plan_sole(root, log, manifest)

@@ -48,9 +48,9 @@ class Applier:
     async def apply_users(self, caller: int, *, was_stale: bool) -> None:
         """Apply the group's pending ACL changes, and disconnect clients whose password is revoked.
 
-        `caller` is the ID of the client whose command led to this call, or 0. `was_stale` means
-        that this server's users were out of date and may have let anyone in, so all clients of the
-        changed users are disconnected.
+        `caller` is the ID of the client whose command led to this call, or 0. It stays connected.
+        `was_stale` means that this server's users were out of date and may have let anyone in. In
+        that case, all other clients of the changed users are disconnected.
         """
         if (message := self._state.adopt_users()) is None:
             return
@@ -61,9 +61,10 @@ class Applier:
             await self._ask_holders({"op": "kill", "filters": filters, "caller": caller})
 
     async def end_sessions(self, caller: int) -> dict[int, str]:
-        """Disconnect clients whose password is revoked, except replicas and the client `caller`.
+        """Disconnect the clients that logged in with a password that has since been revoked.
 
-        Return the addresses of the replicas whose password is revoked, by client ID.
+        Replicas and the client with ID `caller` stay connected. Return {client ID: address} for the
+        replicas that used a revoked password.
         """
         answers = await self._ask_holders({"op": "revoke", "caller": caller})
         links = {client: address for answer in answers for client, address in answer or ()}
@@ -73,9 +74,9 @@ class Applier:
     def drop_revoked_links(self, members: Collection[str]) -> None:
         """Start disconnecting the replicas whose password is revoked, except the group's members.
 
-        `members` has the source addresses of the members' replication links. A member behind NAT
-        does not match its address, and is disconnected too. So do nothing until masteruser and
-        masterauth are valid and would let it log in again.
+        Members are recognized by `members`, the source addresses of their replication links. One
+        behind NAT is not recognized, and is disconnected too. To ensure that it can log in again,
+        this method does nothing while the ACL rejects masteruser and masterauth.
         """
         is_idle = self._dropping is None or self._dropping.done()
         if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):

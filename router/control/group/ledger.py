@@ -81,10 +81,10 @@ def parse_entries(data: object) -> Entries:
 
 
 class Ledger:
-    """One member's copy of the shared last-writer-wins map.
+    """One server's copy of the last-writer-wins map that its sentinel group shares.
 
-    `clock` returns the time in seconds. It only decides the order of concurrent changes: a change
-    always overrides those that its member had already seen.
+    `clock` returns the time in seconds. Clock skew affects only the order of concurrent changes. A
+    change always overrides those that its server had already seen.
     """
 
     def __init__(self, clock: Callable[[], float], entries: Mapping[str, Entry]) -> None:
@@ -103,25 +103,35 @@ class Ledger:
         return self._digest
 
     def settle(self) -> None:
-        """Mark all changes so far as stored everywhere, so that old deleted users can be dropped.
+        """Record that every server has all changes so far, so that `trim` can drop old deletions.
 
-        Call this only once all members have stored this copy.
+        A deleted user's entries are normally kept until then. Call this only once all servers have
+        stored this version of the ledger.
         """
         if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
             self.merge({SETTLED: Entry(self.highest, "")})
 
     def _deleted(self) -> list[tuple[int, str]]:
-        """Return (stamp, name) for each deleted user whose entries may be dropped, newest first."""
+        """Return (timestamp, name) for each deleted user that may be forgotten, newest first.
+
+        These users are in no config or ACL file, so a restart cannot bring them back.
+        """
         users = self.newest_first(USER)
         return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
 
     def put(self, key: str, value: str) -> None:
-        """Set a value that overrides every change this copy has seen. Call `trim` afterwards."""
+        """Set `key` to `value`, with a timestamp later than any that this ledger has seen.
+
+        Call `trim` afterwards to enforce the size limits.
+        """
         self.highest = max(self.highest + 1, int(1000 * self._clock()))
         self.entries[key], self._digest = Entry(self.highest, value), ""
 
     def suggest(self, key: str, value: str) -> None:
-        """Set `key` if it has no entry, with the lowest timestamp, so any change overrides it."""
+        """Set `key` only if it has no entry yet.
+
+        The entry gets the lowest timestamp, so that any real change overrides it.
+        """
         if key not in self.entries:
             self.entries[key], self._digest = Entry(WEAK, value), ""
 
@@ -137,7 +147,10 @@ class Ledger:
         return [(key, entry) for entry, key in sorted(found, reverse=True)]
 
     def index(self) -> Entries:
-        """Return a copy of the entries with each value replaced by its hash, for `compare`."""
+        """Return a summary that another server can pass to `compare`.
+
+        It has each entry's key and timestamp, with a hash in place of the value.
+        """
         return {key: Entry(one.stamp, fingerprint(one.value)) for key, one in self.entries.items()}
 
     def compare(self, theirs: Mapping[str, Entry]) -> tuple[Entries, list[str]]:
@@ -152,9 +165,10 @@ class Ledger:
         return {key: self.entries[key] for key in keys if key in self.entries}
 
     def trim(self) -> None:
-        """Drop flushed scripts, and the entries beyond the size limits.
+        """Drop the scripts that predate the last SCRIPT FLUSH, and old entries over the limits.
 
-        The choice is deterministic, so every copy drops the same entries.
+        The limits apply to scripts, logins and deleted users. The choice is deterministic, so all
+        members drop the same entries.
         """
         dropped = [key for key, _ in self.newest_first(LOGIN)[LOGINS_MAX:]]
         flushed = self.entries.get(FLUSH, Entry(WEAK, "")).stamp

@@ -45,10 +45,10 @@ class Kind(Enum):
 
 @dataclass(slots=True)
 class Peer:
-    """Another server of the group, and the state of the ledger exchanges with it.
+    """Another server of the sentinel group, and the state of our ledger sync with it.
 
-    `tried`, `answered` and `stored` are the numbers of the last exchange rounds in which the server
-    was contacted, replied, and stored our ledger.
+    Syncs run in numbered rounds. `tried` is the last round in which we contacted the server,
+    `answered` the last in which it replied, and `stored` the last in which it stored our ledger.
     """
 
     address: Address
@@ -71,13 +71,14 @@ class Peer:
 
 @dataclass(eq=False, repr=False)
 class Peers:
-    """Exchanges the ledger with the other members of the sentinel group named `group`.
+    """Syncs the ledger (shared users, settings and scripts) with the rest of a sentinel group.
 
-    Exchanges run in numbered *rounds*. A round has one exchange with each other member, and an
-    exchange counts for a round only if it began after that round was started.
+    Syncing runs in numbered *rounds*, each of which exchanges entries once with every other member.
+    An exchange counts for a round only if it began after the round did. So a caller can start a
+    round, and wait for up-to-date replies.
 
-    `receive` merges the ledger entries that a member has sent. `is_changing` returns whether this
-    server is in the middle of applying a change.
+    `group` is the group's name. `receive` merges the ledger entries that a member has sent.
+    `is_changing` returns whether this server is in the middle of applying a change.
     """
 
     _state: SharedState
@@ -102,10 +103,10 @@ class Peers:
 
     @property
     def size(self) -> int:
-        """The number of other members.
+        """The number of other servers in the group.
 
-        Until this server has found its own address in the list, or every address has answered, one
-        address is assumed to be its own.
+        The configured addresses normally include this server's own. So one is subtracted from their
+        number until this server has identified its own address, or every address has answered.
         """
         others = self.others
         has_own = len(others) == len(self._peers) and not all(one.answered for one in others)
@@ -124,9 +125,10 @@ class Peers:
                 peer.task.cancel()
 
     async def wait(self, round: int, is_done: Callable[[], bool], seconds: float) -> None:
-        """Wait until `is_done()`, or until exchange round `round` has tried every member.
+        """Wait until `is_done()`, or until every other server has been tried in round `round`.
 
-        Give up silently after `seconds`.
+        A round is one attempt to sync with each other server of the group (`run_round`). Give up
+        silently after `seconds`.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -135,10 +137,11 @@ class Peers:
                     await self._progress.wait()
 
     async def run_round(self, is_enough: Callable[[int], bool]) -> int:
-        """Run a round, which is one ledger exchange with each other member, and return its number.
+        """Sync the shared state once with each other server, and return this round's number.
 
-        Wait until `is_enough(round)`, all members have been tried, or a timeout. Then wait briefly
-        for the remaining members, except those known to be slow.
+        Wait until `is_enough`, called with that number, returns True, or until all servers have
+        been tried or a timeout expires. Then wait briefly for the remaining servers, except those
+        known to be slow.
         """
         round, started = self.begin_round(), time.monotonic()
 
@@ -202,7 +205,7 @@ class Peers:
         return False
 
     async def _exchange(self, peer: Peer) -> bool:
-        """Exchange differing ledger entries with the peer, in both directions.
+        """Sync the ledger (the group's shared users, settings and scripts) with `peer`, both ways.
 
         Return whether the peer has stored everything that our ledger held when the exchange began.
         """

@@ -26,9 +26,10 @@ Settings that have their default value are left out.
 
 @dataclass(slots=True)
 class Record:
-    """A member's stored ledger entries, and summaries of what its config and ACL files held.
+    """What a server stores on disk about its group's shared users, settings and scripts.
 
-    The summaries distinguish a file that an operator edited from one that is merely out of date.
+    This is its copy of the shared entries, plus summaries of its own config and ACL files. The
+    summaries distinguish a file that an operator edited from one that is merely out of date.
     """
 
     monitors: Sequence[str]  # "GROUP at ADDRESS" for each sentinel and server; identifies the group

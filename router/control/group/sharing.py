@@ -154,7 +154,7 @@ class Sharing:
         replication.awaits_group = not self._is_informed or bool(self.state.due.scripts)
 
     async def run(self) -> None:
-        """Keep exchanging the ledger with the other members, and applying their changes.
+        """Keep syncing users, settings and scripts with the group's other servers, until cancelled.
 
         Call this after each load of the dataset.
         """
@@ -203,25 +203,29 @@ class Sharing:
 
     @property
     def _members(self) -> list[Peer]:
-        """The other members, excluding discovered replicas that do not set sentinel-group."""
+        """The other servers of the sentinel group.
+
+        Without sentinel-servers, they are discovered through the sentinels. Those that turn out to
+        be plain Redis, or to have no sentinel-group, are then left out.
+        """
         is_listed = bool(self._config["sentinel-servers"])
         return [one for one in self.peers.others if is_listed or one.kind is not Kind.STRANGER]
 
     @property
     def _is_unverified(self) -> bool:
-        """Whether this member is still waiting for another member to accept its login.
+        """Whether this server has yet to authenticate to another member and get a reply.
 
-        Until one does, this member may still accept passwords that the group has revoked.
+        Until then its ACL may be out of date, and accept passwords that the group has revoked.
         """
         others = self.peers.others
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
 
     def _has_heard_enough(self) -> bool:
-        """Whether enough members have answered for this server to know every confirmed change.
+        """Whether enough servers have answered for this one to know every acknowledged change.
 
-        An answer from the primary is enough. Otherwise all members but one are needed, because a
-        confirmed change is stored on two. This server counts as one of them only if it found its
-        stored ledger at startup.
+        An answer from the primary is enough. Otherwise, the state of all servers but one must be
+        known, because an acknowledged change is stored on two. This server's own state counts only
+        if it found its stored ledger at startup.
         """
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
@@ -264,9 +268,11 @@ class Sharing:
                 yield f"{peer.name} differs in {labels(peer.differences)}"
 
     def denial(self) -> str | None:
-        """Return a message if a member's ACL denies SHARDIS SHARE to masteruser, else None.
+        """Return a message naming a server that denies SHARDIS SHARE to masteruser, or None.
 
-        A failover could then undo a shared change, even though all members support sharing.
+        The group's servers exchange changes to users, settings and scripts with that command. If
+        one's ACL denies it, a failover could undo a change, even though all of them support
+        sharing.
         """
         denying = (one.name for one in self._members if one.kind is Kind.DENYING)
         return next((f"{name} denies SHARDIS SHARE to masteruser" for name in denying), None)
@@ -275,28 +281,31 @@ class Sharing:
 
     @property
     def _can_confirm(self) -> bool:
-        """Whether the other members are able to store shared changes, and so to confirm them.
+        """Whether the other members are able to store a second copy of a shared change.
 
-        If not, no quorum is required, so that an operator can repair the group or finish an
-        upgrade.
+        False if one is an older release or lacks sentinel-group, or if all deny SHARDIS SHARE.
+        Changes are then accepted without a second copy, so that an operator can repair the group or
+        finish an upgrade.
         """
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
 
     @property
     def _wants_quorum(self) -> bool:
-        """Whether the configuration asks for a quorum for shared changes.
+        """Whether the configuration requires two servers to store each shared change.
 
-        By default it does not: startup scripts configure each member before the others are up.
+        A shared change is one to the sentinel group's users, settings or scripts. By default one
+        server is enough, because startup scripts configure each before the others are up.
         """
         setting = self._config["shared-config-quorum"]
         return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
 
     def _needs_quorum(self, is_script: bool) -> bool:
-        """Whether a shared change needs a quorum. `is_script` means SCRIPT LOAD or SCRIPT FLUSH.
+        """Whether a change to the group's users, settings or scripts needs a quorum of servers.
 
-        Those need one only with min-sync-replicas. Clients reload a lost script by themselves, and
-        would be stuck if SCRIPT LOAD were refused.
+        `is_script` means that the change is SCRIPT LOAD or SCRIPT FLUSH. These two need a quorum
+        only with min-sync-replicas. Clients reload a lost script by themselves, and would be stuck
+        if SCRIPT LOAD were refused.
         """
         config = self._config
         is_wanted = self._wants_quorum and (config["min-sync-replicas"] or not is_script)
@@ -304,10 +313,11 @@ class Sharing:
         return bool(is_wanted and has_others and self._can_confirm)
 
     def _refusal(self, round: int, is_strict: bool) -> bytes:
-        """Return the error reply if this member must not make a shared change, else b"".
+        """Return an error reply if this server may not change the group's shared state, or b"".
 
-        It must not if the other members reject its login. With `is_strict`, it also must not unless
-        a quorum has answered in exchange round `round` or later.
+        A change is refused if the other servers reject this server's login. With `is_strict`, it is
+        also refused unless a quorum has answered in sync round `round` or later
+        (`Peers.run_round`).
         """
         if any(one.error == REJECTS for one in self._members):
             if not any(map(self.state.accepts, self.state.logins())):
@@ -339,10 +349,12 @@ class Sharing:
         On entry, fetch the other members' changes. On exit, record the command's change and send it
         to them.
 
-        `client` describes the caller. If it has a "user", fail when the fetched changes revoke that
-        user's access. `settings` are the shared directives that the command sets. `passwords` are
-        the passwords that it adds: if the command revokes masterauth, the members switch to one of
-        them. `is_script` means SCRIPT LOAD or SCRIPT FLUSH.
+        `client` describes the caller. If it includes a "user", and the fetched changes revoke that
+        user's access, the command fails. `settings` names the shared directives that the command
+        sets. `is_script` is True for SCRIPT LOAD and SCRIPT FLUSH.
+
+        `passwords` are those that the command adds. If it also revokes the password in masterauth,
+        one of them becomes the new masterauth.
         """
         state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
         before, was_informed = state.facets(user), self._is_informed
@@ -384,12 +396,13 @@ class Sharing:
                 await self._outlast_primary(round, stamp)
 
     async def _outlast_primary(self, round: int, stamp: int) -> None:
-        """After a change that revokes access, wait until no primary can still grant that access.
+        """If a change has revoked access, wait until the primary can no longer grant that access.
 
-        `stamp` is the ledger's highest timestamp before the change, and `round` is the exchange
-        round that sent the change. The wait ends when the primary has answered in that round or
-        later, or must have stopped serving. A primary that is cut off accepts revoked passwords on
-        primary-port until min-replicas-max-lag has passed.
+        A primary that is cut off accepts revoked passwords on primary-port until
+        min-replicas-max-lag has passed. So wait that long, or until the primary has the change.
+
+        `stamp` is the ledger's highest timestamp before the change. `round` is the number of the
+        first round of exchanges with the other servers that included the change.
         """
         config = self._config
 
@@ -419,7 +432,10 @@ class Sharing:
         logger.warning("The ACL users now reject masterauth, so members cannot connect. Set it")
 
     def has_confirmed(self, key: str) -> bool:
-        """Whether the ledger has `key`, and this member and another have both stored the ledger."""
+        """Whether the ledger entry `key` is safely stored on this server and at least one other.
+
+        This requires both servers to have stored the whole current ledger.
+        """
         ledger = self.state.ledger
         has_copy = any(one.stored_digest == ledger.digest for one in self._members)
         return key in ledger.entries and has_copy and not (self._store_error or self._changes)
@@ -441,9 +457,10 @@ class Sharing:
     # Other members
 
     async def meet_primary(self, address: Address) -> None:
-        """Exchange the ledger with the primary at `address`. A replica calls this before PSYNC.
+        """Sync the shared users, settings and scripts with the primary at `address`.
 
-        This ensures that a newly promoted primary has every confirmed change before it can serve.
+        A replica calls this before PSYNC. A newly promoted primary thus learns of every change that
+        was confirmed (stored on two servers) before it can serve.
         """
         peers = self.peers
         round = peers.begin_round()
@@ -495,10 +512,10 @@ class Sharing:
         await self._store()
 
     async def _apply(self, caller: int) -> None:
-        """Apply the ledger's pending users, settings and scripts.
+        """Apply the group's changes to users, settings and scripts that are not in effect here yet.
 
         `caller` is the ID of the client whose command led to this call, or 0. The router's ACL is
-        updated before the first await, so no command sees it lag behind the ledger.
+        updated before the first await, so no command runs under the outdated ACL.
         """
         applier = self._applier
         self._changes += 1
@@ -555,8 +572,8 @@ def _has_mark(config: Config) -> bool:
 async def _resolve_blocking(deadline: float, host: str) -> str:
     """Return a host's IP address, or "" on failure or after the monotonic time `deadline`.
 
-    This blocks the event loop. Before the first fork there is no worker to ask, and the router must
-    not start threads.
+    This blocks the event loop, so it is only for startup. Workers normally resolve hostnames, but
+    none exists yet, and the router must not start threads.
     """
     with contextlib.suppress(OSError, ValueError):
         if time.monotonic() < deadline:

@@ -26,7 +26,11 @@ def is_credential(facet: str) -> bool:
 
 
 def facets_of(definition: Sequence[str] | None) -> Facets:
-    """Split the result of `User.definition` into the facets that the ledger stores."""
+    """Split an ACL user's rules into facets: the parts that are shared independently.
+
+    The facets are the user's existence, on/off flag, permissions and each password. `definition`
+    comes from `User.definition`. If it is None (no such user), return {}.
+    """
     if definition is None:
         return {}
     state, *words = definition
@@ -36,7 +40,10 @@ def facets_of(definition: Sequence[str] | None) -> Facets:
 
 
 def definition_of(facets: Facets) -> list[str] | None:
-    """Return the ACL rules that recreate a user, or None if it was deleted. Raises ValueError."""
+    """Return the ACL rules that recreate a user, or None if it was deleted. Raises ValueError.
+
+    `facets` has the parts in which the user is stored, such as its on/off flag and each password.
+    """
     facets = live(facets)
     if EXISTS not in facets:
         return None
@@ -66,7 +73,11 @@ def by_user(items: Iterable[tuple[str, str]]) -> dict[str, Facets]:
 
 
 def users_in(ledger: Ledger) -> dict[str, Facets]:
-    """Return the facets of every user in the ledger, by username, including tombstones."""
+    """Return the entries of the group's shared ledger that describe ACL users, by username.
+
+    Each user has one entry per facet, such as its on/off flag or one password. Entries that mark a
+    deletion are included.
+    """
     return by_user((key, entry.value) for key, entry in ledger.entries.items())
 
 
@@ -96,10 +107,11 @@ def has_restricted(ledger: Ledger, stamp: int) -> bool:
 def record_change(
     ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, *, is_in_file: bool
 ) -> None:
-    """Write a command's change of the user `name`, from `before` to `after`, to the ledger.
+    """Record in `ledger`, the sentinel group's shared map, that a command changed user `name`.
 
-    `known` is the ledger's current data for the user. `is_in_file` means that a config or ACL file
-    defines the user, so the tombstone of a deletion must be kept permanently.
+    `before` and `after` describe the ACL user on this server, and `known` is what the ledger has so
+    far. An empty `after` means that the user was deleted. If a config or ACL file defines the user
+    (`is_in_file`), the tombstone is kept permanently.
     """
     old = live(known) if known else before
     for facet, value in old.items():
@@ -121,10 +133,12 @@ def record_edit(
 ) -> bool:
     """Write an operator's edit of the user `name` in a config or ACL file to the ledger.
 
-    `known` is the ledger's current data for the user. `before` and `after` are the file's old and
-    new versions of the user, and `edited` names the facets that changed. Return False if the
-    password changes were ignored, because they would restore a revoked password or remove the need
-    for one.
+    A user is stored in parts (facets), such as its on/off flag and each password. `known` has the
+    ledger's facets for this user. `before` and `after` have the file's old and new facets, and
+    `edited` names those that changed.
+
+    Return False if the password changes were ignored, because they would restore a revoked password
+    or make the user passwordless.
     """
     if not after:
         if EXISTS in edited:

@@ -21,9 +21,9 @@ SURVEYED: Final = frozenset({"slotstats", "topkeys"})
 class Figures:
     """The stats of all processes, from which the INFO sections are built.
 
-    Counters include those of earlier processes that have exited (stats/ledger.py). A process that
-    does not reply is represented by its last stats, or only by its past counters once it is being
-    replaced.
+    Counters include those of earlier processes that have exited (stats/ledger.py). If a process
+    does not reply, its last reported stats are used. While it is being replaced, only its
+    accumulated counters are used.
     """
 
     stats: ServerStats
@@ -68,9 +68,9 @@ async def collect(
 ) -> Figures:
     """Collect the stats that the `chosen` INFO sections need, at least as recent as `needed`.
 
-    With `drain`, the replication offset covers all acknowledged writes. `node` limits the result to
-    one shard, for INFO on that shard's own port. All processes are queried concurrently, so that a
-    busy one delays INFO only once.
+    With `drain`, first wait until the replication offset includes all acknowledged writes. `node`
+    limits the result to one shard, for INFO on that shard's own port. All processes are queried
+    concurrently, so that a busy one delays INFO only once.
     """
     if chosen <= WITHOUT_STATS:
         status = await replication.status(drain=drain) if "replication" in chosen else None
@@ -107,5 +107,5 @@ async def collect(
 
 
 async def nothing() -> list[Any]:
-    """Return no answers, in place of a query that is not needed."""
+    """Return an empty list of replies, in place of a stats query that INFO can skip."""
     return []

@@ -61,7 +61,10 @@ def owned_slot_lines(text: bytes, shard: int, owners: Sequence[int]) -> bytes:
 
 
 def topkeys(figures: Figures) -> Fields:
-    """Return the largest and the busiest keys, ranked. The key is last in each line."""
+    """Return INFO fields that list the top keys by memory and by operations per second.
+
+    Each field describes one key, and ends with the key's name.
+    """
     surveys = list(enumerate(figures.surveys, figures.node or 0))
     largest = (
         f"memory={size},length={length},type={kind.decode()},db={db},shard={shard}"

@@ -84,7 +84,10 @@ def _state(child: Child) -> str:
 
 
 def _as_one_value(text: str) -> str:
-    """Return the text as one line without "," and "=", at which INFO parsers split a value."""
+    """Make `text` safe to use as an INFO value, by removing line breaks, "," and "=".
+
+    INFO parsers would split the value at those characters.
+    """
     return " ".join(text.replace("=", " ").replace(", ", "; ").replace(",", "").split())
 
 

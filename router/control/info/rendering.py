@@ -52,7 +52,7 @@ SECTIONS: Final[dict[str, Section]] = {
 
 
 def render_sections(figures: Figures, chosen: set[str], components: Components) -> dict[str, bytes]:
-    """Return the text of each chosen section, in the order of the reply."""
+    """Return {name: text} for the INFO sections in `chosen`, in the order that INFO lists them."""
     return {
         name: section_text(name, inject(section, components, figures=figures))
         for name, section in SECTIONS.items()

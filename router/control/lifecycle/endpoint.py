@@ -99,7 +99,11 @@ class Endpoint:
             change.given_up += self._members.commit(change.members, settings)
 
     async def set_primary_port(self, is_open: bool) -> bool:
-        """Open or close primary-port in all workers. Return False if it cannot be bound."""
+        """Open or close the `primary-port` listener in all workers.
+
+        That port leads clients to the sentinel group's current primary. Return False if the port
+        cannot be bound.
+        """
         try:
             self._listeners.set_primary_port(self._config.values, is_open)
         except ListenError:

@@ -44,10 +44,11 @@ LOCKED_DOWN: Final = (
 
 
 def probe(config: Config, acl: Acl, sockets: Sequence[Listener], pid: int) -> RuntimeState:
-    """Query the old server, and return the directives and ACL users changed at run time.
+    """Return the directives and ACL users changed at run time on the server being upgraded.
 
-    `config` and `acl` are as this process loaded them from the files. `sockets` are the listeners
-    inherited from the old server, and `pid` is its process ID. Raises UpgradeError.
+    This connects to that server, and compares its values with `config` and `acl`, which this
+    process loaded from the files. `sockets` are the listeners inherited from that server, and `pid`
+    is its process ID. Raises UpgradeError.
     """
     listener = min(sockets, key=lambda one: (one.kind == "tls", not _is_local(one)))
     started = _start_time(pid)

@@ -1,4 +1,4 @@
-"""Fetches the function libraries and search index definitions for a starting shard from a peer."""
+"""Fetches a starting shard's function libraries and search index definitions from another shard."""
 
 from __future__ import annotations
 

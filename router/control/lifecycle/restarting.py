@@ -60,7 +60,7 @@ class Job:
     done: list[dict[str, Any]] = field(default_factory=list)
 
     def figures(self) -> dict[str, Any]:
-        """Return the job's status for shardctl."""
+        """Return the status and progress of this restart request, for shardctl."""
         return {
             "id": self.id,
             "state": self.state,
@@ -149,7 +149,8 @@ class Restarts:
         """Make `processes` stop accepting connections and close their clients between commands.
 
         Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish.
-        `alone` means that no other process accepts connections on the same port.
+        `alone` means that no other process accepts connections on the same port. To shorten the
+        outage, a process then keeps accepting while it waits for blocked and subscribed clients.
 
         Return a report from each process that replied. In it, "since" is when the process stopped
         accepting, and "late" counts the clients that did not finish in time. See

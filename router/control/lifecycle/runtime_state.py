@@ -41,7 +41,7 @@ class RuntimeState:
 
     @classmethod
     def capture(cls, config: Config, acl: Acl) -> RuntimeState:
-        """Collect the directives and users whose values differ from those in the files."""
+        """Collect the directives and users that now differ from the config and ACL files."""
         state = cls(has_temporary_link=config.has_temporary_link)
         for name in sorted(config.changed):
             loaded, current = config.loaded[name], config.requested(name)
@@ -113,7 +113,8 @@ class RuntimeState:
 def is_carried(name: str) -> bool:
     """Return whether a runtime change of this directive survives an upgrade.
 
-    `dir` and `dbfilename` do not: an upgrade requires the config file to locate the data.
+    Changes of `dir` and `dbfilename` do not, because the new server must be able to find the data
+    from its config file.
     """
     return not BY_NAME[name].marks & (Mark.PROTECTED | Mark.IMMUTABLE)
 
@@ -126,7 +127,7 @@ def is_open(rules: UserRules) -> bool:
 def as_text(name: str, value: Any) -> str:
     """Format the value of directive `name` as an argument for CONFIG SET.
 
-    Strings are returned unchanged, because CONFIG GET's format can omit an event class of
-    notify-keyspace-events.
+    Strings are returned unchanged, and other values are formatted as CONFIG GET shows them. That
+    format is not used for strings, because it can drop a flag of notify-keyspace-events.
     """
     return value if isinstance(value, str) else BY_NAME[name].kind.show(value)

@@ -119,9 +119,10 @@ class Shutdown:
         return True
 
     async def begin(self, flags: Collection[str]) -> None:
-        """Wait for the replicas, save if needed, and set `begun`. Raises ShutdownRefused.
+        """Prepare to shut down: wait for the replicas to catch up, and save if needed.
 
-        `flags` are the options of SHUTDOWN, in lower case.
+        On success, set the `begun` event, which makes the server stop. Otherwise raise
+        ShutdownRefused. `flags` are the options of SHUTDOWN, in lower case.
         """
         logger.info("User requested shutdown...")
         self._on_leaving(True)
@@ -187,16 +188,19 @@ class Shutdown:
         return True
 
     def rest(self) -> None:
-        """Record that an upgrade has stopped all children, with their data on disk.
+        """Prepare for a shutdown request that arrives in the middle of an upgrade.
 
-        This clears `begun`, so that a shutdown request can set it again. That shutdown needs no
-        save.
+        Call this once the upgrade has stopped all child processes. Their data is on disk, so such a
+        shutdown needs no save. The `begun` event is cleared, so that the request can set it again.
         """
         self._resting = True
         self.begun.clear()
 
     def resume(self) -> None:
-        """Return to the normal running state after a failed upgrade. This undoes `rest`."""
+        """Return to the normal running state, when this server resumes after a failed upgrade.
+
+        This undoes `rest`, so a later shutdown must save the data again.
+        """
         self._resting = self.saved = False
         self._on_leaving(False)
         self.begun.clear()

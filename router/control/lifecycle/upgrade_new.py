@@ -102,9 +102,10 @@ class Predecessor:
 
     @classmethod
     def found(cls) -> Predecessor:
-        """Connect to the old server through the descriptor named in SHARDIS_PREDECESSOR, if set.
+        """Return the connection to the old server, which does nothing if this is not an upgrade.
 
-        The variable is removed from the environment.
+        The environment variable SHARDIS_PREDECESSOR has the connection's file descriptor. It is
+        removed from the environment.
         """
         descriptor = os.environ.pop(VARIABLE, "")
         if not descriptor:
@@ -115,7 +116,7 @@ class Predecessor:
 
     @property
     def lives(self) -> bool:
-        """Whether the old server would resume if this process exited now."""
+        """Whether an upgrade is in progress, with the old server still there to fall back on."""
         return self._channel is not None
 
     @property
@@ -142,7 +143,10 @@ class Predecessor:
             raise UpgradeError("the running server did not send its runtime settings") from None
 
     def refuse(self, reason: str) -> None:
-        """Log why this process cannot take over, and notify the old server if it supports that."""
+        """Log why this new server cannot take over, and send `reason` to the old server.
+
+        Nothing is sent if the old server's version is too old to understand it.
+        """
         logger.critical("Upgrade aborted: %s", reason)
         if self._channel is not None and self._has_state:
             with contextlib.suppress(OSError):

@@ -146,10 +146,10 @@ def _start_program(channel: socket.socket) -> None:
 
 
 def _discard_input(channel: socket.socket) -> None:
-    """Read and discard the packets that carry the listening sockets.
+    """Read and discard what the old server has sent on `channel`, such as its listening sockets.
 
-    Exiting with unread packets would reset the connection, and the old server would miss the error
-    message.
+    Call this before reporting that the new server could not be started. Exiting with unread packets
+    would reset the connection, and the old server would miss that report.
     """
     while unpack(channel.recv(PACKET_BYTES_MAX)).get("listeners"):
         pass
@@ -266,8 +266,8 @@ class Upgrade:
     def _settings(self) -> object:
         """Return the directive values and ACL users, to detect changes during the upgrade.
 
-        The values are as configured, such as "auto". The ones that the server derives from them
-        could change in an automatic resize.
+        Values are returned as configured ("auto"), not as resolved (a shard count). An automatic
+        resize could change a resolved value, although the configuration is the same.
         """
         config = self._config
         return {name: config.requested(name) for name in config.values}, self._acl.definitions()

@@ -29,7 +29,10 @@ class Resource(Enum):
 
 
 class Operation(Enum):
-    """A maintenance operation. Its value is a description, then the resources that it locks."""
+    """A maintenance operation, such as a save or an AOF rewrite.
+
+    Each value is a tuple: a description, followed by the resources that the operation locks.
+    """
 
     RESTART = "restart some processes", Resource.PROCESSES
     UPGRADE = "upgrade, until the data is on disk", Resource.PROCESSES

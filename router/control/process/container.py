@@ -1,4 +1,8 @@
-"""Detects whether a container's first process would exit when this process does."""
+"""Detects whether the container would stop if this process exited.
+
+That happens under an init such as tini, or a shell script that runs as PID 1. A live upgrade is
+refused there, because it ends this process.
+"""
 
 from __future__ import annotations
 

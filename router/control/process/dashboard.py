@@ -151,7 +151,7 @@ class Dashboard:
         asyncio.get_running_loop().add_reader(self._sentinel, self._ended, self._process)
 
     def _tell(self) -> None:
-        """Send the directives to the dashboard if they have changed."""
+        """Send the dashboard the settings that it uses (TOLD and the log file), if they changed."""
         if self._process is None or self._process.stdin is None:
             return
         values = {name: self._config[name] for name in sorted(TOLD)}
@@ -167,7 +167,7 @@ class Dashboard:
             self._process.kill()
 
     def _ended(self, process: subprocess.Popen[bytes]) -> None:
-        """Handle an unexpected exit of the dashboard."""
+        """Log that the dashboard process has exited unexpectedly, and schedule its restart."""
         if process is not self._process:
             return
         if (code := process.poll()) is None:  # the pipe closes before the exit status is ready

@@ -23,9 +23,9 @@ BARRIER_SECONDS_MAX: Final = 5.0
 
 
 class Supervision:
-    """Notifies the init system that the `supervised` directive selects.
+    """Reports the server's status to systemd or upstart, as the `supervised` directive says.
 
-    If there is none, the object is falsy and its methods do nothing.
+    If the server is not supervised, the object is falsy and its methods do nothing.
     """
 
     def __init__(self, mode: str) -> None:

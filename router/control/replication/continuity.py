@@ -59,7 +59,7 @@ class Continuity:
         """Continue replication from the ID and offset stored at the last shutdown. Raises OSError.
 
         They come from the AOF's marker file if `from_aof`, and otherwise from the snapshot. Call
-        this before the first fork, once the data files are in order.
+        this after startup has checked the data files, and before it forks any child process.
         """
         replication = self._replication
         self._final = None

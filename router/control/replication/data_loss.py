@@ -1,4 +1,7 @@
-"""Marks the dataset as damaged after a loss of data, and clears the mark once it is resolved."""
+"""Marks the dataset as damaged after a loss of data, and clears the mark once it is resolved.
+
+A damaged server stops serving its data, so that the loss does not spread through replication.
+"""
 
 from __future__ import annotations
 
@@ -34,10 +37,11 @@ class DataLoss:
             self.data_lost(f"{child.name} crashed without a complete AOF")
 
     def data_lost(self, reason: str, awaited: int | None = None) -> None:
-        """Record a loss of data, and mark the dataset as damaged if `shard-loss-policy` says so.
+        """Handle a loss of data: if `shard-loss-policy` is stop, mark the dataset as damaged.
 
-        `awaited` is the index of a shard whose AOF files an operator may still put back, which
-        would undo the loss. See `aof_reloaded`.
+        A damaged server refuses data commands. Only a server that takes part in replication is
+        marked. `awaited` is the index of a shard whose AOF files an operator may still put back,
+        which would undo the loss (see `aof_reloaded`).
         """
         self._replication.note_loss()
         if self._replication.is_replicated and self._config["shard-loss-policy"] == "stop":
@@ -46,10 +50,11 @@ class DataLoss:
             self._replication.update_refusals()
 
     def aof_reloaded(self, shard: int, is_complete: bool) -> None:
-        """Handle the restart of a shard whose AOF had lost data.
+        """Clear the dataset's damaged mark if reloading `shard`'s AOF has undone the data loss.
 
-        Clear the damaged state if the AOF `is_complete` again and no other shard's AOF is missing.
-        A replica stays damaged, because it needs a full sync in any case.
+        `is_complete` means that the AOF has all its data again, because an operator put the files
+        back. The mark stays if another shard's AOF is still missing. It also stays on a replica,
+        which needs a full sync in any case.
         """
         awaited = self._replication.damage.awaited
         if not is_complete or self._replication.primary is not None:

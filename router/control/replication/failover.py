@@ -47,7 +47,7 @@ class Failover:
     def _crashes(self) -> int:
         """The number of shard and replicator crashes so far.
 
-        After such a crash, a failover in progress cannot send PSYNC FAILOVER.
+        A failover watches this count, because it can no longer send PSYNC FAILOVER after a crash.
         """
         replicator = self._replication.replicator.child
         return self._replication.crashes + (0 if replicator is None else replicator.restarts)

@@ -48,10 +48,10 @@ class ReplicatorHandle:
         await self.ready.wait()
 
     async def stop_if_unused(self, is_needed: Callable[[], bool]) -> None:
-        """Stop the replicator if nothing uses it. Cross-shard writes need locks while it runs.
+        """Stop the replicator if it reports that it is unused and `is_needed` returns False.
 
-        `is_needed` returns True if the router has a use for the replicator, which the replicator
-        may not know about yet when it reports its status.
+        `is_needed` covers uses that the router knows of, but the replicator may not yet. Stopping
+        it is worthwhile because cross-shard writes must take locks while it runs.
         """
         async with self._starting:
             if not self.ready.is_set() or is_needed():
@@ -82,7 +82,8 @@ class ReplicatorHandle:
     def end_history(self, crashes: int) -> None:
         """Tell the replicator that a shard has crashed, which rules out partial resyncs.
 
-        `crashes` is the number of shard crashes so far. Nothing is sent if `defers_end()` is true.
+        `crashes` is the number of shard crashes so far. If this primary can step down in favor of a
+        replica (`defers_end`), it does that first and tells the replicator afterwards.
         """
         if not self.defers_end():
             self.tell(orders.EndHistory(crashes))
@@ -90,7 +91,8 @@ class ReplicatorHandle:
     async def refresh(self, drain_seconds: float = 0) -> Status:
         """Return the replicator's current status, or the last known one if it cannot answer.
 
-        The replicator first waits up to `drain_seconds` for pending writes to reach its stream.
+        The replicator first waits up to `drain_seconds` for the writes that the shards have already
+        executed, so that the reported offset includes them.
         """
         if self.child is not None and self.child.ready:
             message = orders.Describe(drain_seconds).encode()
@@ -128,8 +130,9 @@ class ReplicatorHandle:
     def died(self, crashes: int) -> None:
         """Reset the cached status after the replicator has exited.
 
-        Its replacement starts from a later offset, unless the checkpoint lets it continue the same
-        replication history. `crashes` is the number of shard crashes so far.
+        Its replacement continues the same replication history if it finds a checkpoint in shared
+        memory, and otherwise starts from a later offset. `crashes`, the number of shard crashes so
+        far, is copied into the new status.
         """
         if self._supervisor.stopping or self.status.is_unused:
             self.checkpoint.use(False)

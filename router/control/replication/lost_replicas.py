@@ -1,4 +1,7 @@
-"""Tracks the replicas that went offline and have neither returned nor been replaced."""
+"""Tracks the replicas that disconnected and have not come back, for `lost_replicas` in INFO.
+
+A replica that connects from a new address counts as the replacement of a lost one.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +19,10 @@ class LostReplicas:
         self._online: set[str] = set()
 
     def observe(self, replicas: Sequence[ReplicaStatus]) -> None:
-        """Update the list of lost replicas, given the `replicas` that are connected.
+        """Update the list of replicas that went offline, given the `replicas` connected now.
 
-        A replica with an unknown address is taken to replace the oldest lost one, because a
-        restarted container gets a new address.
+        A replica at an address not seen before counts as replacing the one that has been offline
+        longest, because a restarted container gets a new address.
         """
         online = {
             f"{one.ip}:{one.port}"

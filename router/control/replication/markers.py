@@ -49,8 +49,9 @@ class Damage:
     def set(self, reason: str, awaited: int | None = None) -> None:
         """Mark the dataset as damaged for `reason`, and queue a write of the marker file.
 
-        The file is durable before any shard restarts, unless the disk fails. `awaited` is a shard
-        that would undo the damage by loading a complete AOF, or None if no reload can.
+        The file is durable before any shard restarts, unless the disk fails. If the data can still
+        be recovered, `awaited` is the index of the shard that must load its complete AOF. It is
+        None if no reload can repair the damage.
         """
         if awaited is None:
             self.awaited.clear()
@@ -78,7 +79,7 @@ class Damage:
 class Replicated:
     """Keeps a marker file that exists while this server takes part in replication.
 
-    After a restart, the file tells a primary to expect replicas.
+    If the server restarts as a primary, the file tells it that replicas are likely to reconnect.
     """
 
     def __init__(self, config: Config) -> None:
@@ -150,8 +151,9 @@ def _matches(recorded: object, found: dict[str, list[int | str]]) -> bool:
 def _fingerprint(directory: Path, config: Config) -> dict[str, list[int | str]]:
     """Return the size and fingerprint of each AOF file, by path relative to `directory`.
 
-    They show whether the AOF has changed since the position was stored: by a restored backup, a
-    truncation, or a run of a release that ignores the marker file.
+    They are stored with the replication position, to detect at startup whether the AOF has changed.
+    It may have been restored from a backup, truncated, or written by a release that ignores the
+    stored position.
     """
     return {
         str(path.relative_to(directory)): [path.stat().st_size, fingerprint(path)]

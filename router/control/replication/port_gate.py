@@ -1,4 +1,4 @@
-"""Closes `primary-port` while this server is not the primary and cannot relay clients to it.
+"""Closes `primary-port` while this server neither is the primary nor can relay to the primary.
 
 On any server of a sentinel group, that port leads to the current primary. A refused connection
 makes a client try another server, whereas an accepted one would time out.
@@ -26,10 +26,11 @@ This is longer than a replica needs to switch to a new primary.
 
 @dataclass(eq=False, repr=False)
 class PortGate:
-    """Keeps primary-port open only while it leads to a primary. The port starts closed.
+    """Keeps primary-port open only while this server is the primary or can relay clients to it.
 
-    `set_port` opens or closes the port, and returns False if that failed and must be retried.
-    `on_ready` is called once, when the server's readiness stops depending on the port.
+    The port starts closed. `set_port` opens or closes it, and returns False if that failed and must
+    be retried. `on_ready` is called once, when the server may report itself ready: the port has
+    opened, or this replica's primary has no primary-port to relay to.
     """
 
     _replication: Replication
@@ -44,9 +45,10 @@ class PortGate:
         self.is_open = False
 
     async def allow(self, is_allowed: bool) -> bool:
-        """Allow or forbid opening primary-port, as the isolation monitor has decided.
+        """Allow or forbid opening primary-port, and open or close it accordingly.
 
-        Return False if the port could not be switched, so that the call must be retried.
+        It is forbidden while this server is cut off from its sentinel group. Return False if the
+        port could not be opened or closed, so that the call must be retried.
         """
         self._is_allowed = is_allowed
         return await self.check(time.monotonic())

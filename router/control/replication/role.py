@@ -133,9 +133,10 @@ class Replication:
 
     @property
     def is_failing(self) -> bool:
-        """Whether this server is leaving its group, or cannot apply the replication stream.
+        """Whether this server cannot apply the replication stream, or is about to stop doing so.
 
-        Such a replica may be missing writes, even if it has just heard from its primary.
+        The second case is a server in a sentinel group that is shutting down. In either case, a
+        replica may be missing writes, even if it has just heard from its primary.
         """
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
         awaits_disk = self._refusals.has_aof_error and not ignores_disk
@@ -160,9 +161,10 @@ class Replication:
 
     @property
     def is_replicated(self) -> bool:
-        """Whether this server is a replica, has had a replica, or is expecting replicas.
+        """Whether this server is a replica, has had a replica since startup, or expects replicas.
 
         After a promotion or restart, replicas are expected to reconnect within repl-backlog-ttl.
+        `forget_replicas` discards both the past and the expected replicas.
         """
         if self.primary is not None or self._has_served:
             return True
@@ -210,7 +212,8 @@ class Replication:
     async def status(self, *, drain: bool = True) -> Status:
         """Return the current replication status.
 
-        With `drain` the offset covers all acknowledged writes, unless a shard is stalled.
+        With `drain`, first wait until the replication offset includes all acknowledged writes,
+        unless a shard is stalled.
         """
         status = await self.replicator.refresh(
             DRAIN_SECONDS_MAX if drain and self._shards_respond else 0
@@ -222,8 +225,9 @@ class Replication:
     async def acks(self, *, in_exec: bool) -> Status:
         """Return the replication status, including the acknowledgement counts that WAIT needs.
 
-        With `in_exec` (inside EXEC or a script), wait only briefly for pending writes, because the
-        caller may be holding up the replication stream.
+        This first waits for the writes already executed to enter the replication stream. With
+        `in_exec` (inside EXEC or a script) the wait is brief, because the caller itself may be
+        holding up that stream.
         """
         if in_exec:
             return await self.replicator.refresh(DRAIN_IN_EXEC_SECONDS)
@@ -239,7 +243,7 @@ class Replication:
     def forget_role(self) -> None:
         """Discard the configured role, and wait as a replica until the sentinels assign one.
 
-        Call before `prepare`.
+        Call this at startup, before `prepare` and the loading of the dataset.
         """
         self.primary, self._awaits_sync, self._has_joined = UNKNOWN_PRIMARY, True, False
         self._config.commit({"replicaof": _as_directive(UNKNOWN_PRIMARY)})
@@ -258,7 +262,10 @@ class Replication:
         self.update_refusals()
 
     async def begin_serving(self) -> None:
-        """Put the role into effect, now that the dataset is loaded."""
+        """Start acting as a primary or replica, and wait until that has taken effect.
+
+        Call this once the dataset is loaded. Role changes are deferred until then.
+        """
         self._is_serving, self._primary_since = True, time.monotonic()
         if self._is_stale:
             self._change_role()
@@ -293,7 +300,7 @@ class Replication:
         self._set_primary((host, port))
 
     def restart_stopped_link(self) -> None:
-        """Begin a full sync if replication from the primary has stopped because of bad input."""
+        """Begin a full sync if this replica has stopped because its primary sent invalid data."""
         if self.primary is not None and self.replicator.status.link.stopped:
             self.follow(*self.primary)
 
@@ -307,10 +314,10 @@ class Replication:
         await self._settled.wait()
 
     async def settled_in_exec(self) -> None:
-        """Wait for as much of a role change as is possible inside EXEC.
+        """Wait for a pending role change from inside EXEC, where it may be unable to finish.
 
-        A promotion is awaited, with a timeout. A demotion cannot complete until the EXEC ends, so
-        this only waits for blocked clients to be disconnected.
+        For a promotion, wait until it is done or a timeout expires. A demotion cannot finish until
+        the EXEC ends, so wait only for blocked clients to be disconnected.
         """
         if self.primary is not None and self._in_force != self.primary:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
@@ -398,9 +405,9 @@ class Replication:
         self.is_blank = not (any(counts) or self.is_link_up)
 
     def _recount(self) -> None:
-        """Recount the keys in the background if this replica is believed to be empty (`is_blank`).
+        """Count the keys again in the background, if this replica seems empty (`is_blank`).
 
-        A shard that missed the last count may have keys.
+        A shard that did not answer the last count in time may have keys after all.
         """
         if self.is_blank and self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())
@@ -458,7 +465,10 @@ class Replication:
         self.on_update()
 
     async def reconfigure(self) -> None:
-        """Refresh the replication status and the refused commands after a CONFIG SET."""
+        """After a CONFIG SET, refresh the replication status and decide which commands to refuse.
+
+        For example, a change of min-replicas-to-write may block or allow writes.
+        """
         self.on_configure()
         await self.replicator.refresh()
         self.update_refusals()
@@ -487,7 +497,8 @@ class Replication:
     def accept_unsynced(self) -> bool:
         """Let the sentinels promote this replica although it has not synced yet.
 
-        Return True if the missing sync had made it ineligible, and False if nothing changed.
+        Return False, and do nothing, unless this is a replica that is barred from promotion until
+        it syncs.
         """
         was_barred = self._has_sentinels and self._awaits_sync and self.primary is not None
         if was_barred:
@@ -508,9 +519,10 @@ class Replication:
             self._recount()
 
     def process_exited(self, child: Child, planned: bool) -> None:
-        """Handle the exit of a child process. Called before its replacement is forked.
+        """Update the replication state after a child process exits, before it is restarted.
 
-        `planned` is False if the child crashed.
+        `planned` is False if the child crashed. A shard's crash rules out partial resyncs. If a
+        replica's replicator exits, the link to the primary is set up again.
         """
         if child.role is Role.REPLICATOR:
             self.writes.is_frozen = False
@@ -529,7 +541,10 @@ class Replication:
         self.replicator.end_history(self.crashes)
 
     def note_loss(self) -> None:
-        """Call `on_loss` because keys may be lost, and check whether this replica is now empty."""
+        """Report to the `on_loss` callback that keys may have been lost.
+
+        On a replica, also start checking whether any keys are left, to update `is_blank`.
+        """
         self.on_loss()
         if self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())

@@ -26,10 +26,10 @@ def could_be_deposed(config: Config, replication: Replication) -> bool:
 async def step_aside(
     config: Config, replication: Replication, hand_over: Callable[[], Awaitable[None]]
 ) -> str:
-    """Hand the primary role to a replica if a stall would make the sentinels fail over.
+    """Hand the primary role to a replica before a restart or upgrade stalls this server.
 
-    `hand_over` performs the handover. Return "" if the caller may now stall the server, or an error
-    message if the handover failed.
+    Do nothing unless the stall would make the sentinels fail over. `hand_over` performs the
+    handover. Return "" if the caller may go ahead, or an error message if the handover failed.
     """
     if could_be_deposed(config, replication):
         logger.info("Handing over to a replica first")

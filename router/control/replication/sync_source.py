@@ -27,7 +27,10 @@ from router.control.supervisor.supervisor import Supervisor
 
 @dataclass(eq=False, repr=False)
 class SyncSource:
-    """Handles the replicator's requests: turn the stream on or off, or take a sync snapshot."""
+    """Handles the replicator's requests on behalf of this server's replicas.
+
+    A request either turns the replication stream on or off, or takes a snapshot for a full sync.
+    """
 
     _config: Config
     _supervisor: Supervisor

@@ -141,7 +141,10 @@ class SyncTarget:
         )
 
     async def _end_when_indexed(self) -> None:
-        """Admit clients once the indexes are built. The primary's stream is applied meanwhile."""
+        """Wait until the search indexes are built after a full sync, then stop refusing clients.
+
+        Commands from the primary are applied in the meantime.
+        """
         while self._awaits_indexes():  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
         self.refusals.awaits_indexes = False
@@ -168,9 +171,10 @@ class SyncTarget:
         await self._scheduler.begin(Operation.LOAD_SYNC)
 
     async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
-        """Watch a full sync, and end it if the replicator dies or a shutdown has to save.
+        """Watch a full sync, and end it if the replicator dies or the server is shutting down.
 
-        `epoch` is the replicator's epoch when the sync began, and changes if it dies. After
+        A shutdown ends it only while the old dataset is still there to be saved. `epoch` is the
+        replicator's epoch when the sync began, and changes if it dies. Once the sync has lasted
         BRIEF_SECONDS, this also makes commands fail with LOADING instead of waiting.
         """
         refuses_at = time.monotonic() + BRIEF_SECONDS
@@ -185,10 +189,10 @@ class SyncTarget:
             await self._end()
 
     def _flush(self, has_keys: bool) -> ToChild:
-        """Record that the old data is being flushed, and return the flush request for the shards.
+        """Return the request that makes the shards delete their old data for a full sync.
 
-        `has_keys` says whether that deletes any keys. Call this only once the shards are paused,
-        because a busy script can make the pause fail.
+        This also records the dataset as flushed, so call it only once the shards are paused: a busy
+        script can make the pause fail. `has_keys` says whether the old data has any keys.
         """
         if self._scheduler.is_ending:
             raise SaveError(SHUTTING_DOWN)
@@ -202,7 +206,7 @@ class SyncTarget:
         return _step("stop-log")
 
     async def _end(self) -> None:
-        """End the full sync, successful or not, and discard any keys that were not committed.
+        """End the full sync. If it did not complete, discard the keys received so far.
 
         If the dataset has changed, start an AOF rewrite or schedule a save.
         """

@@ -1,8 +1,10 @@
 """Lets a replica recover from an AOF or a snapshot that one of its shards cannot load.
 
-A primary keeps retrying the load until SHARDIS ACCEPT-LOSS, since its files may be the only copy
-and an operator may repair them. A replica can get the data from its primary instead, but cannot
-sync while a shard is down.
+A replica cannot sync while a shard is down. So the files are moved aside, the shard starts empty,
+and a full sync restores the data.
+
+On a primary, the files may be the only copy, and an operator may repair them. A primary therefore
+keeps retrying the load until it receives SHARDIS ACCEPT-LOSS.
 """
 
 from __future__ import annotations

@@ -41,10 +41,11 @@ class WritePause:
             self.update_freeze()
 
     async def confirm(self) -> None:
-        """Wait until the processes that have clients have applied the current write pause.
+        """Wait until all processes that serve clients have applied the current write pause.
 
-        They have then also seen any earlier request to refuse or abandon writes. Unlike
-        `finish_in_flight`, this waits for neither unresponsive processes nor commands in flight.
+        By then they have also seen any earlier order to refuse writes, or to disconnect clients
+        with a write in flight. Unlike `finish_in_flight`, this does not wait for unresponsive
+        processes or for commands in flight.
         """
         holders, message = self._supervisor.client_holders, self._pause.announcement(at_once=True)
         await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)

@@ -97,7 +97,7 @@ class Elections:
 
     @property
     def is_binding(self) -> bool:
-        """Whether only an election may promote this server."""
+        """Whether this server must win a min-sync-replicas election to become the primary."""
         return self._mode in (Mode.DECIDING, Mode.ENFORCING)
 
     @property
@@ -144,9 +144,9 @@ class Elections:
     # Deciding whether elections are enforced
 
     async def run(self) -> None:
-        """Keep polling the group's servers and sentinels, and tracking the election epoch.
+        """Poll the group's servers and sentinels, and track the election epoch, until cancelled.
 
-        Call this after each load of the dataset.
+        Start this task anew each time the dataset has been loaded.
         """
         if SKIPPED:
             logger.warning("%s is set: elections can lose writes", VARIABLE)
@@ -205,10 +205,10 @@ class Elections:
         return self._elector.is_current(self._point(self._replication.replicator.status))
 
     def _keep_epoch(self) -> None:
-        """If this server is a primary that was not elected, step down or adopt an epoch.
+        """Handle the case that this server is a primary without having won an election.
 
-        It steps down if elections are enforced. While the group is still waiting to enforce them,
-        it adopts the epoch of its stored replication position.
+        If elections are enforced, it steps down. If the group is not ready to enforce them yet, it
+        stays primary, and uses the epoch of its stored replication position as its election epoch.
         """
         replication, position = self._replication, self._tracker.position
         if self._leads or _is_running(self._fencing) or not replication.is_settled:
@@ -222,9 +222,9 @@ class Elections:
             self._elector.adopt(position.epoch, status.offset)
 
     async def _catch_up(self, primary: Address) -> None:
-        """Tell the elector the epoch of this replica's primary, if it does not know it yet.
+        """Ask `primary` for its election epoch, if this replica's `Elector` does not know it.
 
-        That happens if the replication link was made before min-sync-replicas was turned on.
+        The epoch is unknown if the replica connected before min-sync-replicas was turned on.
         """
         replication, elector = self._replication, self._elector
         known = self._survey.servers.get(primary)
@@ -286,8 +286,8 @@ class Elections:
     def accepts(self, primary: Fields | None) -> bool:
         """Whether this server may replicate from the server whose INFO is `primary`.
 
-        That server must be an elected primary, and this server must not have joined a later
-        election.
+        That server must have won an election, and this server must not have joined a later election
+        than that one. Return False if `primary` is None.
         """
         offer = _offer_in(primary)
         return offer is not None and self._is_informed and self._elector.accepts(offer.epoch)
@@ -325,10 +325,11 @@ class Elections:
     # Requests from the leader of an election
 
     async def promise(self, epoch: int, leader: str, *, flush: bool) -> Ballot:
-        """Stop accepting and acknowledging writes for the election of `epoch`. Raises Refused.
+        """Stop accepting and acknowledging writes, so that election `epoch` can proceed.
 
-        `leader` identifies the sentinel that runs the election. Return this server's ballot, a
-        report of how recent its data is. With `flush`, a primary first lets its replicas catch up.
+        `leader` identifies the sentinel that runs the election. With `flush`, a primary first lets
+        its replicas catch up. Return this server's ballot, a report of how recent its data is.
+        Raises Refused.
         """
         replication, elector = self._replication, self._elector
         if self._mode is None or not self._is_informed:
@@ -405,7 +406,10 @@ class Elections:
         self._update()
 
     async def _store_epoch(self) -> None:
-        """Store the new epoch on disk, so that the last primary is known if all members crash."""
+        """Store on disk the epoch (election number) in which this server has become the primary.
+
+        If all members crash, this shows which was the last primary.
+        """
         await self._replication.settled()
         await asyncio.wait([self._tracker.store_promotion()], timeout=STORE_SECONDS_MAX)
 

@@ -1,8 +1,10 @@
 """Checks whether a sentinel group can fail over without losing acknowledged writes. No I/O.
 
-That guarantee of min-sync-replicas depends on electing each new primary. If it is not in force,
-this module gives the reason. Only a reply from a server or sentinel can switch elections off. A
-missing reply never does, or a network partition would disable the guarantee.
+min-sync-replicas guarantees this only if each new primary is chosen by an election. When the
+guarantee is not in force, this module says why.
+
+Elections are switched off only because of what a server or sentinel has replied, never because a
+reply is missing. Otherwise a network partition would disable the guarantee.
 """
 
 from __future__ import annotations
@@ -41,7 +43,10 @@ class Survey:
 
     @property
     def waiting(self) -> list[Address]:
-        """The other members that do not enforce min-sync-replicas elections yet."""
+        """The addresses of the other members that still allow ordinary Sentinel failovers.
+
+        They will require an election once the whole group can enforce min-sync-replicas.
+        """
         ballots = {at: ballot_in(info) for at, info in self.others.items()}
         return [at for at, one in ballots.items() if one and one.mode == Mode.WAITING]
 
@@ -51,9 +56,10 @@ def ballot_in(info: Fields | None) -> Ballot | None:
 
 
 def obstacle(settings: Settings, survey: Survey) -> str | None:
-    """Return why the group cannot hold min-sync-replicas elections, or None if it can.
+    """Return why the sentinel group cannot elect its primaries, or None if it can.
 
-    Without them, it fails over as an ordinary sentinel group does.
+    min-sync-replicas needs these elections to keep acknowledged writes through a failover. Without
+    them, the group fails over as an ordinary sentinel group does.
     """
     if not settings["sentinel-group"]:
         return NO_GROUP

@@ -78,7 +78,10 @@ class IsolationMonitor:
         return link.state in ("sync", "connected") and now - link.last_io <= silence_max
 
     async def _diagnose(self) -> str:
-        """Return why this server is isolated, or "" if clients should wait here for a primary."""
+        """Return the reason why this server is cut off from its group, or "" if it is not.
+
+        An ordinary failover does not count, because clients should wait here for the new primary.
+        """
         queries = self._queries
         answers, reaches_primary = await asyncio.gather(queries.views(), self._reaches_primary())
         if reaches_primary:

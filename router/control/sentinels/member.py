@@ -47,7 +47,8 @@ class Member:
     """Runs this server as a member of a sentinel group.
 
     `set_port` opens or closes primary-port. `on_change` is called when the INFO fields have
-    changed. `sharing_problem` is passed on to `Elections`.
+    changed. `sharing_problem` returns why a failover could undo changes to the group's shared
+    configuration, or None.
     """
 
     def __init__(
@@ -96,11 +97,13 @@ class Member:
         )
 
     def fields(self, shared: list[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return this member's INFO fields, including `shared`, those of the shared configuration.
+        """Return this server's INFO fields about its sentinel group, with `shared` appended.
 
-        While this server waits for a role, it lists the servers that could be promoted as its
-        replicas. Sentinels discover replicas only in the INFO of the server that they name as
-        primary.
+        `shared` has the fields about the group's shared configuration.
+
+        While this server waits for a role, the fields also list the candidates for promotion as if
+        they were its replicas. Sentinels discover replicas only in the INFO of the server that they
+        consider the primary.
         """
         candidates = self._candidates if self._replication.is_asking else []
         return [*self._tracker.fields, *self.elections.fields, *shared] + [
@@ -117,9 +120,10 @@ class Member:
         return self._replication.replicator.status.link.state in ("sync", "connected")
 
     async def _keep_role(self) -> None:
-        """Keep asking the sentinels for a role while this server is a disconnected replica.
+        """Loop forever, asking the sentinels whom to follow whenever this replica is disconnected.
 
-        Also start a handover if an election asked for one.
+        They may also name this server as the primary. If it was elected but another member has a
+        better replica-priority, request a failover to that member.
         """
         replication = self._replication
         while True:
@@ -134,9 +138,10 @@ class Member:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _yield_role(self) -> None:
-        """Request one failover to a member with a better replica-priority, once a replica is ready.
+        """Ask the sentinels to fail over to a server with a better replica-priority than this one.
 
-        Give up after handover-timeout.
+        Wait until a replica is ready, and stop once a request is accepted. Give up after
+        handover-timeout.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._config["handover-timeout"]):
@@ -231,7 +236,7 @@ class Member:
         self._on_change()
 
     async def _announced(self, address: Address) -> Address:
-        """Return another server's `address` in the form in which to show it to the sentinels.
+        """Return another server's `address`, converted to a form that the sentinels accept.
 
         Sentinels accept hostnames only if they are configured to. So the host is resolved to an IP
         address, unless this server's own replica-announce-ip is a hostname.
@@ -242,10 +247,11 @@ class Member:
         return await self._resolve(host) or host, port
 
     def _stand_in(self, views: list[View], named: Fields, others: list[Fields | None]) -> None:
-        """Make this replica eligible for promotion without a sync, if it has the newest data.
+        """Offer this replica for promotion if it has the newest data and the primary has lost some.
 
-        `named` is the INFO of the server that the sentinels name as primary. `others` has the INFO
-        of the remaining servers, or None for one that did not answer.
+        It then need not sync first. `named` is the INFO of the server that the sentinels name as
+        primary. `others` has the INFO of the remaining servers, or None for one that did not
+        answer. `views` is what each sentinel reports about the group.
         """
         replication = self._replication
         has_data, position = not replication.is_blank, self._tracker.position
@@ -274,8 +280,8 @@ class Member:
     async def _advance_handover(self, replicas: int) -> str:
         """Take the next step in handing the primary role to a replica.
 
-        Return what the handover still waits for, or "" when it is over. `replicas` is how many
-        replicas this server had as the primary.
+        Return what the handover still waits for, or "" when it is over. `replicas` is this server's
+        replica count before the handover. The new primary must get as many.
         """
         replication = self._replication
         status = await replication.status(drain=False)

@@ -28,9 +28,10 @@ Sizes = Mapping[str, int]
 class Position:
     """The replication position of a server in a sentinel group.
 
-    `offset` is stored only once a second, so after a crash it is only a lower bound. A replica's
-    stored offset can then exceed that of a primary with more data. `confirmed` is safe to compare:
-    it is the offset up to which the primary had stored its position too.
+    `offset` is written to disk only once a second, so after a crash it is only a lower bound. A
+    replica can then report a higher offset than a primary that has more data. `confirmed` avoids
+    this problem: it never exceeds an offset that the primary has written to disk, so it is safe to
+    compare.
     """
 
     epoch: int
@@ -57,9 +58,10 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The member ID, epochs and replication position that a sentinel group member stores on disk.
+    """The state that a server in a sentinel group stores on disk across restarts.
 
-    `checkpoint` is the replication position of the AOF. A snapshot needs no checkpoint, because it
+    It has the server's member ID, the epoch of each recent replication ID, and `checkpoint`, the
+    replication position that the AOF had reached. A snapshot needs no checkpoint, because it
     contains its own offset.
     """
 
@@ -96,10 +98,11 @@ class Record:
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:
-        """Return a new epoch: above all known ones, and at least the Unix time `now_seconds`.
+        """Return the epoch (term number) for a new primary. It exceeds all known epochs.
 
-        Using the clock puts it above epochs that this member has missed, or has lost with its
-        volume. With min-sync-replicas, an elected primary uses its election's epoch instead.
+        It is also at least the Unix time `now_seconds`, so that it exceeds epochs that this server
+        never saw, or lost along with its disk. With min-sync-replicas, an elected primary uses its
+        election's epoch instead.
         """
         return max(max(self.epochs.values(), default=0) + 1, int(now_seconds))
 
@@ -114,12 +117,13 @@ class Record:
     def of_aof(self, files: Sizes, end: int, *, has_keys: bool) -> Position | None:
         """Return the replication position of the loaded AOF, or None if it is unknown.
 
-        `files` has the AOF's file sizes at startup, and `has_keys` says whether it held any keys.
-        If the AOF has shrunk since the checkpoint, the position moves back accordingly.
+        Start from `checkpoint`, the last stored position, and move it back if the AOF has shrunk
+        since. `files` has the AOF's file sizes at startup, and `has_keys` says whether it held any
+        keys.
 
-        `end` is the offset saved by a clean shutdown, or 0. It is used even if it belongs to a
-        later replication ID: offsets continue through failovers, and a release that stores no
-        positions may have run since the checkpoint.
+        `end` is the offset saved by a clean shutdown, or 0. It can move the position forward, even
+        if it belongs to a later replication ID. That is because offsets continue through failovers,
+        and an older release may have run without updating `checkpoint`.
         """
         position, missing = self.checkpoint, _missing_bytes(self.files, files)
         if position is None or missing is None or (missing and not has_keys):

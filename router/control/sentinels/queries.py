@@ -29,7 +29,7 @@ class LoginError(QueryError):
 
 
 class Votes(NamedTuple):
-    """One sentinel's election state: its last epoch, and whether it can lead an election."""
+    """What one sentinel reports about its votes, and whether it can lead an election."""
 
     id: str
     epoch: int = 0  # the epoch of its latest vote, or its config epoch if that is higher
@@ -63,7 +63,10 @@ class Queries:
         return {address: view for address, view in zip(sentinels, views, strict=True) if view}
 
     async def request_failover(self, sentinel: Address) -> None:
-        """Ask a sentinel for a coordinated failover. Raises QueryError."""
+        """Send SENTINEL FAILOVER ... COORDINATED to a sentinel. Raises QueryError.
+
+        In such a failover, the primary pauses writes until a replica has them all.
+        """
         await self._ask(sentinel, ("FAILOVER", self._config["sentinel-group"], "COORDINATED"))
 
     async def votes(self, sentinel: Address) -> Votes | None:

@@ -34,9 +34,9 @@ DOUBT_SECONDS_MAX: Final = 3.0
 class StallFence:
     """Pauses a primary's writes while one of its processes is stalled.
 
-    `awaits_shard` returns whether commands are waiting for a shard to restart. `ask` asks the
-    sentinels whether they still consider this server the primary. It is None outside a sentinel
-    group.
+    A stall can trigger a failover, which would lose those writes. The callback `_awaits_shard`
+    returns whether commands are waiting for a shard to restart. The callback `_ask` asks the
+    sentinels whether this server is still the primary, and is None outside a sentinel group.
     """
 
     _config: Config
@@ -145,10 +145,10 @@ class StallFence:
             self._announce()
 
     def _abandon_writes(self) -> None:
-        """Tell the processes to disconnect clients that have a write in flight.
+        """Have clients with a write in flight disconnected, because a failover could lose it.
 
-        This uses shared memory, because a stalled worker may read client commands before it reads
-        the control message that pauses them.
+        The order goes through shared memory, not in a control message. A worker that resumes after
+        a stall may read client commands before its control messages.
         """
         health = self._supervisor.plan.health
         health.set_contested(self._ask is not None)
@@ -158,7 +158,11 @@ class StallFence:
         self._supervisor.notify(self._supervisor.everyone, self._pause.announcement(at_once=True))
 
     async def _confirm(self, ask: Callable[[], Awaitable[Standing]]) -> None:
-        """Poll the sentinels until the stall is over and can no longer cause a failover."""
+        """Poll the sentinels with `ask` until it is safe to end the write pause.
+
+        That is when no process is stalled any more and no failover can follow, or when this server
+        has become a replica.
+        """
         while True:
             asked_at = time.monotonic()
             standing = await ask()

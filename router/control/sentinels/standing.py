@@ -37,9 +37,10 @@ class StandingQuery:
         return has_majority and all(any(view.replicas.values()) for view in views)
 
     async def ask(self) -> Standing:
-        """Ask the sentinels whether this server's role as primary is confirmed or contested.
+        """Ask the sentinels whether this server is still the primary, or is being replaced.
 
-        Sentinels that do not answer raise no objection. min-replicas-to-write covers that case.
+        Sentinels that do not answer are ignored. If this server is cut off from all of them, it is
+        up to min-replicas-to-write to stop its writes.
         """
         views = list((await self._queries.views()).values())
         if any(view.stage and view.stage not in AFTER_PROMOTION for view in views):

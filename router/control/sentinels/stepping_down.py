@@ -1,8 +1,8 @@
-"""Makes a sentinel group's primary let a replica take over after one of its shards crashes.
+"""Steps down as a sentinel group's primary after a shard crashes, so that a replica takes over.
 
-The crash ends the primary's replication history, so the group would otherwise take no writes until
-a replica had finished a full sync. The replicas still share that history, and need no full sync if
-one of them is promoted.
+The crash forces the primary to drop its backlog and change its replication ID. If it stayed the
+primary, the group would take no writes until a replica had finished a full sync. The replicas still
+share the old ID, so they need no full sync if one of them is promoted.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ class StepDown:
     def begin(self) -> bool:
         """Start giving up the primary role if possible, and return whether that is in progress.
 
-        If it is, the step-down will end the replication history itself, so the caller must not.
+        If it is, the step-down will drop the backlog and change the replication ID
+        (`orders.EndHistory`), so the caller must not.
         """
         if self._task is None:
             if self._supervisor.stopping or not could_be_deposed(self._config, self._replication):

@@ -72,7 +72,10 @@ class Tracker:
 
     @property
     def epoch(self) -> int:
-        """The highest epoch that this member has stored."""
+        """The highest epoch that this server has stored on disk, or 0 if none.
+
+        Epochs order the group's replication IDs: each new ID gets a higher epoch.
+        """
         return max(self._record.epochs.values(), default=0)
 
     @property
@@ -81,7 +84,7 @@ class Tracker:
 
     @property
     def has_all_answered(self) -> bool:
-        """Whether this former primary's AOF contains every write that it acknowledged to clients.
+        """Whether the AOF has every write that this server acknowledged when it was last primary.
 
         That holds if each write was fsynced, or if the machine has not rebooted since.
         """
@@ -98,7 +101,7 @@ class Tracker:
         return [("member_id", self._record.id), ("member_position", shown)]
 
     async def open(self) -> None:
-        """Determine and store the replication position of the dataset that was loaded from disk."""
+        """At startup, work out the replication position of the loaded data, and save it to disk."""
         if self._is_open:
             return
         record, loaded = self._record, self._replication.loaded_at
@@ -143,7 +146,10 @@ class Tracker:
             await self._store(self._record_with(position, has_led=has_led), position, files)
 
     def store_promotion(self) -> asyncio.Task[None]:
-        """Start storing this elected primary's epoch at once, and return the task that does it."""
+        """After winning an election, start writing the new epoch and current offset to disk.
+
+        Return the task that writes them. This does not wait for the next periodic checkpoint.
+        """
 
         async def store() -> None:
             status = await self._replication.status(drain=False)
@@ -169,7 +175,11 @@ class Tracker:
 
     @property
     def _is_live(self) -> bool:
-        """Whether the dataset, and its AOF if any, match the current replication offset."""
+        """Whether the current replication offset reliably describes the dataset and its AOF.
+
+        It does not during a full sync, after a data loss, or while the AOF is incomplete, for
+        example.
+        """
         replication = self._replication
         if replication.damaged or not self._rewriter.is_whole.is_set():
             return False
@@ -188,11 +198,13 @@ class Tracker:
         return Position(epoch, status.offset, status.offset, status.replid)
 
     async def _is_legitimate(self, status: Status) -> bool:
-        """Whether the group recognizes this server as its primary.
+        """Whether the sentinel group recognizes this server as its primary.
 
-        The sentinels decide. If no majority of them answers, the server must have
-        min-replicas-to-write replicas. Only a recognized primary may start a new epoch, or its data
-        would rank above the real primary's later writes.
+        The sentinels decide. If no majority of them answers, it counts as recognized if it has at
+        least min-replicas-to-write good replicas.
+
+        Only a recognized primary may start a new epoch (term number). Data with a higher epoch
+        counts as newer, so a false primary's data would win over the real one's later writes.
         """
         queries = self._queries
         named = named_primary(list((await queries.views()).values()), len(queries.sentinels))
@@ -218,9 +230,10 @@ class Tracker:
         return known
 
     async def _store(self, record: Record, position: Position | None, files: Sizes) -> None:
-        """Write `record` and `position` to disk, and only then show the position in INFO.
+        """Write this server's `record` to disk, and only then report `position` in INFO.
 
-        `files` has the sizes of the AOF files at that position.
+        `position` is the replication position, or None if there is none. It is stored in the record
+        only if the AOF is on and complete. `files` has the AOF's file sizes at that position.
         """
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)
@@ -240,10 +253,10 @@ class Tracker:
         self._on_change()
 
     async def _forget(self) -> None:
-        """Clear the replication position, and delete the file that stores it.
+        """Clear the replication position and delete its file, after a new one failed to be stored.
 
-        Keeping the position of an earlier replication ID would make this server's data look older
-        than it is.
+        The stored position is of an earlier replication ID, so keeping it would make this server's
+        data look older than it is.
         """
         self._position = self._stored = None
         self._on_change()

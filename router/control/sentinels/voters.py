@@ -1,8 +1,8 @@
 """Identifies the replicas whose acknowledgements may confirm a write for min-sync-replicas.
 
-The election of a new primary consults only the servers in sentinel-servers, so a write confirmed by
-any other replica could be lost. A listed server may announce an address that differs from its
-listed one.
+These are the servers listed in sentinel-servers. The election of a new primary consults only them,
+so a write confirmed by any other replica could be lost. A replica that announces an unlisted
+address may still be one of them, and is then recognized by its run ID.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Voters:
         self.strangers: dict[int, Address] = {}
 
     def review(self) -> None:
-        """Start matching each newly connected replica to a server in sentinel-servers.
+        """Start checking whether each newly connected replica is listed in sentinel-servers.
 
         Also forget the replicas that have disconnected. Call this several times a second.
         """
@@ -59,9 +59,10 @@ class Voters:
         self._replication.replicator.tell(orders.Recognize(client))
 
     async def _is_listed_elsewhere(self, address: Address) -> bool:
-        """Whether the server at this address is a member that is listed under another address.
+        """Whether the server at `address` appears in sentinel-servers under another address.
 
-        Members are asked concurrently, so that one that is down does not delay a match.
+        This compares run IDs. The listed servers are asked concurrently, so that one that is down
+        does not delay a match.
         """
         if (run_id := await self._run_id_at(address)) in (None, self._run_id):
             return False

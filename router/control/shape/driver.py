@@ -91,7 +91,7 @@ class Driver:
             logger.warning("shards auto: %s. %s", advice.reason, advice.outlook)
 
     async def _regroup(self, advice: Advice) -> bool:
-        """Apply the key groups that `advice` requires before adding shards.
+        """Before adding shards, apply the rules in `advice` that keep related keys in one slot.
 
         Return False if that failed, so that the resize must wait.
         """

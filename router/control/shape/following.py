@@ -90,10 +90,11 @@ class Following:
             await reshaper.resize(count, reason)
 
     def _other_groups(self, rules: KeyGroups) -> KeyGroups | None:
-        """Return this server's key groups, with the primary's `rules` as the learned rules.
+        """Return the key groups that this replica would have after adopting its primary's.
 
-        Learned rules are the ones that no operator has set. Return None if nothing would change, or
-        if the groups cannot be changed now.
+        The primary's `rules` replace the rules that this server chose automatically. Rules set by
+        an operator are kept. Return None if nothing would change, or if the key groups cannot be
+        changed now.
         """
         is_small = self._supervisor.plan.page.total("used_memory") <= REGROUP_BYTES_MAX
         if self._regrouping.may_learn and (is_small or self._reshaper.shards == 1):
@@ -105,5 +106,5 @@ class Following:
 
 
 async def _numeric(host: str) -> str:
-    """Return `host` unchanged, because the replication link's address is already resolved."""
+    """Return `host` unchanged. This is the resolver for `Queries` when hosts are already IPs."""
     return host

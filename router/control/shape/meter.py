@@ -38,7 +38,7 @@ class Meter:
         self._unmeasured_us = COMMAND_US  # per command
 
     async def load(self) -> Load | None:
-        """Return the server's load since the last call.
+        """Return the server's command rates and CPU use since the last call, and its data size.
 
         Return None on the first call, or if a process was replaced, had its counters reset, or did
         not answer.
@@ -89,9 +89,10 @@ class Meter:
         return rates if min(rates) >= 0 else []
 
     async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
-        """Return the requests and keys that a one-shard server has sampled since the last call.
+        """Return a sample of a one-shard server's traffic and data, or None if it does not answer.
 
-        `tick_seconds` is the interval between calls. Return None if the shard did not answer.
+        The sample has some of the requests since the last call, some random keys, and the dataset's
+        size, which is taken from `load`. `tick_seconds` is the interval between calls.
         """
         message: TakeSample = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
         (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)
@@ -100,7 +101,7 @@ class Meter:
         return Sample(self._requests(answer["requests"]), answer["stored"], load.data_bytes)
 
     def _requests(self, sampled: Sequence[Sequence[Any]]) -> list[Request]:
-        """Convert the sampled requests to the policy's `Request` objects.
+        """Convert samples of client traffic to the `Request` objects that `shards auto` analyzes.
 
         Requests with the same commands all get the median of their execution times, because
         preemption can inflate any single measurement.
@@ -121,9 +122,10 @@ class Meter:
 
 
 def _with_links(request: Request) -> Request:
-    """Return the request, with its cost adjusted if it appends to a time series with compactions.
+    """Return `request`, marked as cross-shard if it appends to a time series with compactions.
 
-    Such an append costs as much as an EXEC, whichever shards hold the destination series.
+    Such an append also writes to the compactions' destination series. It costs as much as an EXEC,
+    no matter which shards hold them.
     """
     if not (count := sum(map(appends_need_plan, request.keys))):
         return request

@@ -17,7 +17,11 @@ from router.control.topology.resizing.stored_count import stored_shards
 
 
 class ShardMode:
-    """Holds the shard count's mode (auto, fixed or manual), and stores it in the data directory."""
+    """Tracks how the shard count is chosen, and stores that mode in the data directory.
+
+    The mode is auto (the server resizes itself), fixed (an operator set the count) or manual (an
+    operator placed slots by hand).
+    """
 
     def __init__(self, config: Config, place: AofLocation) -> None:
         self._config = config
@@ -30,7 +34,10 @@ class ShardMode:
         return self.record.mode if self.record else Mode.FIXED
 
     def choose(self) -> None:
-        """At startup, choose the mode and set the shard and worker counts. Raises OSError."""
+        """At startup, decide whether the shard count is automatic, fixed or manual.
+
+        Also set the shard and worker counts in the configuration. Raises OSError.
+        """
         config = self._config
         stored = next(filter(None, map(read_mode, self._directories())), None)
         count = stored_shards(config, self._place, plain_is_one=stored is not None)
@@ -57,7 +64,10 @@ class ShardMode:
         return stored
 
     async def change(self, record: ModeRecord) -> None:
-        """Switch to the mode in `record`, then write it to disk. A failed write is only logged."""
+        """Set whether the shard count is automatic or fixed, and then write `record` to disk.
+
+        A failed write is only logged.
+        """
         self.record = record
         use_mode(record)
         await DATA_DISK.run(self._write)

@@ -102,9 +102,11 @@ class Reshaper:
     async def resize(self, count: int, reason: str) -> bool:
         """Resize to `count` shards, and return True once all slots have moved.
 
-        `reason` is shown in the log and INFO. Return False if the resize could not start or finish;
-        `obstacle` then says why. Callers should check `obstacle` first, because this method checks
-        only `hindrance`, and the free memory and disk space.
+        `reason` is shown in the log and INFO. Return False if the resize could not start or finish,
+        in which case `obstacle()` returns the cause.
+
+        This method checks only free memory, disk space and the conditions that can never be
+        overridden (`hindrance()`). Call `obstacle()` beforehand to check the other conditions.
         """
         if self._is_resizing:
             return False
@@ -121,9 +123,9 @@ class Reshaper:
         return not problem
 
     def hindrance(self) -> str | None:
-        """Return a reason that rules out any automatic resize now, or None.
+        """Return why no automatic resize at all is possible now, or None if one is.
 
-        These are the reasons in `obstacle` that no caller may override, not even DEBUG RESHAPE.
+        Unlike the further checks in `obstacle`, these cannot be overridden, even by DEBUG RESHAPE.
         """
         if not self.active:
             return "shards auto is off"
@@ -178,7 +180,7 @@ class Reshaper:
         return ""
 
     async def _announce(self, count: int) -> None:
-        """Send the shard count to every process, so that it can raise its open file limit."""
+        """Tell all processes the new shard count, so that each can raise its open file limit."""
         allow_clients(self._config["maxclients"], {**self._config.values, "shards": count})
         message: SetConfig = {"op": "config", "changes": {"shards": count}}
         await self._supervisor.ask(self._supervisor.everyone, message, patient=False)
@@ -205,7 +207,7 @@ class Reshaper:
             self._forced_until = time.monotonic() + FORCED_SECONDS
 
     async def run(self) -> None:
-        """Finish interrupted resizes, for the lifetime of the server."""
+        """Loop forever, and resume any automatic resize that was interrupted."""
         logger.info("%s (%s): %s. %s", _shards(self.shards), self._mode.current, *self.texts())
         was_replica = False
         while True:
@@ -222,7 +224,7 @@ class Reshaper:
     # Operator commands
 
     async def configured(self, *, auto: bool) -> None:
-        """After a CONFIG SET of `shards`, turn the automatic count on if `auto`, else off."""
+        """Turn `shards auto` on or off after CONFIG SET shards. `auto` is False for a number."""
         if auto:
             self._config.derived["shards"] = AUTO
             self._forced_until = self._retry_at = 0.0
@@ -236,7 +238,11 @@ class Reshaper:
 
     @property
     def shards_on_demand(self) -> int:
-        """The number of shards that an operator may move slots to, including unstarted ones."""
+        """The number of shards that an operator may name as the target of a slot move.
+
+        Unless the shard count is fixed, this can exceed the number running. A move to a shard that
+        is not running starts it.
+        """
         is_fixed = self._mode.current is Mode.FIXED
         return self.shards if is_fixed else max(self.shards, self.shards_max, processors())
 
@@ -244,7 +250,8 @@ class Reshaper:
         """Prepare for an operator's move of `slots` to `shard`. Raises ResizeError, MoveError.
 
         Turn `shards auto` off, stop any automatic resize, and start any missing shards up to
-        `shard`. With `in_exec`, the move is refused if it needs either of the last two steps.
+        `shard`. Inside an EXEC (`in_exec`), refuse the move if a resize would have to be stopped or
+        a shard started.
         """
         if self._mode.current is Mode.FIXED or not 0 <= shard < self.shards_on_demand:
             return
@@ -270,7 +277,10 @@ class Reshaper:
 
     @property
     def phase(self) -> object:
-        """A value that changes with the mode or resize state, to invalidate cached INFO text."""
+        """An opaque value that changes when `shards auto` is toggled, or a resize starts or ends.
+
+        It is used to invalidate cached INFO text.
+        """
         return self._mode.record, self._is_resizing
 
     def texts(self) -> tuple[str, str]:

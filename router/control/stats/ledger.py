@@ -46,9 +46,11 @@ class Account:
 class Ledger:
     """Accumulates one kind of stats for the workers or the shards, across process restarts.
 
-    `_counted(reply)` extracts the counters from a process's reply, and `_add(reply, past)` adds
-    past counters to a reply. `_refreshed(reply, pid)` updates an old reply with current data from
-    the operating system.
+    It is constructed with three functions that know the format of a process's stats reply:
+
+    - `_counted(reply)` returns the counters to carry over when the process exits.
+    - `_add(reply, past)` adds such counters to a reply.
+    - `_refreshed(reply, pid)` updates an old reply with current data from the operating system.
     """
 
     _counted: Callable[[Answer], Answer]
@@ -59,11 +61,11 @@ class Ledger:
     async def complete(
         self, group: Sequence[Child], asked: Awaitable[Sequence[Answer]]
     ) -> list[Answer]:
-        """Return the stats of each process in `group`, plus the counters of those it replaced.
+        """Return each process's stats, with the counters from before its restarts added in.
 
-        `asked` yields the processes' replies in order, with None for a missing one. If the group
-        has shrunk, an extra entry at the end holds the counters of the removed processes.
-        O(processes)
+        `group` lists the processes, for example all workers. `asked` returns their replies in that
+        order, with None for a missing one. If processes have been removed from the group, an extra
+        entry at the end holds their counters. O(processes)
         """
         children = [(child, child.epoch) for child in group]
         found = []
@@ -91,7 +93,7 @@ class Ledger:
         return self._add(answer, past)
 
     def _close(self, account: Account) -> None:
-        """Move the counters of a process that has exited into the account's past totals."""
+        """Add an exited process's last reported counters to `account.past`, its running total."""
         if account.last is not None:
             account.past = self._sum(self._counted(account.last), account.past)
             account.last = None
@@ -102,14 +104,18 @@ class Ledger:
         return sum((past.get(figure, 0) for past in pasts), 0.0)
 
     def reset(self, kept: Callable[[Answer], Answer] = lambda answer: None) -> None:
-        """Reset all counters, keeping only what `kept` extracts from each stored reply."""
+        """Reset the counters of all processes.
+
+        `kept` maps a process's stored stats to the part that survives the reset, such as its CPU
+        time. By default nothing survives.
+        """
         for account in self._accounts.values():
             account.last = None if account.last is None else kept(account.last)
             account.past = None if account.past is None else kept(account.past)
 
 
 def counters(answer: Mapping[str, Any]) -> dict[str, Any]:
-    """Extract the counters from a process's stats."""
+    """Return the cumulative counters in a process's stats, without gauges such as memory use."""
     found = {name: value for name, value in answer.items() if name in COUNTERS}
     for name in ("commands", "errors"):
         found[name] = answer.get(name, {})
@@ -153,12 +159,15 @@ def added_histograms(answer: Mapping[str, Any], past: Mapping[str, Any]) -> dict
 
 
 def added_times(answer: Sequence[Any], past: Sequence[Any]) -> Sequence[Any]:
-    """Add two latency histograms that each cover all commands of a process."""
+    """Add a process's latency histogram, `answer`, to `past`, that of its exited predecessors.
+
+    Each histogram covers all commands together.
+    """
     return list(added_histograms({"": answer}, {"": past})[""])
 
 
 class Ledgers:
-    """The cumulative stats and latency histograms of the workers, the shards or the replicator."""
+    """The cumulative stats and latency histograms of one kind of process, such as the shards."""
 
     def __init__(self) -> None:
         self.stats = Ledger(counters, added, refreshed)

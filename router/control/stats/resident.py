@@ -24,7 +24,10 @@ The page table walk would stall such a process, and the correction would be rela
 
 
 class ResidentMemory:
-    """Sums the resident memory of processes, caching each one's correction for shared pages."""
+    """Sums the resident memory of processes, counting shared pages only once.
+
+    Measuring a process's shared pages is slow, so the result is cached for REFRESH_SECONDS.
+    """
 
     def __init__(self) -> None:
         self._excess: dict[int, int] = {}  # by pid

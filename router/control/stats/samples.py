@@ -18,11 +18,11 @@ Kind = Literal["stats", "histograms"]
 
 @dataclass(slots=True)
 class Freshness:
-    """The earliest collection times of cached stats that a request accepts, in monotonic ns.
+    """How recent cached stats must be for a request to reuse them. Times are monotonic ns.
 
-    `since` applies to all processes. By default, only stats collected from now on qualify.
-    `shards_since` also applies to a shard whose stats may have changed since they were cached, and
-    `own_since` to `own`, the requesting worker.
+    All stats must have been collected at `since` or later. The default is now, which rules out
+    reuse. Two further limits apply to some processes: `own_since` to `own`, the requesting worker,
+    and `shards_since` to any shard whose stats may have changed since they were cached.
     """
 
     since: int = field(default_factory=time.monotonic_ns)
@@ -43,10 +43,10 @@ class Sample:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether the shard had blocked clients in these stats, or has not sent the stats yet.
+        """Whether this sample shows blocked clients on the shard; True if it has not arrived yet.
 
-        The counts of blocked clients and keys can become outdated without any reply from this
-        shard, because another shard may serve those clients.
+        Such a sample can become outdated while its shard is idle, because another shard may serve
+        those clients.
         """
         if not self.answers.done():
             return True
@@ -61,9 +61,9 @@ class Samples:
         self._latest: dict[tuple[str, int], Sample] = {}  # by operation and process number
 
     async def collect(self, op: Kind, children: Sequence[Child], needed: Freshness) -> list[Any]:
-        """Return each child's answer to `op`, or None for a child that did not answer.
+        """Return each child's stats or histograms, as `op` says, or None if it did not answer.
 
-        A cached answer is reused if it is as recent as `needed`.
+        A cached answer is reused if it is recent enough. `needed` sets the age limits.
         """
         if stale := [child for child in children if not self._is_fresh(op, child, needed)]:
             now = time.monotonic_ns()

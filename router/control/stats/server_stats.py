@@ -72,7 +72,10 @@ class ServerStats:
         self.histograms = Histograms(len(table))
 
     async def replicator_stats(self, needed: Freshness) -> list[Any]:
-        """Return the replicator process's WorkerStats in a list, which is empty if it never ran."""
+        """Return a list of the replicator's stats: one WorkerStats, or none if it never ran.
+
+        `needed` says how recent cached stats must be.
+        """
         children = list(filter(None, [self.supervisor.replicator]))
         asked = self.samples.collect("stats", children, needed)
         return await self.replicator_ledgers.stats.complete(children, asked)
@@ -90,9 +93,10 @@ class ServerStats:
         self.monitor.entries.extend(sorted(entries, key=lambda entry: entry[0]))
 
     async def sample(self) -> None:
-        """Sample the rates and the peak memory every SAMPLE_SECONDS, until cancelled.
+        """Sample the per-second rates and peak memory for INFO every SAMPLE_SECONDS, forever.
 
-        Each tick also checks for a renamed data directory, and publishes the router's state.
+        Each tick also checks whether the data directory was renamed, and updates the copy of the
+        router's state that workers read from shared memory.
         """
         while True:
             await asyncio.sleep(SAMPLE_SECONDS)
@@ -107,7 +111,11 @@ class ServerStats:
             self.peak_memory = max(self.peak_memory, self.supervisor.plan.page.total("used_memory"))
 
     async def command_histograms(self, needed: Freshness) -> dict[str, Histogram]:
-        """Return each command's latency histogram, summed over all processes, by full name."""
+        """Return each command's latency histogram, summed over all processes.
+
+        Keys are command names such as "get" or "config|set". `needed` says how recent cached stats
+        must be.
+        """
         supervisor = self.supervisor
         ask = partial(self.samples.collect, "histograms", needed=needed)
         workers, shards = await asyncio.gather(
@@ -123,7 +131,7 @@ class ServerStats:
         return {name: times for name, times in merged.items() if not name.startswith("shardis.")}
 
     async def shard_times(self) -> list[Any]:
-        """Return the latency histogram of each current shard."""
+        """Return one latency histogram per current shard, covering all the commands that it ran."""
         shards = self.supervisor.shards
         count = len(shards)
         asked = self.fanout.ask_shards({"op": "histogram"})
@@ -146,7 +154,7 @@ class ServerStats:
         self.node_rates = []
 
     def rates_of(self, shard: int) -> Rates:
-        """Return a shard's per-second rates."""
+        """Return a shard's per-second rates of commands, network bytes and event loop cycles."""
         if shard < len(self.node_rates):
             return self.node_rates[shard]
         return Rates(partial(self.supervisor.plan.page.shard, shard))

@@ -26,7 +26,10 @@ Dicts of these are keyed by the command's full name in lower case, such as "conf
 
 
 class ProcessStats(TypedDict, total=False):
-    """The stats common to workers and shards. `own_process_stats` supplies the first four."""
+    """The stats common to workers and shards.
+
+    `pid`, `rss` and the two CPU times come from `own_process_stats`.
+    """
 
     pid: int
     rss: int
@@ -204,7 +207,7 @@ def ranked(surveys: Iterable[tuple[int, Any]], measure: str) -> list[tuple[Any, 
 
 
 def total(answers: Iterable[Any], figure: str) -> int:
-    """Sum the field `figure` over the processes' stats in `answers`. None counts as 0."""
+    """Sum the field `figure` over the processes' stats in `answers`, skipping any that are None."""
     return sum(int(answer.get(figure, 0)) for answer in answers if answer)
 
 

@@ -32,7 +32,10 @@ Report = dict[int, int]
 
 
 class Participant(Protocol):
-    """The router's control connection to a shard (see actors/ipc/control)."""
+    """The router's control connection to a shard that may hold a dead worker's transactions.
+
+    See actors/ipc/control.
+    """
 
     def start_request(self, message: ToChild) -> asyncio.Future[Any]: ...
     def notify(self, message: ToChild) -> None: ...
@@ -41,7 +44,8 @@ class Participant(Protocol):
 def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]]:
     """Decide from the shards' reports which of a dead worker's transactions commit.
 
-    A transaction commits if any shard has executed its subtransaction. Return the (ID, commit
+    A transaction commits if any shard has executed its subtransaction. That shard reports the
+    number that the transaction was given at commit, and the others report 0. Return the (ID, commit
     number) pairs to commit and the IDs to abort, both sorted.
     """
     numbers: dict[int, int] = {}
@@ -79,8 +83,9 @@ def ask_participants(
     """Make each shard stop accepting a dead worker's requests and report its open transactions.
 
     `participants` is keyed by shard index, and `epoch` identifies the worker's dead process. `sent`
-    has the entries of the worker's intent log, as (shard, position in the global order,
-    subtransaction). The shards execute any of these that they missed.
+    has the subtransactions that the worker logged before sending them, as (shard, position,
+    subtransaction). The position is its place in the order that all shards follow
+    (actors/ipc/rounds). The shards execute any of these that they missed.
 
     Return a future of each shard's report. Call this before the shards can learn of the worker's
     replacement.
@@ -105,11 +110,11 @@ async def end_transactions(
     """Commit or abort a dead worker's transactions, and return (number committed, number aborted).
 
     `answers` comes from `ask_participants`. `lost` means that a shard that may have taken part has
-    died too. A shard that dies during this call counts as well. `logged` means that the AOF is
-    enabled.
+    died too. `logged` means that the AOF is enabled.
 
-    Return None if both are true and any transaction is open. The locks are then kept, and the
-    caller must make all shards reload their AOFs, which alone can decide the outcome.
+    Return None if a transaction is open, the AOF is enabled, and a shard has died before or during
+    this call. Only the AOFs can decide the outcome then. The locks are kept, and the caller must
+    make all shards reload their AOFs.
     """
     answered = await asyncio.gather(*answers, return_exceptions=True)
     rows: list[Any] = [[] if isinstance(one, BaseException) else one for one in answered]

@@ -67,7 +67,8 @@ class InDoubtResolver:
     def shard_died(self, shard: Child) -> None:
         """Make the workers finish their commits in flight after `shard` has died.
 
-        Broadcast the new topology first, so that the workers already know that the shard is down.
+        The caller must first broadcast the new topology, so that the workers know that the shard is
+        down.
         """
         concerned = {child for child in self._workers if child.link is not None}
         self._concerned[shard.index] = concerned
@@ -75,11 +76,11 @@ class InDoubtResolver:
             self._under_way.spawn(self._end_commits(worker, concerned))
 
     def shard_ready(self, index: int) -> None:
-        """Drop the recorded transaction outcomes that restarted shard `index` has applied.
+        """Forget the transactions that shard `index` had to redo or discard, now that it has.
 
-        They must be dropped before the next AOF rewrite, after which the shard's AOF would not show
-        that they were applied. The router clears the workers' records itself, because a worker may
-        be unresponsive.
+        This must happen before the next AOF rewrite, after which the shard's AOF would no longer
+        show that it has applied them. The workers keep such records too. The router clears those
+        itself, because a worker may be unresponsive.
         """
         self._left.pop(index, None)
         for debts in self.debts.values():
@@ -88,9 +89,10 @@ class InDoubtResolver:
     def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
         """Start resolving a dead worker's transactions.
 
-        `epoch` identifies the process that died. `last_round` is the position of its last batches
-        in the global order (actors/ipc/rounds), or 0 if they had none yet. Call this before the
-        shards learn of the worker's replacement.
+        `epoch` identifies the process that died. Workers number each round of requests from a
+        shared counter (actors/ipc/rounds). `last_round` is the number of this worker's last round,
+        or 0 if it died before taking that number. Call this before the shards learn of the worker's
+        replacement.
         """
         shards = self._shards
         debts = self.debts[worker.index]
@@ -124,10 +126,10 @@ class InDoubtResolver:
             await asyncio.wait(set(self._under_way))
 
     def owed_by(self, shard: int) -> Owed:
-        """Return the subtransactions that a dead shard must redo or discard when it restarts.
+        """Return the unfinished cross-shard transactions that a dead shard must resolve on restart.
 
-        The result combines the records of live and dead workers, and also lists the transactions
-        whose outcome is unknown. O(outcomes)
+        Each one is to be redone, is to be discarded, or has an unknown outcome. The workers
+        recorded them, including workers that have died since. O(outcomes)
         """
         found: dict[int, Owed] = {}
         for notes in (self._left, *(debts.read() for debts in self.debts.values())):
@@ -142,9 +144,9 @@ class InDoubtResolver:
         )
 
     async def await_outcomes(self) -> None:
-        """Wait up to OUTCOMES_SECONDS_MAX for the transactions of recent crashes to be resolved.
+        """Wait up to OUTCOMES_SECONDS_MAX until no crash has left a transaction in doubt.
 
-        The wait is limited because resolving them may need locks that the caller holds.
+        The wait is limited because resolving the transactions may need locks that the caller holds.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(OUTCOMES_SECONDS_MAX):
@@ -154,7 +156,8 @@ class InDoubtResolver:
     async def ask_logs(self, shard: int) -> None:
         """Kill all shards, so that they restart and recover from their AOFs together.
 
-        This resolves an in-doubt transaction that the crash of shard number `shard` has left.
+        This is for when shard number `shard` has crashed during a transaction, and only the AOFs
+        can show whether that transaction committed.
         """
         logger.warning(
             "Shard %d died with a transaction in doubt. Reloading all shards from the AOF", shard

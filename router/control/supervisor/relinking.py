@@ -59,10 +59,11 @@ class Relinker:
         return True
 
     async def relink(self, worker: int, epoch: int, shard: int) -> None:
-        """Reconnect a worker to a live shard, after releasing the worker's locks on that shard.
+        """Reconnect a worker to a live shard after their connection has failed.
 
-        `epoch` identifies the worker process that reported the failure. If either process dies
-        meanwhile, its replacement connects like any starting process.
+        The worker's locks on that shard are released first. `epoch` identifies the worker process
+        that asked to reconnect. If either process dies meanwhile, its replacement connects like any
+        starting process.
         """
         child = next(one for one in self._workers if one.index == worker)
         peer = self._shards[shard]

@@ -326,8 +326,8 @@ class Supervisor:
     async def _settle_leave(self) -> None:
         """Remove exited workers from the topology, once their transactions are resolved.
 
-        The transactions must be resolved first, because a worker stops taking locks when it is the
-        only one in the topology.
+        Removing them earlier could leave a single worker in the topology. That worker would stop
+        taking locks, while those transactions still hold theirs.
         """
         await self.settlement.over()
         self._forget_gone()
@@ -347,8 +347,8 @@ class Supervisor:
     async def begin_replicator(self) -> None:
         """Add the replicator to a running server's topology, and start it in the background.
 
-        First wait for the workers' commands in flight, because those may have started without
-        locks.
+        Before starting it, wait for the workers' commands in flight. They began while the server
+        was not replicated, so they may have skipped locks that replication needs.
         """
         child = self._new_replicator()
         self.broadcast_topology()
@@ -425,7 +425,7 @@ class Supervisor:
 
     @property
     def joined_shards(self) -> list[Child]:
-        """The shards that clients may see: all but one that a resize is starting or stopping."""
+        """The shards that clients may see, omitting any that a resize is starting or stopping."""
         return [child for child in self.shards if child.joined]
 
     @property
@@ -442,7 +442,8 @@ class Supervisor:
     def _topology_for(self, child: Child) -> Topology:
         """Return the topology to send to `child`.
 
-        For a shard that has not joined yet, the list of cluster nodes also includes that shard.
+        A shard that a resize is adding or removing is left out of the usual list of cluster nodes.
+        Its own copy of the topology does list it.
         """
         topology = self.topology
         return topology if child.joined else replace(topology, nodes=self.plan.nodes)

@@ -69,9 +69,9 @@ class Watchdog:
         self._fault = ""
 
     async def run(self) -> None:
-        """Check the children's health periodically.
+        """Check the children's health periodically, until cancelled.
 
-        The server can be reported as unhealthy (actors/ipc/health) only while this runs.
+        While this is not running, the server is never reported as unhealthy (actors/ipc/health).
         """
         self._health.vitals.started(ROUTER, os.getpid())
         self._is_running = True
@@ -136,7 +136,7 @@ class Watchdog:
     def _resumed(self, child: Child, heartbeat: asyncio.Future[Any]) -> None:
         """Mark a stuck process as healthy once it answers `heartbeat`, and notify the workers.
 
-        Otherwise commands would be refused until the next periodic check.
+        Without this callback, workers would keep refusing commands until the next periodic check.
         """
         if not heartbeat.cancelled() and heartbeat.exception() is None and child in self._records:
             self._health.vitals.beat(child.number)

@@ -61,7 +61,8 @@ class Ownership:
     async def keep_map(self) -> None:
         """Write the current slot map to disk before slots move. Raises MoveError.
 
-        Recovery needs it, because a shard's AOF may soon hold keys of slots that it does not own.
+        During a migration, a shard's AOF can hold keys of slots that the shard does not own.
+        Recovery needs the map to recognize those keys.
         """
         async with self._scheduler.run(Operation.CHANGE_SLOTS):
             change = self.change_of((), 0)
@@ -97,9 +98,10 @@ class Ownership:
         await self._change(attempt)
 
     async def while_paused(self, slots: list[int], action: Callable[[], Awaitable[None]]) -> None:
-        """Run `action` while the commands on `slots` are paused, and retry it on Again or Lost.
+        """Run `action` while the commands on `slots` are paused.
 
-        Raises MoveError if all attempts fail.
+        After a temporary failure (Again or Lost), resume the commands and try again. Raises
+        MoveError if all attempts fail.
         """
 
         async def attempt() -> None:
@@ -121,11 +123,11 @@ class Ownership:
     ) -> None:
         """Commit a slot map with `count` shards. The shards added or removed must own no slots.
 
-        First `prepare` runs, and returns a function. Then cross-shard commands are paused while
-        that function runs, the map is committed, and `tell` notifies all processes. After a
-        temporary failure, all of this is retried.
+        1. Call `prepare`, which does the slow work and returns a function.
+        2. Pause cross-shard commands. `budget`, if given, limits the wait for those in flight.
+        3. Call the returned function, commit the map, and call `tell` to notify all processes.
 
-        `budget`, unless it is None, limits the wait for commands in flight. Raises MoveError.
+        After a temporary failure, all steps are retried. Raises MoveError.
         """
 
         async def attempt() -> None:
@@ -165,11 +167,11 @@ class Ownership:
                 await self._holds.release()
 
     async def sync_logs(self) -> None:
-        """Fsync all AOFs, if they are enabled. Raises MoveError, Again, Lost.
+        """Fsync all AOFs, if they are enabled. Raises MoveError, Again, Lost (see retry.py).
 
-        Call this before committing the result of a slot migration, with the slot paused so that no
-        transaction is in flight. Otherwise a power failure could undo the last key moves, but not
-        the commit.
+        Call this before committing a migrated slot's new owner, with the slot paused so that no
+        transaction is in flight. Otherwise, after a power failure, the slot could have its new
+        owner while the last keys to move are back on the old one.
         """
         if self._config["appendonly"]:
             async with in_time(self._holds.timeout(SYNC_SECONDS_MAX)):
@@ -178,8 +180,8 @@ class Ownership:
     async def sync(self, shards: Sequence[Child]) -> None:
         """Flush the AOFs of `shards`, then fsync them. Raises Again if one cannot be synced.
 
-        All flushes come first, so that the fsyncs also cover any write on one shard that a write on
-        another depends on.
+        A write on one shard may depend on a write on another. Flushing every AOF before the first
+        fsync ensures that both become durable.
         """
         for step in ("flush-log", "sync-log"):
             if not all(await asyncio.gather(*(ask(shard, {"op": step}) for shard in shards))):
@@ -190,7 +192,10 @@ class Ownership:
         return Change(self._place.path, self._supervisor, slots, shard, count, logged=logged)
 
     async def apply(self, change: Change) -> None:
-        """Commit a slot map change, and send it to all processes before their commands resume."""
+        """Commit a slot map change, and send the new map to all processes.
+
+        The map is sent before this returns, so it arrives before any message that ends the pause.
+        """
         await change.commit()
         self._supervisor.broadcast_topology()
         await asyncio.sleep(0)  # the topology is sent at the end of this event loop iteration
@@ -198,9 +203,9 @@ class Ownership:
             await self._on_owners()
 
     async def _change(self, attempt: Callable[[], Awaitable[None]]) -> None:
-        """Run `attempt` with exclusive use of the slot map, retrying it on temporary failures.
+        """Call `attempt`, which changes the slot map, while holding the lock on that map.
 
-        Raises MoveError.
+        Retry it after a temporary failure. Raises MoveError.
         """
 
         async def attempt_alone() -> None:
@@ -251,7 +256,10 @@ class Change:
         return slot_files.slot_map(layout.ranges_of(slots, self._shards), began)
 
     async def prepare(self) -> None:
-        """Write the new map to a temporary file, if the AOF is on. Raises MoveError."""
+        """If the AOF is on, write the new slot map to a temporary file for `commit` to install.
+
+        Raises MoveError.
+        """
         if self._logged:
             try:
                 await DATA_DISK.run(remember_mode, self._path.parent)
@@ -262,10 +270,10 @@ class Change:
 
     @contextlib.contextmanager
     def proposed(self) -> Iterator[None]:
-        """Announce the new slot map to the shards' AOF writers, and withdraw it if the block fails.
+        """Tell the shards that the slot map will change, and retract that if the block fails.
 
-        Wrap the last fsync and the commit in this block. Each AOF then records that it is valid
-        under both the old and the new map (persistence/aof/conflicts).
+        Inside the `with` block, fsync the AOFs a last time and call `commit`. Each AOF then records
+        that it is valid under both the old and the new map (persistence/aof/conflicts).
         """
         board = self._plan.aof_board
         board.propose_slot_map(map_checksum(self.slots))
@@ -278,7 +286,7 @@ class Change:
             raise
 
     async def commit(self) -> None:
-        """Make the new map take effect. Raises MoveError, in which case the old one stays."""
+        """Make the new slot map take effect. On MoveError, the old map stays in effect."""
         if self._beside is not None:
             self._is_installing = True
             await DATA_DISK.run(self._install, self._beside, self._plan.slots)
@@ -298,9 +306,10 @@ class Change:
             raise self._failure(error) from None
 
     async def finish(self) -> None:
-        """Write the slot map files that need not delay clients. Errors are only logged.
+        """Do the disk work that `commit` put off, so that clients did not have to wait for it.
 
-        Call this after `commit`, once clients have resumed.
+        For example, with the AOF off, the slot map file is written only now. Call this once clients
+        have resumed. Errors are only logged.
         """
         try:
             if self._beside is None:

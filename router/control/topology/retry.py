@@ -41,7 +41,10 @@ async def ask(shard: Child, message: ToChild) -> Any:
 
 @contextlib.asynccontextmanager
 async def in_time(seconds: float) -> AsyncIterator[None]:
-    """Cancel the `with` block after `seconds` and raise Again. The block must be safe to cancel."""
+    """Cancel the `with` block after `seconds`, and raise Again so that the step is retried.
+
+    The block must be safe to cancel.
+    """
     try:
         async with asyncio.timeout(seconds):
             yield

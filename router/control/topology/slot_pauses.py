@@ -70,19 +70,22 @@ class SlotPauses:
 
     @property
     def awaits_shard(self) -> bool:
-        """Whether commands are paused for a shard's restart. Such a pause includes PUBLISH."""
+        """Whether commands are paused while a shard restarts. PUBLISH is then paused too."""
         return self.held is not None and SHARD_AWAY in self.held
 
     def limit_pause(self, seconds: float) -> None:
-        """Make the current pause's steps time out `seconds` from now. `release` clears this."""
+        """Set a deadline, `seconds` from now, for all remaining steps of the current pause.
+
+        `release` clears the deadline.
+        """
         self.deadline = asyncio.get_running_loop().time() + seconds
 
     @contextlib.contextmanager
     def budgeted(self, budget: PauseBudget | None) -> Iterator[None]:
-        """Limit the pause steps in the `with` block to `budget`, or not at all if it is None.
+        """Give the client pause in the `with` block a time limit of `budget`, unless it is None.
 
-        A step that runs out of time raises Again or Lost, which increases the budget for the retry.
-        Success lowers it.
+        A step that exceeds the limit raises Again or Lost. Either error increases the budget for
+        the retry, and success lowers it.
         """
         if budget is None:
             yield
@@ -101,7 +104,8 @@ class SlotPauses:
     def timeout(self, seconds_max: float) -> float:
         """Return the timeout for one step of the pause, or 0 if the pause's deadline has passed.
 
-        This is `seconds_max` plus an allowance for blocked clients, capped by the time left.
+        This is `seconds_max`, plus extra time if blocked clients (as in BLPOP) must move with the
+        slots. It never extends past the deadline.
         """
         left = self.deadline - asyncio.get_running_loop().time()
         return max(min(seconds_max + self._slack_seconds, left), 0.0)
@@ -113,11 +117,11 @@ class SlotPauses:
         await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
 
     async def hold_for_move(self, slots: list[int], giver: Child, taker: Child) -> None:
-        """Pause the commands on `slots`, and prepare the workers to move them to another shard.
+        """Pause the commands on `slots`, and prepare the workers for moving these slots.
 
         `giver` is the source shard, and `taker` the target. If a client is blocked on one of these
-        slots, the slots of its other keys are paused too, so that no other client overtakes it on
-        those keys. Raises Again, Lost.
+        slots, the slots of its other keys are paused too, so that it keeps its place in those keys'
+        wait queues. Raises Again or Lost on a temporary failure.
         """
         mask = mask_of(slots)
         await self._ask_workers({"op": "handover", "step": "idle"}, PREPARE_SECONDS_MAX)
@@ -133,9 +137,10 @@ class SlotPauses:
         await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
 
     async def _awaited(self, mask: bytes, giver: Child) -> set[int]:
-        """Return the slots of all keys that the clients blocked on a slot in `mask` wait for.
+        """Find the clients blocked on a slot in `mask`, and return the slots of all their keys.
 
-        `giver` is the shard that owns the slots in `mask`.
+        `mask` has one byte per slot, nonzero for the selected ones. `giver` is the shard that owns
+        those slots.
         """
         question: HandoverStep = {"op": "handover", "step": "awaited", "slots": mask}
         answers = await self._ask_workers(question, PREPARE_SECONDS_MAX)
@@ -143,10 +148,10 @@ class SlotPauses:
         return {slot for answer in answers for slot in answer or ()}
 
     async def require_short_handover(self, slots: list[int], giver: Child) -> None:
-        """Raise Again if moving `slots` off shard `giver` would need a long pause.
+        """Check that moving `slots` off shard `giver` would pause clients only briefly.
 
-        That is the case if too many clients are blocked on keys in these slots, or WATCH them. The
-        check itself pauses nothing.
+        Raise Again (retry later) if too many clients are blocked on keys in these slots, or WATCH
+        them. The check itself pauses nothing.
         """
         mask = mask_of(slots)
         held = mask_of([*slots, *await self._awaited(mask, giver)])
@@ -160,10 +165,10 @@ class SlotPauses:
             raise Again(f"{clients} clients are blocked on these slots or watch them")
 
     async def requeue(self, sources: Iterable[Child]) -> None:
-        """Have the workers resubmit blocked commands, then wake the ones whose keys have data.
+        """Put blocked commands, such as BLPOP, back in their keys' wait queues after a pause.
 
-        `sources` are the shards that returned those commands to the workers. Call this before
-        `release`.
+        Then wake the ones whose keys have data. `sources` are the shards that the commands were
+        waiting on before their slots moved. Call this before `release`.
         """
         shards = [shard.index for shard in sources]
         message: HandoverStep = {"op": "handover", "step": "requeue", "shards": shards}
@@ -197,10 +202,11 @@ class SlotPauses:
             raise
 
     async def settle(self, message: ToChild, idle: Sequence[Child] = ()) -> None:
-        """Send `message` to all processes with clients, and wait briefly for their replies.
+        """Send `message` to every process that serves clients, and wait briefly for all to reply.
 
-        Each replies once its commands in flight have finished. The shards in `idle` must also
-        answer a heartbeat. Raises Again on a timeout, or if a process has exited.
+        Each replies once its commands in flight have finished. The shards in `idle` are also sent a
+        heartbeat, to check that they are not busy. Raises Again, meaning retry later, on a timeout
+        or if a process has exited.
         """
         links = [process.link for process in self._supervisor.client_holders]
         asked = [link.start_request(message) for link in links if link is not None]

@@ -1,4 +1,7 @@
-"""Detects acknowledged writes missing from a shard's AOF, before the restarted shard serves."""
+"""Detects whether a shard that exits and restarts has lost acknowledged writes from its AOF.
+
+The AOF is checked when the shard exits, and again once its replacement has loaded it.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,10 @@ from router.control.supervisor.plan import Plan
 class AofAudit:
     """Detects data lost from the AOF of a shard that exits and restarts.
 
-    A loss is reported as `on_loss(reason, index)`. `index` is the shard's index if restoring its
-    files would repair the loss, and otherwise None. In the first case, `on_reload(index,
-    is_complete)` reports after the shard's restart whether it has loaded all its writes.
+    It reports a loss by calling `on_loss(reason, index)`. `index` is None if the loss is permanent.
+    If restoring the shard's files would repair the loss, `index` is that shard's index, and
+    `on_reload(index, is_complete)` is called once the shard has restarted. `is_complete` says
+    whether it loaded all its writes.
     """
 
     _config: Config
@@ -57,10 +61,11 @@ class AofAudit:
             self._check_reload(child)
 
     def _check_reload(self, child: Child) -> None:
-        """Check whether a restarted shard loaded all its writes, and call `on_reload` or `on_loss`.
+        """Check whether a restarted shard has loaded all its writes, and report the result.
 
-        The AOF may have changed since the exit: loading or a manual repair may have cut off a
-        corrupt part, or a missing file may be back.
+        If a loss was reported when the shard exited, pass the result to `on_reload`. Otherwise call
+        `on_loss` if writes are missing. The AOF may have changed since the exit: loading or a
+        manual repair may have cut off a corrupt part, or a missing file may be back.
         """
         if (shard := child.index) not in self._written:
             return

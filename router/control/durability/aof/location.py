@@ -6,9 +6,10 @@ with the old `dir` after it: a pointer file leads from one directory to the othe
 (persistence/aof/log_layout.place_of). The server locks both directories
 (persistence/files/ownership).
 
-`find` also decides whether startup loads the AOF. If the AOF had no base file yet when the server
-stopped, the server loads the last snapshot or the previous AOF, whichever is newer, and starts a
-new AOF. The previous AOF is loaded with the slot-to-shard map that it was written under.
+`AofLocation.find` also decides whether startup loads the AOF. If the server stopped during the
+first rewrite after `appendonly` was turned on, that AOF is unusable. The server then loads the last
+snapshot or, if it is newer, the AOF from when `appendonly` was last on, and starts a new AOF. An
+old AOF is loaded with the slot-to-shard map that it was written under.
 """
 
 from __future__ import annotations
@@ -64,21 +65,28 @@ class AofLocation:
 
     @property
     def base(self) -> Path:
-        """The data directory that has the AOF, or in which it would be created."""
+        """The data directory that holds the AOF, or will hold it once it is created.
+
+        This is `dir`, unless CONFIG SET dir has left the AOF in another directory.
+        """
         return self._elsewhere or Path(self._config["dir"])
 
     @property
     def path(self) -> Path:
         """The directory under which the AOF files are stored.
 
-        This is `base`, or a directory inside appenddirname if the AOF uses the nested layout.
+        This is normally the data directory, `base`. After `nest` has moved all shards' files inside
+        appenddirname, it is a subdirectory of appenddirname.
         """
         base = self.base
         return log_layout.nested_root(base, self._name.folder) if base in self._nested else base
 
     @property
     def home(self) -> Path:
-        """The value that `path` will have after the next rewrite, which writes the AOF in `dir`."""
+        """The directory under which the next rewrite will store the AOF files.
+
+        Unlike `path`, it reflects CONFIG SET dir at once.
+        """
         directory = Path(self._config["dir"])
         if self._nested.isdisjoint((self.base, directory)):
             return directory
@@ -90,16 +98,17 @@ class AofLocation:
 
     @property
     def awaits_nesting(self) -> bool:
-        """Whether the AOF must still be moved inside appenddirname (see `nest`).
+        """Whether the AOF has yet to move to the layout that keeps all its files in appenddirname.
 
-        That must happen before several shards write an AOF.
+        `nest` makes that move, which must happen before several shards write an AOF.
         """
         return has_mode() and self.base not in self._nested
 
     def nest(self) -> None:
-        """Move the AOF to the layout that keeps all shards' files inside appenddirname, if needed.
+        """Move the AOF to the nested layout, if needed, before the server gets more shards.
 
-        Run this as a disk job, and then send the new `path` to the shards. Raises OSError.
+        That layout keeps the files of all shards inside appenddirname. Run this on the data disk's
+        queue, and then send the new `path` to the shards. Raises OSError.
         """
         base = self.base
         if self.awaits_nesting and nesting.can_nest(base, self._name):
@@ -110,9 +119,10 @@ class AofLocation:
             logger.info("The AOF files of all shards are now in %s", self.path)
 
     def unnest(self) -> None:
-        """Move the AOF back to Redis's layout, before the shard of a single-shard server starts.
+        """Move the AOF files back to where Redis keeps them, directly in appenddirname.
 
-        This undoes `nest`. If it fails, the AOF stays in the nested layout.
+        This undoes `nest`, which moved them into a subdirectory. Call it before the shard of a
+        single-shard server starts. If it fails, the files stay where they are.
         """
         if self.is_loaded and (base := self.base) in self._nested:
             with contextlib.suppress(OSError):
@@ -178,7 +188,11 @@ class AofLocation:
         self._locks.keep_only()
 
     async def take_back(self) -> None:
-        """Lock the data directories again after the new server of an upgrade has failed."""
+        """Lock `dir` and the AOF's directory again after a failed upgrade.
+
+        The new server may still hold the locks, so retry for up to TAKE_BACK_SECONDS_MAX. After
+        that, log a warning and continue without them.
+        """
         deadline = time.monotonic() + TAKE_BACK_SECONDS_MAX
         while not self.hold():
             if time.monotonic() > deadline:
@@ -187,10 +201,10 @@ class AofLocation:
             await asyncio.sleep(POLL_SECONDS)
 
     def keep_start(self) -> None:
-        """Remember the current `dir` as a directory in which the server may be restarted.
+        """Remember the current `dir`, because a restarted server may look for its AOF there.
 
-        Call this when the command line or the config file names that directory. If the AOF moves, a
-        pointer file there will lead to it.
+        Call this when the command line or the config file names that directory. If the AOF moves
+        later, a file that points to its new location is written there.
         """
         self._starts.add(Path(self._config["dir"]))
 
@@ -220,16 +234,21 @@ class AofLocation:
 
     @property
     def unloaded(self) -> str:
-        """The kind of data ("rdb" or "aof") that startup skipped and is still on disk, or ""."""
+        """The kind of data ("rdb" or "aof") that startup skipped but probably should have loaded.
+
+        The `appendonly` setting decides which kind is loaded. This is "" if there is no such data,
+        or if its files have changed since startup.
+        """
         if self._unloaded is None:
             return ""
         files, fingerprint = self._unloaded
         return files.kind if files.fingerprint() == fingerprint else ""
 
     def _require_restored_name(self) -> None:
-        """Raise LayoutError if a restored AOF's file names differ from the configured ones.
+        """Raise LayoutError if a restored AOF does not match appenddirname and appendfilename.
 
-        That can happen because `shardctl restore` cannot infer the names from an empty directory.
+        This can happen when `shardctl restore` writes to an empty directory, where no existing
+        files show which names the server uses.
         """
         own = self._name
         if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
@@ -241,7 +260,10 @@ class AofLocation:
                     )
 
     def _find_unloaded(self) -> None:
-        """Warn if `appendonly` makes this start skip data that was probably meant to be loaded."""
+        """Log a warning if startup is about to skip data that the operator probably wants.
+
+        An example is a restored snapshot, which is ignored because `appendonly` is yes.
+        """
         directory = Path(self._config["dir"])
         if self.is_loaded:
             skipped = DataFiles(directory, RDB, str(self._config["dbfilename"]))
@@ -324,9 +346,10 @@ class AofLocation:
         return self.path, folder, file, Path(self._config["dir"]), name
 
     def stay(self, directory: Path) -> None:
-        """Keep the open AOF where it is when `dir` changes to `directory`. Call before the change.
+        """Record that the AOF stays where it is, just before CONFIG SET changes `dir`.
 
-        If the AOF is not in `directory`, write a pointer file there, so that a restart finds it.
+        `directory` is the new `dir`. If the AOF is elsewhere, write a pointer file in `directory`,
+        so that a restart finds the AOF.
         """
         place = self.base
         if Path(self._config["dir"]) != directory:
@@ -349,9 +372,11 @@ class AofLocation:
             DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
-        """Finalize the AOF's files, because `appendonly` is being turned off.
+        """Store what a later start needs to know about the AOF, as `appendonly` is turned off.
 
-        `is_whole` says whether the AOF contains every write so far.
+        That includes the slot map that the AOF was written with. If `is_whole`, the AOF has every
+        write so far, and is also marked as newer than the snapshot. The files are written in the
+        background.
         """
         self._forget_note()
         DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
@@ -360,7 +385,11 @@ class AofLocation:
         self._elsewhere = None
 
     def _close_logs(self, place: Path, *, is_whole: bool) -> None:
-        """Finalize the files of a disabled AOF, and store its slot map. Runs as a disk job."""
+        """Finalize the AOF files in `place` after `appendonly` is turned off. Runs as a disk job.
+
+        This also saves a copy of the slot map for loading them later. An existing copy is replaced
+        only if `is_whole`, which means that the AOF contains every write so far.
+        """
         with contextlib.suppress(OSError):  # the next start then creates a new AOF
             log_layout.install_first_rewrite(place)
             log_layout.unmark_first_rewrite(place)
@@ -370,17 +399,19 @@ class AofLocation:
                 self.keep_logged_map(place)
 
     def keep_logged_map(self, place: Path) -> None:
-        """Give the inactive AOF in `place` its own copy of the slot map, unless it has one.
+        """Save a copy of the slot map for the AOF in `place`, unless it already has one.
 
-        The AOF can then be loaded even after slots have moved. Raises OSError.
+        Use this for an AOF that is no longer being written. With the copy, it can be loaded even
+        after slots have moved. Raises OSError.
         """
         if self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists():
             slot_files.keep_logged_map(place)
 
     def move(self, root: Path) -> None:
-        """Make the completely rewritten AOF in `root` the current AOF. Raises OSError.
+        """Switch to the AOF that a finished rewrite has written to `root`. Raises OSError.
 
-        `root` is the value that `home` had when the rewrite began.
+        `root` is the rewrite's target directory: the `home` property at the time that the rewrite
+        began.
         """
         before, directory = self.base, root
         if root.parts[-2:] == (self._name.folder, log_layout.NESTED):

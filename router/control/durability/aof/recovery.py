@@ -1,13 +1,12 @@
 """Coordinates AOF recovery, which the shards carry out (shards/durability/log_recovery).
 
-Shards send these requests to the router, and -> marks its reply:
+When all shards start together, shard 0 recovers all their AOFs. This is a "joint recovery". Shards
+send these requests to the router:
 
-    {"op": "recover"}           -> the recovery's outcome. If all shards are starting, the router
-                                   waits until each has asked, and then tells shard 0 to recover
-                                   all AOFs instead. This is a "joint recovery"
-    {"op": "recovered", ...}    shard 0's result of the joint recovery -> the outcome
-    {"op": "together", "step"}  -> None, once all shards have finished that step
-                                   (shards/durability/resharding)
+    recover     asks how to load the shard's AOF. In a joint recovery, the router waits until all
+                have asked. It tells shard 0 to begin, and answers the others when that is done
+    recovered   reports shard 0's result, and asks how to load its own AOF
+    together    waits until all shards have finished a given step (shards/durability/resharding)
 
 A shard that restarts on its own receives the outcomes of the transactions that were in flight when
 it died (persistence/commit/debts). It redoes its part of a committed transaction unless its AOF has
@@ -46,9 +45,9 @@ class Recovery:
         self.begin_anew()
 
     def begin_anew(self) -> None:
-        """Reset the state, so that all shards recover their AOFs together.
+        """Forget the last recovery, so that the shards recover their AOFs together on next start.
 
-        Every shard process that has served clients must have exited.
+        Call this only when no shard process that has served clients is still running.
         """
         # The workers' pending transactions whose outcome the joint recovery decides.
         self._resolved: set[int] = set()
@@ -59,14 +58,16 @@ class Recovery:
         self._serving = False
 
     def begin_serving(self) -> None:
-        """Mark the recovery of all shards as finished. Later, a shard recovers on its own."""
+        """Mark the joint recovery as finished. A shard that restarts after this recovers alone."""
         self._serving = True
         self._recovered.set()
 
     def next_generation(self, positions: Iterable[Sequence[int] | None]) -> Generation | None:
         """Begin a new AOF generation and return it, or None if there is only one shard.
 
-        All shards must be paused, with their AOFs durable up to `positions`.
+        A generation starts with a common header in all shards' AOFs, and recovery examines only the
+        writes after it. All shards must be paused. `positions` has the position up to which each
+        shard's AOF is durable, or None for an AOF that is new.
         """
         generation = Generation.after(self._last_number, positions, is_start=False)
         self._last_number = generation.number
@@ -74,7 +75,10 @@ class Recovery:
         return self.generation
 
     def answer(self, shard: Child, message: Recovering) -> Any:
-        """Handle a shard's message. Return the reply, or an awaitable of it."""
+        """Handle a shard's request during AOF recovery. Return the reply, or an awaitable of it.
+
+        The module docstring lists the requests.
+        """
         match message["op"]:
             case "recover":
                 return self._recover(shard)
@@ -88,7 +92,11 @@ class Recovery:
         return self._steps.setdefault(name, Step(self.shards))
 
     async def _recover(self, shard: Child) -> dict[str, Any] | None:
-        """Return a shard's recovery instructions, or None if it has died meanwhile."""
+        """Return the reply to a starting shard's "recover" request: how to load its AOF.
+
+        If all shards are starting, shard 0 is told to recover all AOFs, and the others wait for it.
+        Return None if the shard dies while it waits.
+        """
         index, epoch = shard.index, shard.epoch
         if self.settlement is not None:
             await self.settlement.over()

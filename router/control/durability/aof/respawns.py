@@ -9,9 +9,10 @@ from router.control.supervisor.child import Child
 
 
 class Respawns:
-    """Records which of the shards that are down must load a particular AOF, or may start empty.
+    """Records exceptions to how shards that are down will load their data when they restart.
 
-    A shard's entries are removed once it is ready again.
+    A shard may have to load an AOF that has since been turned off (`pin`), or may be allowed to
+    start empty (`abandon`). Its entries are removed once it is ready again.
     """
 
     def __init__(self) -> None:
@@ -22,16 +23,17 @@ class Respawns:
     def pin(self, shards: Iterable[Child], place: Path) -> None:
         """Make the shards that are down load the AOF in the directory `place` when they restart.
 
-        Call this when a complete AOF is switched off, because it has their latest data.
+        Call this when `appendonly` is turned off, unless the AOF has no base file yet. The AOF then
+        holds the latest data of those shards.
         """
         for shard in shards:
             if shard.joined and not shard.ready:
                 self.pinned.setdefault(shard.index, place)
 
     def abandon(self, shards: Iterable[Child]) -> bool:
-        """Allow the shards that cannot load their data to start empty.
+        """Let those of `shards` that cannot load their data start empty.
 
-        Return whether `shards` includes any such shard.
+        Return whether there were any.
         """
         failing = {shard.index for shard in shards if shard.unloadable and not shard.ready}
         self.abandoned |= failing

@@ -119,9 +119,10 @@ class Rewriter:
         self._wait_until = 0.0
 
     def settle(self) -> bool:
-        """Delete abandoned backups at startup, and return whether to load the AOF.
+        """Prepare the AOF at startup, and return whether to load it.
 
-        If the AOF is enabled but will not be loaded, schedule a rewrite to create it.
+        Delete any temporary AOF backups that the last run left behind. If the AOF is enabled but
+        will not be loaded, schedule a rewrite to create it.
         """
         for left in (self.place.base / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
             shutil.rmtree(left, ignore_errors=True)
@@ -137,7 +138,10 @@ class Rewriter:
             self.respawns.pinned[index] = rename(path)
 
     def begin_serving(self) -> None:
-        """End AOF recovery after the load, and schedule a rewrite if the AOF spans directories."""
+        """End AOF recovery, once the data has been loaded.
+
+        If a failed rewrite left AOF files in two directories, schedule another to reunite them.
+        """
         self._recovery.begin_serving()
         self._schedule_if_split()
 
@@ -162,9 +166,9 @@ class Rewriter:
         await self._begin()
 
     async def _begin(self) -> None:
-        """Start a background rewrite. The caller must have begun Operation.REWRITE.
+        """Start a background rewrite. The caller must hold the locks of Operation.REWRITE.
 
-        `_end` ends that operation when the rewrite finishes or fails.
+        `_end` releases them when the rewrite finishes or fails.
         """
         self.scheduled = False
         self.started = time.monotonic()
@@ -202,9 +206,10 @@ class Rewriter:
     async def _prepare_cut(
         self, directory: Path, *, base: bool
     ) -> Callable[[], Awaitable[list[int]]]:
-        """Create the shards' next incr files, and return a function that switches to them.
+        """Create incr files in `directory`, and return a function that switches to them.
 
-        Only the returned function pauses the shards. See `_cut` for the arguments.
+        Only that function pauses the shards. With `base`, it also makes them start writing new base
+        files. It returns each shard's epoch, which shows later whether the shard has restarted.
         """
         epochs, switched = self.barrier.epochs, self._switched
         log, target = self._config["appendonly"], str(directory)
@@ -241,10 +246,11 @@ class Rewriter:
             raise SaveError("appendonly was changed during the rewrite")
 
     async def nest(self, *, is_required: bool) -> None:
-        """Move the AOF to the layout that keeps all shards' files inside appenddirname.
+        """Move the AOF so that the files of all shards will be inside appenddirname.
 
-        Call this before adding a shard, while holding Resource.DATASET. A failure raises SaveError
-        if `is_required`, and is otherwise only logged. See persistence/aof/nesting.
+        A backup job that copies only that directory then gets the new shards too
+        (persistence/aof/nesting). Call this before adding a shard, while holding Resource.DATASET.
+        A failure raises SaveError if `is_required`, and is otherwise only logged.
         """
         if not self.place.awaits_nesting:
             return
@@ -265,10 +271,11 @@ class Rewriter:
                 self._supervisor.notify(self._supervisor.shards, message)
 
     async def prepare_generation(self) -> Callable[[], Awaitable[None]]:
-        """Create the shards' next incr files, and return a function that switches to them.
+        """Create each shard's next AOF incr file, and return a function that switches to them.
 
-        The switch starts a new AOF generation, and is the only step that pauses clients. Neither
-        step does anything if the AOF is off. Both need Resource.DATASET and raise SaveError.
+        The switch moves all shards to their new files at one point in time, which starts a new AOF
+        generation. Only the switch pauses clients. Neither step does anything if the AOF is off.
+        For both, the caller must hold Resource.DATASET, and both can raise SaveError.
         """
         switch = await self._prepare_cut(self.place.path, base=False) if self.is_on else None
 
@@ -284,9 +291,10 @@ class Rewriter:
 
     @contextlib.asynccontextmanager
     async def when_complete(self, operation: Operation) -> AsyncIterator[None]:
-        """Wait until the AOF has all writes or is off, then enter the `with` block.
+        """Wait until the AOF has all writes or is off, then run the `with` block as `operation`.
 
-        The block holds the resources of `operation`. Raises SaveError.
+        The operation's locks are held during the block. Raises SaveError if the AOF is incomplete
+        and the rewrite that would complete it fails or does not start.
         """
         while True:
             async with self._scheduler.run(operation):
@@ -336,8 +344,9 @@ class Rewriter:
     async def _finish(self, switched: int, second: int, epochs: Sequence[int]) -> None:
         """Wait for the shards' new base files, commit them, and record the rewrite's result.
 
-        `switched`, `second` and `epochs` are the `_switched` counter, the Unix time and the shards'
-        epochs from the start of the rewrite.
+        The arguments were recorded when the rewrite began. `switched` is the value of `_switched`,
+        which changes if the rewrite is invalidated. `second` is the Unix time. `epochs` identifies
+        each shard's process, to detect a restart.
         """
         began = self.started or time.monotonic()
         counts = False  # whether some shards may have committed the new base
@@ -386,7 +395,7 @@ class Rewriter:
     async def _commit_detached(self) -> None:
         """Commit a rewrite that ran with `appendonly no`. Raises SaveError.
 
-        All base files and their slot map take effect together.
+        The commit is atomic across all shards' new base files and the slot-to-shard map.
         """
         plan, shards = self._supervisor.plan, len(self._supervisor.shards)
         directory = self.place.path
@@ -405,17 +414,19 @@ class Rewriter:
     async def _commit_first(self, switched: int) -> None:
         """Commit the first rewrite after enabling `appendonly`, which makes older AOFs obsolete.
 
-        `switched` is the `_switched` counter from the start of the rewrite. Raises SaveError.
+        Raises SaveError on failure, or if `appendonly` was toggled during the rewrite. `switched`
+        detects that: it is the number of toggles (`_switched`) when the rewrite began.
         """
         async with self._scheduler.run(Operation.COMMIT_AOF):
             self._require_unswitched(switched)
             await _on_disk(log_layout.commit_first_rewrite, self.place.path)
 
     async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
-        """Make the new base and incr files in `directory` the AOF, leaving the old files behind.
+        """Finish a rewrite into a new `directory` by making the files there the current AOF.
 
-        `switched` and `epochs` are as for `_finish`. Raises SaveError on failure, or if a shard has
-        restarted during the rewrite, because its new process writes to the old files.
+        The old files are not deleted. `switched` and `epochs` are `_switched` and `barrier.epochs`
+        from the start of the rewrite. Raises SaveError on failure, if `appendonly` was toggled
+        since, or if a shard has restarted, because its new process writes to the old files.
         """
 
         def move() -> None:
@@ -486,7 +497,11 @@ class Rewriter:
         self.is_whole.clear()
 
     def switched(self, on: bool) -> None:
-        """Update the rewrite state for turning the AOF on or off. Call just before that change."""
+        """Prepare for `appendonly` being turned on or off. Call this just before the change.
+
+        Turning it on marks the AOF as incomplete until a rewrite has finished. Turning it off
+        aborts any running or scheduled rewrite.
+        """
         if on:
             self._require_new_base()
             return
@@ -576,9 +591,9 @@ class Rewriter:
     async def begin_log(self, in_exec: bool) -> None:
         """Enable the AOF by starting a rewrite. Writes are logged from its snapshot point on.
 
-        With `in_exec`, the rewrite is only scheduled, because it would wait for all locks,
-        including the EXEC's own. It is also scheduled if another operation holds Resource.DATASET.
-        Raises SaveError.
+        The rewrite is scheduled for later if another operation, such as a save, holds
+        Resource.DATASET. The same goes inside EXEC (`in_exec`), where the rewrite would wait for
+        the EXEC's own locks. Raises SaveError.
         """
         if in_exec or self._scheduler.in_use(Resource.DATASET):
             await self._mark_pending(self.place.path)

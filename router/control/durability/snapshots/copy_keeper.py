@@ -73,9 +73,9 @@ class CopyKeeper:
         self.held_at: float | None = None  # what LASTSAVE reports while the copy is outdated
 
     def found(self, directory: Path, name: str) -> None:
-        """Record the location of the snapshot found at startup.
+        """Record that the snapshot from before this start is at directory/name.
 
-        The next calls of `tick` bring its merged copy up to date.
+        Later calls of `tick` check its merged single-file copy, and bring that up to date.
         """
         self.forget()
         self._place = directory, name
@@ -97,7 +97,7 @@ class CopyKeeper:
         self._settled()
 
     def cancel(self) -> None:
-        """Cancel the running merge, if any. If the merged copy is outdated, `tick` retries it."""
+        """Cancel the running merge, if any. `tick` merges again if dir/dbfilename is outdated."""
         if self._task is not None:
             self._task.cancel()
         if self._job is not None:
@@ -105,9 +105,10 @@ class CopyKeeper:
         self._task = self._job = None
 
     def follow(self, directory: Path, name: str, paths: Sequence[Path]) -> None:
-        """Start merging the files at `paths` while the shards are still writing them.
+        """Start merging the shards' RDB files (`paths`) while they are still being written.
 
-        The caller must call `publish` or `cancel` afterwards.
+        The caller must then call `publish`, which installs the result as directory/name, or
+        `cancel`.
         """
         self.cancel()
         if len(paths) > 1 and self._config[DIRECTIVE]:
@@ -131,9 +132,10 @@ class CopyKeeper:
                 job.discard()
 
     async def publish(self, directory: Path, name: str, last_save: float) -> str:
-        """Update the merged copy after a snapshot was committed. Return the error, or "".
+        """Merge the shards' files of a newly committed snapshot into directory/name, and wait.
 
-        LASTSAVE keeps reporting `last_save` until the merge succeeds.
+        Return the error, or "" on success. Until the merge succeeds, LASTSAVE keeps reporting
+        `last_save`. With `rdb-merged-copy no`, remove that file instead.
         """
         if self._task is not None:
             self._task.cancel()
@@ -180,8 +182,9 @@ class CopyKeeper:
     async def _merge(self, directory: Path, name: str, *, is_retry: bool) -> None:
         """Merge the shards' snapshot files into directory/name.
 
-        If an operator has put a file there, a retry (`is_retry`) leaves it alone. Only a save
-        overwrites it, as in Redis.
+        `is_retry` means that this merge makes up for a failed or skipped one, instead of being part
+        of a save. A retry never overwrites a file that an operator has put there. A save does, as
+        in Redis.
         """
         find = _snapshot_to_copy if is_retry else lambda directory, _: read_manifest(directory)
 
@@ -233,9 +236,10 @@ class CopyKeeper:
 
 
 def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
-    """Return (whether the merged copy needs updating, its creation time).
+    """Check directory/name, the single RDB file merged from the shards' snapshot files.
 
-    The time is None unless the file is a copy of an older snapshot. Raises LayoutError, OSError.
+    Return whether it must be merged again, and when it was created. The time is given only if the
+    file was merged from an older snapshot, and is otherwise None. Raises LayoutError, OSError.
     """
     if (manifest := _snapshot_to_copy(directory, name)) is None:
         return False, None
@@ -245,9 +249,9 @@ def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
 
 
 def _remove_copy(directory: Path, name: str) -> None:
-    """Delete the merged copy at directory/name.
+    """Delete directory/name, the RDB file that this server merged from the shards' files.
 
-    An obsolete file there that this server did not create is moved aside instead.
+    If the file there is outdated but was not written by this server, move it aside instead.
     """
     path = directory / name
     if (manifest := _snapshot_to_copy(directory, name)) is None:
@@ -264,9 +268,10 @@ def _remove_copy(directory: Path, name: str) -> None:
 
 
 def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
-    """Return the snapshot's manifest if a restart would load the shards' files, otherwise None.
+    """Return the manifest of the per-shard snapshot to merge into directory/name, or None.
 
-    Raises LayoutError, OSError.
+    There is nothing to merge if the shards' files are missing, or if a restart would load
+    directory/name instead, as it does after an operator restores it. Raises LayoutError, OSError.
     """
     manifest = read_manifest(directory)
     if manifest is None or not merged_copy.has_shard_files(directory, name, manifest):

@@ -58,11 +58,12 @@ class SnapshotFiles:
             self.loaded_position = startup.saved_position(*self.saved_in)
 
     async def loaded(self, *, skipped: bool = False) -> None:
-        """Finish a pending restore and check dir/dbfilename, after the shards have loaded.
+        """Tidy up the snapshot files after the shards have loaded their data.
 
-        A restore is pending if an operator's file was loaded instead of the shards' files
-        (restoring.py). `skipped` means that the snapshot on disk was not loaded, and must be left
-        as it is.
+        If they loaded a backup that an operator put at dir/dbfilename, move the old per-shard files
+        aside (restoring.py). Also check whether dir/dbfilename is an up-to-date merge of the
+        shards' files. `skipped` means that the snapshot on disk was not loaded, and must be left as
+        it is.
         """
         if not skipped:
             self.copy.found(*self.saved_in)
@@ -103,8 +104,8 @@ class SnapshotFiles:
     async def prepare(self, pid: int) -> int:
         """Choose the temporary file paths for a new save, and return the save's sequence number.
 
-        With a single shard, a nonzero `pid` replaces the shard's PID in the file name. Raises
-        SaveError.
+        With a single shard, the file is named temp-`pid`.rdb, as in Redis. A `pid` of 0 stands for
+        the shard's own PID. Raises SaveError.
         """
         await self._finish_restore()
         self.target = directory, _ = self.place()
@@ -153,10 +154,13 @@ class SnapshotFiles:
     def _commit(
         self, temporary: str, number: int, slots: tuple[layout.Ranges, ...], directory: Path
     ) -> None:
-        """Install the files of save `number` in `directory` as the snapshot. Runs as a disk job.
+        """Install the files of save `number` in `directory` as the current snapshot.
 
-        `temporary` is the name of a single shard's file. Reading the router's state from the disk
-        thread is safe, because that state cannot change during a save.
+        With one shard, the file named `temporary` becomes dbfilename. With several, a manifest
+        records the save and each shard's `slots`.
+
+        This runs in the disk thread. It may read the router's state, which cannot change during a
+        save.
         """
         _, name = self.target
         shards = len(self._supervisor.shards)

@@ -53,8 +53,9 @@ class MergeJob:
     ) -> None:
         """Start merging the RDB files at `paths`. Raises MergeError, OSError.
 
-        `growing` means that the shards are still writing them. The files in `replaced` are kept
-        open until `discard`, so that replacing them does not wait for their blocks to be freed.
+        `growing` means that the shards are still writing them. `replaced` lists old files that the
+        caller will rename new ones over. They are kept open until `discard`, so that the renames do
+        not have to wait for the file system to free their disk blocks.
         """
         try:
             opened = await DATA_DISK.run(self._open, paths, growing, replaced)
@@ -74,9 +75,10 @@ class MergeJob:
     def _open(
         self, paths: Sequence[Path], growing: bool, replaced: Sequence[Path]
     ) -> tuple[Sequence[BinaryIO], BinaryIO, list[int]] | None:
-        """Open the files, and return (sources, output, descriptors for the merge process to keep).
+        """Open the files for `start`, and return (source files, output file, descriptors).
 
-        If the sources are small and complete, merge them right here and return None.
+        The descriptors are those that must stay open in the merge process. If the sources are small
+        and no longer `growing`, merge them in this process instead, and return None.
         """
         sources = [self._files.enter_context(path.open("rb")) for path in paths]
         output = self._files.enter_context(self.path.open("wb"))

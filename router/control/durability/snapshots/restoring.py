@@ -17,10 +17,10 @@ from router.control.durability.snapshots.merge_job import TEMPORARY
 
 
 def settle_copy(directory: Path, name: str) -> None:
-    """At startup, check whether dir/dbfilename is this server's merged copy of the shards' files.
+    """At startup, move dir/dbfilename aside if it is a stray file beside the shards' snapshot.
 
-    If it is not, and is not known to be newer than those files either, move it aside. Then record
-    in the snapshot's manifest which file is present.
+    The file stays if this server merged it from the shards' files, or if it is known to be newer
+    than they are. Afterwards, record in the snapshot's manifest which file is there.
     """
     path = directory / name
     try:
@@ -53,9 +53,10 @@ def settle_copy(directory: Path, name: str) -> None:
 
 
 def begin_restore(directory: Path, name: str) -> bool:
-    """Return whether an operator has replaced dir/dbfilename, and log if that file will be loaded.
+    """Return whether an operator has replaced dir/dbfilename, for example with a backup.
 
-    A replaced file is loaded instead of the shards' files. Raises LayoutError, OSError.
+    Such a file is loaded instead of the shards' files. Log a message whenever dir/dbfilename is the
+    file to load. Raises LayoutError, OSError.
     """
     if is_restored := snapshot_set.is_restored(directory, name):
         logger.warning(
@@ -68,9 +69,9 @@ def begin_restore(directory: Path, name: str) -> bool:
 
 
 def finish_restore(directory: Path, name: str) -> None:
-    """Move the shards' old snapshot files aside, after a restored dir/dbfilename has loaded.
+    """Move the shards' old snapshot files to a superseded-* folder. Raises OSError.
 
-    Raises OSError.
+    Call this once the backup that an operator put at dir/dbfilename has loaded.
     """
     with contextlib.suppress(FileNotFoundError):
         kept = superseded.set_aside_shards(directory, name)

@@ -113,21 +113,25 @@ class Saver:
         return self.scheduled or self._flushes_saved < self._flushes
 
     def require_intact(self) -> None:
-        """Raise SaveError if the dataset has lost data, so that it is not saved or replicated."""
+        """Raise SaveError if the dataset is marked as damaged, because a shard has lost data.
+
+        This keeps an incomplete dataset from being saved or sent to replicas.
+        """
         if self._refusals.restrictions.saving:
             raise NotNow("the dataset is damaged")
 
     async def save(self, *, keep: bool = False) -> str:
         """Save the dataset, and wait until it is on disk. Raises SaveError.
 
-        With `keep`, the shards stay paused until `barrier.release`. Return the reason why the
-        merged copy (dir/dbfilename) could not be updated, or "" on success.
+        Return "", or an error message if the shards' files were saved but could not be merged into
+        dir/dbfilename. Shards normally resume as soon as the snapshot has begun. With `keep`, they
+        stay paused until the caller calls `barrier.release`.
         """
         async with self._scheduler.run(Operation.SAVE):
             return await self._save(keep=keep)
 
     async def _save(self, *, keep: bool = False) -> str:
-        """Save the dataset as `save` does. The caller must already hold Resource.DATASET."""
+        """Like `save`, with the same `keep` and result, but the caller holds Resource.DATASET."""
         number = await self._cut(keep=keep, pid=os.getpid())
         self.saves += 1
         try:
@@ -259,7 +263,11 @@ class Saver:
         await self._refusals.refuse_writes("rdb", NOT_SAVED if stops else b"")
 
     async def reconfigure(self) -> None:
-        """Update the merged copy and the refusal of writes after a CONFIG SET."""
+        """Apply the snapshot settings after a CONFIG SET.
+
+        They decide whether dir/dbfilename is kept as a merged copy of the shards' files, and
+        whether writes are refused after a failed save.
+        """
         await self.files.copy.tick(may_merge=False)
         await self.apply()
 
@@ -281,8 +289,8 @@ class Saver:
         records the FLUSHALL; a background save follows later. A failed save is retried later too.
 
         If another operation holds Resource.DATASET, `patiently` says whether to wait for it or to
-        leave the snapshot to a background save. Pass False if all clients may be waiting for the
-        requester.
+        leave the snapshot to a background save. Pass False if the process that ran FLUSHALL may be
+        blocking all clients while it waits.
         """
         if not self._config["save"] or self._config["appendonly"]:
             return
@@ -308,11 +316,13 @@ class Saver:
                     await self._save()
 
     async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
-        """Make all shards start their snapshots at one point in time. Return the save's number.
+        """Make all shards start their snapshots at one point in time. Raises SaveError.
 
-        `keep` leaves the shards paused afterwards, and `alone` pauses reads too. With a single
-        shard, a nonzero `pid` replaces the shard's PID in the temporary file's name. Raises
-        SaveError.
+        Return the save's sequence number. Writes are paused while the snapshots start. With
+        `alone`, reads are paused too, and with `keep`, the shards stay paused afterwards.
+
+        A single shard writes to temp-PID.rdb, where PID is `pid`, or the shard's own PID if `pid`
+        is 0.
         """
         shards = self._supervisor.shards
         self._supervisor.plan.locate_files()
@@ -364,7 +374,10 @@ class Saver:
         return not_merged
 
     async def _finish_files(self, number: int) -> None:
-        """Wait for the shards' files, and commit them. Raises SaveError."""
+        """Wait until the shards have written save `number`, then make it the current snapshot.
+
+        Raises SaveError.
+        """
         shards, cuts, paths = self._supervisor.shards, self._cuts, self.files.unfinished
         outcomes = await asyncio.gather(
             *(self.barrier.ask(shard, {"op": "saved"}) for shard in shards), return_exceptions=True

@@ -36,7 +36,8 @@ class UnsavedChanges:
     def reset(self, saved: dict[int, tuple[int, int]]) -> None:
         """Restart the count after a snapshot.
 
-        `saved` maps each shard's index to its (epoch, change counter) at the snapshot point.
+        `saved` maps each shard's index to its (epoch, change counter) at the snapshot point. The
+        epoch shows later whether the shard has restarted.
         """
         self._saved = saved
         self._of_removed = 0

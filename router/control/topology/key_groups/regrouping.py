@@ -81,7 +81,7 @@ class Regrouping:
         return not (config.requested(DIRECTIVE) or config["cluster-enabled"] or self.has_pending)
 
     def refusal(self) -> str:
-        """Return the reason why the key groups cannot be changed now, or "" if they can."""
+        """Return why the key groups (implied hash tags) cannot change now, or "" if they can."""
         return "the key groups are already being changed" if self.is_active else self._conflict()
 
     def _conflict(self) -> str:
@@ -96,10 +96,10 @@ class Regrouping:
         return "a restart, upgrade or shutdown is in progress" if is_stopping else ""
 
     async def regroup(self, groups: KeyGroups) -> None:
-        """Apply key group rules that the server chose itself, and wait until all keys have moved.
+        """Switch to key group rules that `shards auto` chose, and wait until all keys have moved.
 
         This first waits for any running save or rewrite. Cancelling the caller does not stop the
-        change. Raises RegroupError.
+        change. Raises RegroupError, for example if `groups` would alter the operator's rules.
         """
         self._require_learned(groups)
         await asyncio.shield(self.begin(groups))
@@ -109,10 +109,10 @@ class Regrouping:
             raise RegroupError("the operator's key groups must stay as they are")
 
     def begin(self, groups: KeyGroups, store: Store | None = None) -> asyncio.Task[None]:
-        """Start changing the key groups to `groups`, and return the task that does it.
+        """Start a task that changes the key groups (prefix rules for slots), and return it.
 
-        For an operator's rules, pass a `store` function that saves them for the next start. None
-        means that the server chose the rules itself. Both this call and the task can raise
+        If an operator set `groups`, `store` must be a function that saves them for the next start.
+        If the server chose them itself, `store` is None. Both this call and the task can raise
         RegroupError.
         """
         if refusal := self.refusal():
@@ -162,10 +162,10 @@ class Regrouping:
                 raise RegroupError(f"can't store the key groups: {error}") from None
 
     def _update_copies(self, groups: KeyGroups) -> None:
-        """Update the key group files in the data and AOF directories, where they exist.
+        """Write `groups` to any existing key group files in the data and AOF directories.
 
-        If a later start used outdated rules from there, it would have to redistribute the keys.
-        That could happen with a copy of the data directory, or after the configuration is edited.
+        A later start may use these files, for example after the configuration is edited or the data
+        directory is copied. If they were outdated, that start would have to redistribute the keys.
         """
         for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
             with contextlib.suppress(OSError, LayoutError):
@@ -173,9 +173,9 @@ class Regrouping:
                     group_file.write_groups(directory, groups)
 
     async def _switch(self, groups: KeyGroups) -> None:
-        """Switch the shard, then the router, to these key groups.
+        """Switch the server's only shard, and then the router, to the key group rules `groups`.
 
-        Raises Lost, MoveError; the shard then has the old rules, or has died.
+        Raises Lost or MoveError, in which case the shard still has the old rules, or has died.
         """
         shard, number = self._supervisor.shards[0], generation() + 1
         epoch = shard.epoch
@@ -188,9 +188,10 @@ class Regrouping:
         self._config.derive(DIRECTIVE, str(groups))
 
     async def _tell_coordinators(self, groups: KeyGroups) -> None:
-        """Send the key groups to the workers and the replicator.
+        """Send the new key group rules to the workers and the replicator.
 
-        Wait until each has switched and finished its older commands, or has been replaced.
+        Wait until each process has switched to them and finished the commands that it began under
+        the old rules, or has been replaced.
         """
         supervisor = self._supervisor
         message: Regroup = {"op": "regroup", "groups": groups.encode(), "generation": generation()}
@@ -202,7 +203,10 @@ class Regrouping:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _relink(self) -> int:
-        """Have the shard move its keys to their new slots in steps, and return how many moved."""
+        """Have the server's only shard move its keys to their slots under the new key groups.
+
+        It moves a few keys per request. Return the total number moved.
+        """
         while True:
             try:
                 moved: int | None = await ask(self._supervisor.shards[0], {"op": "regroup-step"})

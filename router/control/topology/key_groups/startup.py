@@ -62,7 +62,7 @@ def _default_groups(config: Config, stored: KeyGroups | None) -> KeyGroups:
 def _groups_of_data(config: Config, place: AofLocation) -> KeyGroups | None:
     """Return the key groups that the data on disk was written with, or None if it records none.
 
-    The files that will be loaded (AOF or snapshot) take precedence over the ones that are skipped.
+    If both the AOF and the snapshot record key groups, use whichever of the two startup will load.
     """
     sources = (_from_aof, _from_snapshot) if place.is_loaded else (_from_snapshot, _from_aof)
     for source in sources:
@@ -86,9 +86,9 @@ def _from_aof(config: Config, place: AofLocation) -> KeyGroups | None:
 
 
 def _from_snapshot(config: Config, place: AofLocation) -> KeyGroups | None:
-    """Return the key groups in the snapshot's manifest, or None if there is no manifest.
+    """Return the key groups (implied hash tags) that the snapshot's manifest records.
 
-    A plain RDB file has no manifest, and loads under any rules.
+    Return None if there is no manifest, as with a plain RDB file, which loads under any key groups.
     """
     with contextlib.suppress(OSError, layout.LayoutError):
         snapshot = layout.read_manifest(Path(config["dir"]))

@@ -95,7 +95,7 @@ class Resizer:
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Validate a CONFIG SET of `shards`. Raises SetError.
 
-        A value of 0 is replaced in `changes` by the count that uses the whole machine. With
+        A value of 0 is replaced in `changes` by the default count for this machine's CPUs. With
         `in_exec`, a resize is refused, because it would wait for the caller's own EXEC to finish.
         """
         if "shards" not in changes:
@@ -228,7 +228,7 @@ class Resizer:
     # Adding a shard
 
     async def _add(self) -> None:
-        """Start a shard and add it to the slot map.
+        """Start one more shard, which owns no slots yet, and store the new shard count.
 
         Raises ListenError, MoveError, OSError, SaveError, StartError.
         """
@@ -257,10 +257,11 @@ class Resizer:
         logger.info("Started %s (pid %d)", shard.name, shard.pid)
 
     async def _prepare(self, shard: Child) -> Step:
-        """Have a new shard create its AOF files, and return a function to call during the pause.
+        """Have a new shard create its AOF files, and return a function that finishes adding it.
 
-        That function starts a new AOF generation. Both it and this method can raise Again or
-        StartError.
+        Call that function while cross-shard commands are paused. It starts a new AOF generation: a
+        common header in all shards' AOFs, from which recovery starts. Both it and this method can
+        raise Again or StartError.
         """
 
         async def start_log() -> Step:
@@ -333,7 +334,7 @@ class Resizer:
     async def _move(self, count: int) -> bool:
         """Spread the slots over the first `count` shards, and wait for the moves to end.
 
-        Return whether the other shards now own no slots. Raises ResizeCancelled, MoveError.
+        Return True if all slots are now on those shards. Raises ResizeCancelled, MoveError.
         """
         shards = len(self._supervisor.shards)
         loads = mixed_loads(await self._moves.keys())
@@ -354,10 +355,11 @@ class Resizer:
         return all(owner < count for owner in self._moves.owners)
 
     async def _prepare_exit(self, shard: Child) -> Step:
-        """Prepare to remove a shard without slots, and return a function to call during the pause.
+        """Prepare to remove a shard that has no slots, and return the final step as a function.
 
-        That function makes the workers stop using the shard, copies the shard's cached scripts, and
-        starts a new AOF generation. Both it and this method can raise Again.
+        Call that function while clients are paused. It makes the workers stop using the shard,
+        passes on the shard's cached scripts, and starts a new set of AOF files. Both it and this
+        method raise Again on a failure that can be retried.
         """
         begin_generation, supervisor = await self._prepare_generation(), self._supervisor
 

@@ -123,12 +123,15 @@ class OpenSlots:
         return any(one == node and state[1] is gives for (one, _), state in self._states.items())
 
     def _require_still(self, slot: int) -> None:
-        """Raise CommandError if the server is moving this slot, or has queued a move of it."""
+        """Raise CommandError if a move of the whole slot (`SlotMover`) is running or queued."""
         if (target := self._moves.target_of(slot)) is not None:
             raise CommandError(ON_ITS_WAY % (slot, target))
 
     def _require_staying(self, shards: Iterable[Child]) -> None:
-        """Raise CommandError if any of these shards is being removed, which would lose its keys."""
+        """Raise CommandError if any of `shards` is being removed.
+
+        Keys migrated to such a shard would be lost.
+        """
         for shard in shards:
             if shard.leaving:
                 raise CommandError(SHARD_LEAVES % shard.index)
@@ -181,9 +184,9 @@ class OpenSlots:
     async def assign(self, slot: int, owner: int) -> None:
         """Run CLUSTER SETSLOT NODE: assign `slot` to node `owner`.
 
-        The first such command applies to all nodes, so repeating it on the others changes nothing.
-        Raises CommandError, for example if the owner would change while another node still has keys
-        of the slot.
+        The change applies to all nodes at once, so repeating the command on other nodes does
+        nothing. Raises CommandError, for example if the owner would change while a node other than
+        `owner` still has keys in the slot.
         """
         async with self._changing:
             self._require_still(slot)
@@ -280,11 +283,11 @@ class OpenSlots:
             return await self._ask_a_worker(message)
 
     async def others_keys(self, node: int, message: OthersKeys) -> bytes:
-        """Return which keys of a migrating slot exist on `node`'s peer in that migration.
+        """Tell `node` which keys of a migrating slot exist on the other node of that migration.
 
-        The result has one byte per key in `message`, which is 1 if the peer has the key. `node`
-        asks this after loading a snapshot. If the peer cannot answer, for example because it is
-        loading too, all the keys count as belonging to the slot's owner.
+        `node` asks this after loading a snapshot. The result has one byte per key in `message`: 1
+        if the other node has the key, else 0. If that node cannot answer, for example because it is
+        loading too, assume that the slot's owner has all the keys.
         """
         slot, keys = message["slot"], message["keys"]
         owner, taker = self.owners[slot], self._taker(slot)

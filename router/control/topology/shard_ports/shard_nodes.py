@@ -84,9 +84,10 @@ class ShardNodes:
             raise
 
     async def let_go(self, plan: Plan, place: int | None) -> None:
-        """Mark the node with index `place` for removal in the nodes file. Raises OSError.
+        """Record in the nodes file which node is about to be removed. Raises OSError.
 
-        If `place` is None, clear the mark.
+        `place` is that node's index, or None to cancel the removal. If the server restarts with one
+        shard fewer, it removes the recorded node.
         """
         if self.file is not None:
             await DATA_DISK.run(self.file.let_go, place, plan.slots)
@@ -94,10 +95,10 @@ class ShardNodes:
     async def remove(self, plan: Plan) -> None:
         """Remove a node and close its listeners, after the last shard stopped or failed to start.
 
-        This removes the node marked by `let_go`, or else the last node. If the marked node belonged
-        to another shard, that shard takes over the last node's ID and listeners, which the caller
-        must pass to it. If the nodes file cannot be updated, the next start removes the marked
-        node.
+        The node to remove is the one that `let_go` marked, or by default the last one. If node 1 of
+        0..3 is marked, shard 3 still stops, and shard 1 takes over node 3's ID and listeners. The
+        caller must pass those to shard 1. If the nodes file cannot be updated, the next start
+        removes the marked node.
         """
         if self.file is None:
             return

@@ -1,14 +1,14 @@
 """Implements CLUSTER ADDSLOTS, DELSLOTS and related commands for shards that act as nodes.
 
-The server has one slot map (../ownership.py), through which the main port finds every key. So a
-node that *drops* a slot with DELSLOTS only stops serving it on its own port, and lists it as
-unassigned. If another node owns the slot, the first node soon relearns the owner, as it would by
-gossip. It also does so if the slot changes owner.
+The server has one slot map (../ownership.py), through which the main port finds every key. DELSLOTS
+does not change that map. A node that *drops* a slot this way only stops serving it on its own port,
+and lists it as unassigned. The drop is undone when the slot changes owner. If the slot is another
+node's, it is undone after a short delay, as if by gossip.
 
 With ADDSLOTS, a node can *claim* a slot that it has dropped. If it owns the slot, it serves it
 again. Otherwise the slot migrates to it, with its keys.
 
-A node's own dropped slots are stored in the nodes file, and survive a restart.
+Slots that their owner has dropped are stored in the nodes file, and stay dropped after a restart.
 
 Each shard receives its dropped slots as {"op": "dropped-slots", "slots"}. `SlotAssignment.mask`
 describes the format.
@@ -44,13 +44,13 @@ class SlotAssignment:
         self._dropped: dict[int, dict[int, int]] = {}  # node -> slot -> its owner when dropped
 
     def keep_in(self, file: NodesFile) -> None:
-        """Restore the dropped slots from the nodes file, and persist later changes to it."""
+        """Restore the slots unassigned by DELSLOTS from `file`, and save later changes there."""
         for slot, node in file.dropped.items():
             self._dropped.setdefault(node, {})[slot] = node
         self._open_slots.keep_in(file)
 
     def _own(self) -> dict[int, int]:
-        """Return {slot: owner} for slots that their owner dropped, for example with DELSLOTS.
+        """Return {slot: owner} for the slots that their owner has unassigned, as DELSLOTS does.
 
         O(slots)
         """
@@ -63,19 +63,23 @@ class SlotAssignment:
 
     @property
     def state(self) -> dict[int, bytes | None]:
-        """A dict from each node that has dropped slots to its result of `mask`."""
+        """The dropped slots of each node, as {node: one byte per slot, or None}; see `mask`."""
         return {node: self.mask(node) for node in list(self._dropped)}
 
     def slots_of(self, node: int) -> list[int]:
-        """Return the slots that a node owns and has not dropped, in order. O(slots)"""
+        """Return the slots that `node` owns, in order, except those it dropped with DELSLOTS.
+
+        O(slots)
+        """
         unknown = self._unknown(node)
         owners = self._open_slots.owners
         return [slot for slot in range(SLOTS) if owners[slot] == node and slot not in unknown]
 
     def mask(self, node: int) -> bytes | None:
-        """Return one byte per slot showing which slots `node` has dropped, or None if it has none.
+        """Return a mask of the slots that DELSLOTS has unassigned on `node`, or None if none.
 
-        A byte is DROPPED for the node's own slot, DROPPED_ANOTHERS for another node's, or 0.
+        The mask has one byte per slot. It is 0 for an assigned slot, DROPPED for an unassigned slot
+        that `node` owns, and DROPPED_ANOTHERS for one that another node owns.
         """
         dropped = self._unknown(node)
         if not dropped:
@@ -86,9 +90,10 @@ class SlotAssignment:
         return bytes(found)
 
     def _unknown(self, node: int) -> dict[int, int]:
-        """Return {slot: owner} for the slots that `node` has dropped. O(slots)
+        """Return {slot: owner} for the slots that `node` has dropped with DELSLOTS. O(slots)
 
-        Slots that have changed owner since then are forgotten first.
+        A slot that has changed owner since then no longer counts as dropped, and is deleted from
+        the record.
         """
         dropped = self._dropped.get(node)
         if not dropped:
@@ -101,9 +106,9 @@ class SlotAssignment:
     def require(self, node: int, ranges: Iterable[Sequence[int]], *, dropped: bool) -> list[int]:
         """Return the slots in `ranges`, after validating them for ADDSLOTS or DELSLOTS.
 
-        With `dropped` (ADDSLOTS), all the slots must be unassigned on `node`. Without it
-        (DELSLOTS), none may be. Raises CommandError otherwise, or if a range is reversed or a slot
-        is repeated.
+        `dropped` is the state that the slots must already have on `node`: True (unassigned) for
+        ADDSLOTS, and False (assigned) for DELSLOTS. Raises CommandError if a slot is in the wrong
+        state or is repeated, or if a range is reversed.
         """
         known = self._unknown(node)
         found: dict[int, None] = {}
@@ -137,10 +142,11 @@ class SlotAssignment:
             asyncio.get_running_loop().call_later(HEARD_SECONDS, self._hear_later, node, others)
 
     async def claim(self, node: int, slots: Sequence[int], *, later: bool) -> None:
-        """Run CLUSTER ADDSLOTS: make `node` the owner of `slots`, which it lists as unassigned.
+        """Run CLUSTER ADDSLOTS: make `node` the owner of `slots`. Raises CommandError.
 
-        Slots that other nodes own migrate to it with their keys. With `later`, return without
-        waiting for that migration. Raises CommandError.
+        The slots must be unassigned in that node's view, as after DELSLOTS. Any that another node
+        actually owns migrate to `node` with their keys. With `later`, return without waiting for
+        that migration.
         """
         await self.hear(node, slots)
         taking = self._open_slots.take_over(node, slots)
@@ -158,16 +164,16 @@ class SlotAssignment:
             logger.warning("Deferred CLUSTER ADDSLOTS failed: ERR %s", error)
 
     async def hear(self, node: int, slots: Iterable[int]) -> None:
-        """Stop treating `slots` as dropped on `node`, so that it lists their owners again."""
+        """Undo CLUSTER DELSLOTS for `slots` on `node`, so that it lists their owners again."""
         dropped = self._dropped.get(node, {})
         if any([dropped.pop(slot, None) is not None for slot in slots]):
             await self._open_slots.save()
             await self._tell(node)
 
     async def owners_changed(self) -> None:
-        """Forget the dropped slots that have changed owner, and notify the affected nodes.
+        """Undo DELSLOTS for the slots that have changed owner, and notify the affected nodes.
 
-        Otherwise such a slot would count as dropped again if it moved back.
+        Otherwise such a slot would appear unassigned again if it moved back to its old owner.
         """
         heard = [node for node, known in self._dropped.items() if self._unknown(node) != known]
         if heard:
@@ -176,9 +182,10 @@ class SlotAssignment:
             await self._tell(node)
 
     def _hear_later(self, node: int, slots: Sequence[int]) -> None:
-        """Make `node` relearn the owners of other nodes' slots that it dropped, as if by gossip.
+        """Make `node` relearn who owns `slots`, as it would by gossip in a real cluster.
 
-        Skip any of `slots` that `node` has since acquired and dropped as its own.
+        A timer calls this after `node` has run DELSLOTS on other nodes' slots. A slot is skipped if
+        `node` has since become its owner and dropped it again.
         """
         dropped = self._dropped.get(node, {})
         others = [slot for slot in slots if dropped.get(slot, node) != node]

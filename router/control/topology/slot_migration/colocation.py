@@ -49,10 +49,13 @@ class Colocator:
             self._hot.note(slots)
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
-        """Start moving `slots` to one shard, if `auto-unite` is on and its limits allow it.
+        """Start moving `slots` to `shard`, if `auto-unite` is on and the move is advisable now.
 
-        The target is `shard`. But if a recent move has pinned one of the slots, the target is that
-        slot's shard. `now` is the monotonic time, or None for the current time.
+        A slot stays on its shard for STAYS_SECONDS after an earlier co-location. If `slots`
+        includes such a slot, the others move to its shard instead. Nothing moves during another
+        migration, soon after a failed one, or if the target would own too many slots.
+
+        `now` is the monotonic time, or None for the current time.
         """
         if self._config["cluster-enabled"]:
             return
@@ -89,10 +92,10 @@ class Colocator:
         logger.info("auto-unite: moving hot slots %s to shard %d", strays, target)
 
     def _review_last(self) -> None:
-        """Act on the result of the last co-location move.
+        """Act on the result of the last attempt to move a group of slots to one shard.
 
-        If it failed, delay the next one. If it was cancelled, pin the slots that did not move to
-        their shards for STAYS_SECONDS. If all slots moved, pin the whole group.
+        If it failed, delay the next attempt. If it succeeded, pin all of the group's slots to their
+        shard for STAYS_SECONDS. If it was cancelled, pin only the slots that did not move.
         """
         if self._last is None:
             return

@@ -40,7 +40,8 @@ EMPTIED: Final = "a database was flushed or swapped"
 class Copier:
     """Copies the keys of migrating slots to the target shard.
 
-    It obeys the job's rate limit, except while client commands are paused.
+    Copying is limited to the migration's `Job.bytes_per_second`, except while client commands are
+    paused.
     """
 
     def __init__(self, holds: SlotPauses) -> None:
@@ -49,11 +50,11 @@ class Copier:
     async def copy(
         self, job: Job, giver: Child, taker: Child, seconds: float, *, rests: bool = True
     ) -> int:
-        """Copy keys from shard `giver` to `taker`, and return an estimate of the bytes left.
+        """Copy the migrating keys from shard `giver` to `taker`. Return the bytes left to copy.
 
         All keys are copied once. Changed keys are then copied again until few remain or `seconds`
-        have passed. With `rests`, copying is throttled while the source is busy. Raises MoveError,
-        Lost.
+        have passed. The result is an estimate. With `rests`, copying is throttled while the source
+        is busy. Raises MoveError, or Lost if the migration must start over.
         """
         deadline = time.monotonic() + seconds
         left = 0
@@ -131,7 +132,10 @@ class Copier:
         return bool(job.step_bytes)
 
     def _charge(self, job: Job, copied: int) -> None:
-        """Count `copied` bytes against the job's rate limit, unless client commands are paused."""
+        """Count `copied` bytes against the job's rate limit.
+
+        Bytes that are copied while client commands are paused do not count.
+        """
         if job.bytes_per_second and self._holds.held is None:
             now = asyncio.get_running_loop().time()
             job.copied_until = max(job.copied_until, now) + copied / job.bytes_per_second
@@ -147,8 +151,9 @@ class Copier:
     async def _ask_in_time(self, shard: Child, message: ReadSlots | PutSlots) -> Any:
         """Send a request to a shard with a short deadline, and return its reply.
 
-        Use this while client commands are paused. Raises Lost on a timeout, or Again if no time is
-        left to start a read.
+        Use this while client commands are paused, since the pause has a time limit. Raises Lost if
+        the shard misses the deadline. Raises Again instead of sending a ReadSlots if the limit has
+        already passed.
         """
         if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
             # No data is in transit, so the keys copied so far remain valid.

@@ -58,8 +58,8 @@ class Cutover:
     async def flip(self, job: Job, giver: Child, taker: Child, slots: list[int], left: int) -> None:
         """Pause the commands on `slots`, copy the remaining keys, and make shard `taker` the owner.
 
-        `giver` is the source shard, and `left` estimates the bytes still to copy. Raises MoveError,
-        Again, Lost.
+        `giver` is the source shard, and `left` estimates the bytes still to copy. Raises Again if
+        this step can be retried, Lost if the migration must start over, and MoveError otherwise.
         """
         logged = bool(self._config["appendonly"])
         if logged:
@@ -124,7 +124,8 @@ class Cutover:
     async def _seal(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> None:
         """Pause the commands on `slots`, and copy the remaining keys from `giver` to `taker`.
 
-        The slots are then "sealed": the source refuses them, and the target serves them.
+        Afterwards the slots are "sealed": `giver` refuses commands on them, and `taker` accepts
+        them. The slot map has not changed yet.
         """
         await self._holds.hold_for_move(slots, giver, taker)
         await self._copier.copy_rest(job, giver, taker, time.monotonic() + HELD_SECONDS_MAX)
@@ -132,10 +133,11 @@ class Cutover:
     async def _seal_after_writes(
         self, job: Job, giver: Child, taker: Child, slots: list[int]
     ) -> None:
-        """Copy frequently changed keys with only writes paused, then finish the copy with `_seal`.
+        """Pause writes to copy frequently changed keys, then pause all commands to copy the rest.
 
-        If commands in flight make `_seal` time out, writes stay paused during the retry. Otherwise
-        everything would have to be copied again. Raises MoveError, Again, Lost.
+        The second step (`_seal`) is retried if it times out on commands in flight. Writes stay
+        paused between attempts, so that the keys need not be copied again. Raises MoveError, Again,
+        Lost.
         """
         held: set[int] = set()
         deadline = time.monotonic() + WRITES_HELD_SECONDS_MAX
@@ -159,9 +161,10 @@ class Cutover:
     async def _copy_held(
         self, job: Job, giver: Child, taker: Child, held: set[int], deadline: float
     ) -> None:
-        """Pause writes to the slots that still have changes, and copy until little is left.
+        """Pause writes to the slots that have uncopied changes, and copy until few bytes are left.
 
-        The paused slots are added to `held`. Copying also stops at `deadline`, a monotonic time.
+        The copy goes from shard `giver` to shard `taker`, and also stops at `deadline`, a monotonic
+        time. The paused slots are added to `held`.
         """
         left = REST_BYTES_MAX + 1
         while left > REST_BYTES_MAX and time.monotonic() < deadline:

@@ -27,9 +27,9 @@ PARTNER_SAMPLES_MIN: Final = 8
 
 @dataclass(eq=False, repr=False)
 class HotSlots:
-    """Finds groups of slots that are used together.
+    """Finds groups of hot slots that often appear in the same cross-shard command.
 
-    For each group, it calls `ask(slots, shard)` to request that the slots move to that shard.
+    For each group, it picks a target shard, and calls `ask(slots, shard)` to request the move.
     """
 
     _shard_of: Callable[[int], int]
@@ -44,7 +44,7 @@ class HotSlots:
         self._samples = 0
 
     def note(self, sample: Iterable[int]) -> None:
-        """Count the slots of one sampled command."""
+        """Record which slots one sampled command used, to find slots often used together."""
         now = self._clock()
         if now > self._window_ends or self._samples == WINDOW_SAMPLES_MAX:
             if now < self._window_ends + WINDOW_SECONDS:  # else the traffic has stopped since
@@ -63,10 +63,10 @@ class HotSlots:
             self._unite(group)
 
     def _unite_partners(self) -> None:
-        """For each hot slot, request that it share a shard with the slots used mostly with it.
+        """Ask for each hot slot and its partners to be moved to one shard.
 
-        These partners go into one request, because each is used too rarely to form a group by
-        itself.
+        A partner is a slot whose commands mostly use that hot slot too. One request covers all
+        partners of a hot slot, because each alone is used too rarely to qualify for a move.
         """
         stars: dict[int, set[int]] = {}
         for slots, count in self._sampled.items():
@@ -80,10 +80,10 @@ class HotSlots:
             self._unite(star)
 
     def _unite(self, slots: Collection[int]) -> None:
-        """Request that `slots` move to one shard, unless they already share one.
+        """Ask for all of `slots` to be moved to one shard, unless they already share one.
 
-        The target is the shard whose part of `slots` has the most samples, so that a hot slot stays
-        with the slots that were moved to it earlier.
+        The target is the shard whose share of `slots` appears most often in the traffic samples. A
+        hot slot thus stays with the slots that were moved to its shard earlier.
         """
         shards: Counter[int] = Counter()
         for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):

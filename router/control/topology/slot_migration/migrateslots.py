@@ -31,7 +31,7 @@ Ranges = Sequence[tuple[int, int]]
 
 @dataclass(frozen=True, slots=True)
 class Migration:
-    """A migration of slot ranges between two nodes. `job` has its progress."""
+    """A CLUSTER MIGRATESLOTS migration between two nodes. `job` is the move that carries it out."""
 
     name: bytes
     source: bytes  # node IDs, which unlike indexes survive a resize

@@ -13,9 +13,10 @@ After a crash before the commit, the source owns the slots and the target's copi
 After the commit, the target owns them. No save or AOF rewrite runs during a move, because it would
 contain the keys twice or not at all.
 
-If a command in flight takes too long, commands resume and the cutover is retried later. A shard
-ignores a request whose deadline has passed, and records in shared memory (actors/ipc/passage)
-whether it acted. So the router need not wait for a busy shard that has nothing to roll back.
+If a command in flight takes too long, commands resume and the cutover is retried later. The router
+then waits only for the shards that have already cut over, and so must roll back. A flag in shared
+memory (actors/ipc/passage) shows which ones have. A busy shard that has not cut over cannot do so
+later, because it ignores a request whose deadline has passed.
 
 This module queues the jobs and splits them into batches. The steps are in copier.py,
 ../slot_pauses.py, cutover.py and ../ownership.py. The shards' side is shards/migration/moving.
@@ -111,7 +112,10 @@ class SlotMover:
         return [sum(counts) for counts in zip(*found, strict=True)] or [0] * SLOTS
 
     async def _counts(self, shards: Sequence[Child], database: int | None) -> list[array[int]]:
-        """Return the per-slot key counts of each shard that answers."""
+        """Return the key count of every slot, as one array for each shard that answers.
+
+        Count the keys in `database`, or in all databases if it is None.
+        """
         request: CountKeys = {"op": "slots-count", "database": database}
         answers = await self._supervisor.ask(shards, request, ASK_SECONDS_MAX)
         return [array("I", answer) for answer in answers if answer is not None]
@@ -266,7 +270,11 @@ class SlotMover:
         return 1 if rate else SLOTS_AT_ONCE
 
     async def _move_batch(self, job: Job, source: int, slots: list[int]) -> None:
-        """Move as many of `slots` off shard `source` as fit in memory. Raises MoveError."""
+        """Move one batch of `slots` from shard `source` to the job's target. Raises MoveError.
+
+        Keys exist on both shards while they move, so the batch has only as many slots as there is
+        memory for.
+        """
         giver = self._supervisor.shards[source]
 
         async def attempt() -> None:
@@ -297,10 +305,10 @@ class SlotMover:
         return budget + max(int(self._config["maxmemory"]) - used, 0)
 
     async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
-        """Return the longest prefix of `slots` whose keys fit in the memory available for copies.
+        """Return the longest prefix of `slots` whose keys can be copied within the memory limit.
 
-        `giver` is the source shard. An `auto-unite` job is cancelled unless all its slots fit.
-        Raises Lost.
+        The limit comes from `_room` and `job.bytes_max`. `giver` is the source shard. An
+        `auto-unite` job is cancelled unless all its slots fit. Raises Lost if the shard is down.
         """
         room = min(filter(None, (self._room(), job.bytes_max)), default=0)
         if not room:
@@ -318,7 +326,8 @@ class SlotMover:
     async def _transfer_usage(self, giver: Child, taker: Child) -> None:
         """Make the moved keys count towards maxmemory on shard `taker` instead of `giver`.
 
-        The order of the requests ensures that they are never counted twice.
+        Their size is subtracted on `giver` before it is added on `taker`, so they never count
+        twice.
         """
         with contextlib.suppress(Lost):
             size = await ask(taker, {"op": "slots-received"})
@@ -372,7 +381,11 @@ class SlotMover:
 
 
 def _few_keys(counts: Sequence[int]) -> int:
-    """Return how many leading slots form one batch, given each slot's key count."""
+    """Return how many slots to migrate in the next batch, given each slot's key count.
+
+    Slots are taken in order until the batch has at least SLOTS_AT_ONCE slots and KEYS_AT_ONCE keys,
+    or none are left.
+    """
     for number, keys in enumerate(accumulate(counts), 1):
         if number >= SLOTS_AT_ONCE and keys >= KEYS_AT_ONCE:
             return number

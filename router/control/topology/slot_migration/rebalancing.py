@@ -63,15 +63,15 @@ class Hysteresis:
         return self.is_active
 
     def forget(self) -> None:
-        """Reset to the inactive state."""
+        """Stop rebalancing, and forget how long the load has been above the threshold."""
         self.is_active, self.since = False, None
 
 
 def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
-    """Return the tail of `slots` to move in one rebalancing step. O(slots)
+    """Return the slots to move in one rebalancing step, from the end of `slots`. O(slots)
 
-    The tail has at most SLOTS_AT_ONCE slots, of which at most LOADED_AT_ONCE have a nonzero load.
-    `loads` is indexed by slot.
+    Take up to SLOTS_AT_ONCE slots, but stop once LOADED_AT_ONCE of them have a nonzero load.
+    `loads` has the load of every slot, indexed by slot number.
     """
     loaded = 0
     for count, slot in enumerate(reversed(slots)):
@@ -82,7 +82,10 @@ def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
 
 
 class Rebalancing:
-    """Implements `auto-rebalance`: moves slots away from a shard with much more than its share."""
+    """Implements `auto-rebalance`: moves slots off a shard whose load is far above average.
+
+    The directive chooses how load is measured: by keys, memory or operations.
+    """
 
     def __init__(self, config: Config, supervisor: Supervisor, moves: SlotMover) -> None:
         self._config = config
@@ -92,7 +95,7 @@ class Rebalancing:
         self._moved = 0  # slots moved at the last check
 
     async def run(self) -> None:
-        """Check the balance periodically, for as long as the server runs."""
+        """Periodically compare the shards' loads, and move slots if needed. Runs forever."""
         while True:
             delay = self._config["auto-rebalance-delay"] / LOOKS
             await asyncio.sleep(min(max(delay, LOOK_SECONDS_MIN), LOOK_SECONDS_MAX))
@@ -140,9 +143,9 @@ class Rebalancing:
             self._hysteresis.forget()
 
     async def _move_some(self, owners: Sequence[int], loads: Sequence[float], shards: int) -> int:
-        """Move one small batch of slots to even out `loads`, and return how many moved.
+        """Move one small batch of slots to even out the shards' loads, and return how many moved.
 
-        Raises MoveError.
+        `owners` and `loads` are indexed by slot, and `shards` is the shard count. Raises MoveError.
         """
         for slots, _, target in make_plan(owners, loads, [1.0] * shards).moves:
             some = [
