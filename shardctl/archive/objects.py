@@ -198,7 +198,7 @@ def format_time(second: int) -> str:
     return datetime.fromtimestamp(second).astimezone().isoformat()
 
 
-def pack(stem: str, chunks: Iterable[bytes], path: Path) -> str:
+def compress_object(stem: str, chunks: Iterable[bytes], path: Path) -> str:
     """Compress `chunks` into the file `path`, and return the object name for it. Raises OSError.
 
     The name is `stem` followed by a checksum.
@@ -227,7 +227,7 @@ def upload(store: Store, stem: str, chunks: Iterable[bytes], scratch: Path) -> s
     `scratch` is a directory for temporary files. Raises StoreError, OSError.
     """
     with scratch_file(scratch) as path:
-        store.put(name := pack(stem, chunks, path), path)
+        store.put(name := compress_object(stem, chunks, path), path)
     return name
 
 

@@ -53,14 +53,16 @@ def download(url: str, default_name: str, scratch: Path) -> Path:
 
 def upload_backup(directory: Path, store: Store) -> None:
     """Upload a backup as one object, so that an interrupted upload leaves no partial backup."""
-    from shardctl.archive.objects import pack
+    from shardctl.archive.objects import compress_object
 
     with scratch_directory() as scratch, (scratch / BACKUP_STEM).open("w+b") as file:
         with tarfile.open(fileobj=file, mode="w") as tar:
             tar.add(directory, ".")
         file.seek(0)
         packed = scratch / "packed"
-        store.put(pack(BACKUP_STEM, iter(lambda: file.read(CHUNK_BYTES), b""), packed), packed)
+        store.put(
+            compress_object(BACKUP_STEM, iter(lambda: file.read(CHUNK_BYTES), b""), packed), packed
+        )
 
 
 @contextlib.contextmanager

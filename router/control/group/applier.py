@@ -55,12 +55,12 @@ class Applier:
         if (message := self._state.adopt_users()) is None:
             return
         await self._send_users({**message, "caller": caller})
-        await self.end_sessions(caller)
+        await self.close_revoked_sessions(caller)
         for _, name, *_ in message["changed"] if was_stale else ():
             filters = {"user": name, "skipme": True}
             await self._ask_holders({"op": "kill", "filters": filters, "caller": caller})
 
-    async def end_sessions(self, caller: int) -> dict[int, str]:
+    async def close_revoked_sessions(self, caller: int) -> dict[int, str]:
         """Disconnect the clients that logged in with a password that has since been revoked.
 
         Replicas and the client with ID `caller` stay connected. Return {client ID: address} for the
@@ -83,7 +83,7 @@ class Applier:
             self._dropping = asyncio.ensure_future(self._drop_links(members))
 
     async def _drop_links(self, members: Collection[str]) -> None:
-        links = await self.end_sessions(0)
+        links = await self.close_revoked_sessions(0)
         self._has_revoked_links = False
         for client, address in links.items():
             if address not in members:

@@ -381,7 +381,7 @@ class Sharing:
                     await self._replace_login(passwords)
                 if state.login != login or not was_valid or set(settings) & set(scopes.LOGIN):
                     state.record_login()
-                await self._applier.end_sessions(caller)
+                await self._applier.close_revoked_sessions(caller)
                 await self._apply(caller)
                 await self._store()
                 is_strict &= not is_cut_off

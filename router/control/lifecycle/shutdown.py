@@ -187,7 +187,7 @@ class Shutdown:
             await asyncio.sleep(POLL_SECONDS)
         return True
 
-    def rest(self) -> None:
+    def note_children_stopped(self) -> None:
         """Prepare for a shutdown request that arrives in the middle of an upgrade.
 
         Call this once the upgrade has stopped all child processes. Their data is on disk, so such a
@@ -199,7 +199,7 @@ class Shutdown:
     def resume(self) -> None:
         """Return to the normal running state, when this server resumes after a failed upgrade.
 
-        This undoes `rest`, so a later shutdown must save the data again.
+        This undoes `note_children_stopped`, so a later shutdown must save the data again.
         """
         self._resting = self.saved = False
         self._on_leaving(False)

@@ -359,7 +359,7 @@ class Upgrade:
         assert successor is not None
         await self._shutdown.continuity.stop_processes(self._shutdown.timeout_seconds)
         await DATA_DISK.drain()  # finish all writes before the new server opens the files
-        self._shutdown.rest()
+        self._shutdown.note_children_stopped()
         if self._members.file is not None:
             self._members.file.close()
         self._rewriter.place.let_go()

@@ -130,7 +130,7 @@ class Elections:
             confirmed=position.confirmed if position else 0,
             has_led=position is not None and position.epoch == self._tracker.led,
             priority=config["replica-priority"] if is_fit else 0,
-            is_durable=self._tracker.has_all_answered,
+            is_durable=self._tracker.has_all_acknowledged_writes,
             has_keys=not replication.is_blank,
             is_damaged=replication.damaged,
             is_chosen=self._is_chosen,

@@ -83,7 +83,7 @@ class Tracker:
         return self._record.led
 
     @property
-    def has_all_answered(self) -> bool:
+    def has_all_acknowledged_writes(self) -> bool:
         """Whether the AOF has every write that this server acknowledged when it was last primary.
 
         That holds if each write was fsynced, or if the machine has not rebooted since.

@@ -18,7 +18,7 @@ from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
 LATE_SECONDS: Final = 0.01
 """How long to wait for a reply after its request's deadline. A shard ignores an expired request."""
-REST_BYTES_MAX: Final = knob("move-rest-bytes", 256 << 10, lowest=256)
+REMAINING_BYTES_MAX: Final = knob("move-rest-bytes", 256 << 10, lowest=256)
 """The cutover starts once fewer bytes than this remain to be resent."""
 IDLE_COMMANDS_MAX: Final = 10
 """Copying is throttled if the source runs more commands than this between two steps."""
@@ -78,7 +78,7 @@ class Copier:
                     kept = asyncio.ensure_future(self._keep(job, taker, found))
                 left, hurries = found["left"], found["hurries"]
                 if found["done"] or (
-                    found["listed"] and (left <= REST_BYTES_MAX or time.monotonic() > deadline)
+                    found["listed"] and (left <= REMAINING_BYTES_MAX or time.monotonic() > deadline)
                 ):
                     break
                 if found["listed"] and not found["bytes"]:  # the remaining keys are locked

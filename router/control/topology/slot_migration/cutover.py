@@ -15,7 +15,11 @@ from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Change, Ownership
 from router.control.topology.retry import Again, Lost, MoveError, ask, delays
-from router.control.topology.slot_migration.copier import LOCKED_BYTES_MAX, REST_BYTES_MAX, Copier
+from router.control.topology.slot_migration.copier import (
+    LOCKED_BYTES_MAX,
+    REMAINING_BYTES_MAX,
+    Copier,
+)
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
@@ -166,8 +170,8 @@ class Cutover:
         The copy goes from shard `giver` to shard `taker`, and also stops at `deadline`, a monotonic
         time. The paused slots are added to `held`.
         """
-        left = REST_BYTES_MAX + 1
-        while left > REST_BYTES_MAX and time.monotonic() < deadline:
+        left = REMAINING_BYTES_MAX + 1
+        while left > REMAINING_BYTES_MAX and time.monotonic() < deadline:
             held.update(await ask(giver, {"op": "slots-left"}))
             await self._holds.hold_writes(held)
             left = await self._copier.copy(job, giver, taker, WRITES_HELD_STEP_SECONDS, rests=False)

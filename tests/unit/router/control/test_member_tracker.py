@@ -83,7 +83,7 @@ def test_a_reboot_can_cost_a_primary_answered_writes(directory, boot, appendfsyn
     tracker._record = Record.decode(tracker._record_with(STORED, has_led=True).encode().encode())
     tracker._boot = "this"
     tracker._record = tracker._record_with(STORED, has_led=False)
-    assert (tracker.led, tracker.has_all_answered) == (STORED.epoch, expected)
+    assert (tracker.led, tracker.has_all_acknowledged_writes) == (STORED.epoch, expected)
 
 
 @pytest.mark.parametrize(
@@ -97,4 +97,4 @@ def test_settings_from_after_a_crash_do_not_vouch_for_earlier_writes(directory, 
     tracker._record = Record.decode(tracker._record_with(STORED, has_led=True).encode().encode())
     tracker._config |= now
     tracker._boot = boot
-    assert not tracker.has_all_answered
+    assert not tracker.has_all_acknowledged_writes

@@ -20,7 +20,6 @@ from shardctl.archive.objects import (
     Mark,
     Segment,
     format_time,
-    pack,
     parse,
     segment_stem,
     snapshot_stem,
@@ -44,7 +43,7 @@ EMPTY_RDB = b"REDIS0011\xff" + bytes(8)
 
 
 def put(directory, stem, chunks):
-    return (directory / "new").rename(directory / pack(stem, chunks, directory / "new"))
+    return (directory / "new").rename(directory / compress_object(stem, chunks, directory / "new"))
 
 
 def commands(script):
