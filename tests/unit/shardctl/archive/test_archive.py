@@ -19,6 +19,7 @@ from shardctl.archive.objects import (
     Branch,
     Mark,
     Segment,
+    compress_object,
     format_time,
     parse,
     segment_stem,
