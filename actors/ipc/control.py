@@ -84,7 +84,12 @@ class Frames:
 
     @staticmethod
     def encode(kind: int, number: int, body: Any) -> bytes:
-        """Encode one frame. Raises ValueError (FrameError or msgpack's) if it is too long."""
+        """Encode a control message as a length-prefixed msgpack frame.
+
+        `kind` is REQUEST, ANSWER, FAILURE or NOTICE. `number` is the ID that pairs a request with
+        its reply, or 0 for a notice. Raises ValueError (FrameError or msgpack's) if the message is
+        too long.
+        """
         payload: bytes = msgpack.packb(
             (kind, number, body), use_bin_type=True, unicode_errors="surrogateescape"
         )

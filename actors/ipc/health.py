@@ -107,10 +107,10 @@ class Health:
             self._evaluate()
 
     def set_failing(self, process: int, is_failing: bool) -> None:
-        """Record whether a shard process keeps failing to load its data.
+        """Record whether a shard keeps failing to load its data. `process` is its `Vitals` index.
 
-        If that lasts longer than the grace period, the shard counts as down, even though each
-        restart records new heartbeats.
+        If it fails for longer than `grace_ms` (see `configure`), the shard counts as down, even
+        though each restart records new heartbeats.
         """
         since = self._failing_since[process] or self.vitals.clock()
         self._failing_since[process] = since if is_failing else 0

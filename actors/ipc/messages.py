@@ -322,9 +322,9 @@ class SaveStep(Op[Literal["seek-hold", "hold-progress", "saved", "changes"]]):
 
     For a snapshot, all shards pause ("hold") at the same position in the global request order.
 
-    "seek-hold": advance to that position, even if no more commands arrive.
-    "hold-progress": return a value that keeps changing while the shard advances towards it.
-    "saved": wait for the snapshot to finish, and return {"error", "bytes", "copied"}.
+    "seek-hold": run the requests up to that position, even if no more commands arrive.
+    "hold-progress": return a value that keeps changing while the shard is on its way there.
+    "saved": wait for the snapshot; return {"error", "bytes", "copied" (copy-on-write bytes)}.
     "changes": return the dirty counter.
     """
 

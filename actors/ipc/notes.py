@@ -1,11 +1,11 @@
 """Keeps a status note per process in shared memory, readable while the process cannot reply.
 
 A long script keeps its process from handling messages, so the process first writes here what
-FUNCTION STATS should show. A process that exits abruptly can also leave a note for its successor,
-the process that replaces it.
+FUNCTION STATS should show. A process that exits abruptly can also leave a note for the process that
+replaces it.
 
 Contract
-1. Only the process itself writes its note, and only the router and its successor read it.
+1. Only the process itself writes its note. Only its replacement and the router read it.
 2. A read that races with a write may return None, but never a partial note.
 """
 
@@ -32,9 +32,10 @@ class Notes:
         self._memory = mmap.mmap(-1, max(1, processes) * NOTE_BYTES_MAX)
 
     def write(self, process: int, value: Any) -> bool:
-        """Store `value` as the status note of process number `process`, and return True.
+        """Publish `value` in shared memory as the status of process number `process`.
 
-        If the encoded value does not fit in NOTE_BYTES_MAX, keep the old note and return False.
+        Return True on success. If the encoded value does not fit in NOTE_BYTES_MAX, keep the old
+        value and return False.
         """
         data = msgpack.packb(value)
         if len(data) > NOTE_BYTES_MAX - _HEAD.size:
@@ -45,7 +46,10 @@ class Notes:
         return True
 
     def read(self, process: int) -> Any:
-        """Return the status that `process` last wrote to shared memory, or None if it has none."""
+        """Return the status value that process number `process` last stored with `write`.
+
+        Return None if it has stored none. A read that races with a write may also return None.
+        """
         at = process * NOTE_BYTES_MAX
         length, checksum = _HEAD.unpack_from(self._memory, at)
         start = at + _HEAD.size

@@ -3,10 +3,10 @@
 The buffer has two halves ("places"). The router tells one process which half to write, and then
 tells another to read it. No other process uses that half in between.
 
-There is also one shared flag per shard, which the router can read even while the shard is busy. It
-is set while the shard has "sealed" slots, which are slots in the cutover of a migration. A slot is
-sealed on the source shard once that stops serving it, and on the target shard once that starts
-serving it (shards/migration/moving.py).
+There is also a shared "sealed" flag per shard, which the router can read even while the shard is
+busy. It shows that the shard is in the cutover of a slot migration. The source shard sets its flag
+when it stops serving the slots, and the target shard sets its own when it starts serving them
+(shards/migration/moving.py).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Passage:
         self._sealed = mmap.mmap(-1, ROOM_FOR_SHARDS)
 
     def write(self, place: int, data: bytes) -> None:
-        """Write `data`, at most PLACE_BYTES, to one half of the buffer. O(bytes)
+        """Write `data`, at most PLACE_BYTES, to one half of the shared memory buffer. O(bytes)
 
         `place` is 0 for the first half, and 1 for the second.
         """
@@ -41,9 +41,9 @@ class Passage:
         self._memory[at : at + len(data)] = data
 
     def read(self, place: int, length: int) -> bytes:
-        """Return the first `length` bytes of one half of the buffer. O(length)
+        """Return the first `length` bytes of one half of the shared memory buffer. O(length)
 
-        `place` is 0 for the first half, or 1 for the second.
+        The two halves are used independently. `place` is 0 for the first, or 1 for the second.
         """
         at = place * PLACE_BYTES
         return self._memory[at : at + length]

@@ -18,8 +18,9 @@ from actors.ipc.vitals import shared_words
 class StatusBoard:
     """The server status in shared memory, from which workers answer INFO, ROLE and CONFIG GET.
 
-    It is created before the first fork. Shards and workers keep their own counters in it. The
-    router updates the rest before it sends any control message.
+    It is created before the first fork. Shards and workers write their own counters. The router
+    writes the other fields, and refreshes them before each control message that it sends, so the
+    recipient never sees an older status.
     """
 
     aof_records: AofRecords = field(default_factory=AofRecords)

@@ -1,8 +1,9 @@
 """Keeps process heartbeats in shared memory, so that any process can check another's liveness.
 
 A process records heartbeats from its event loop. When one is overdue, an observer asks the kernel
-whether the process is still *active*: running, waiting for a CPU, or having used one since the last
-sample. So a long command or a saturated machine delays the heartbeat, but the process stays active.
+whether the process is still *active*: it is running, is waiting for a CPU, or has used CPU time
+since the last check. So a long command or a saturated machine delays the heartbeat, but the process
+stays active.
 
 A process is *stalled* while its loop or its requests wait for disk I/O and no disk call completes.
 It then counts as inactive, even if it records heartbeats or uses CPU. On a disk that is merely
@@ -10,8 +11,9 @@ slow, each completed call ends the stall.
 
 Contract
 1. Times are CLOCK_MONOTONIC milliseconds. Every field is one aligned word, and there are no locks,
-   because a process can be stopped anywhere. The next check corrects a stale write.
-2. Time in which no process ran at all, as on a suspended machine, is not inactivity.
+   because a process could be stopped while it holds one. If a race leaves an outdated value in a
+   field, the next check corrects it.
+2. If no process runs at all, as on a suspended machine, that time does not count as inactivity.
 """
 
 from __future__ import annotations
