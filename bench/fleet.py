@@ -35,7 +35,7 @@ TIMEOUT_SECONDS: Final = 120
 
 
 class Fleet:
-    """The clients of one server, and their measurements."""
+    """Opens many client connections to one server, and records what they cost that server."""
 
     def __init__(self, server: Server) -> None:
         self.server = server

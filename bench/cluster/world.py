@@ -118,7 +118,7 @@ class Member:
     def sending(self, data: bytes) -> None:
         """A hook that is called with the bytes that this node sends. By default it does nothing.
 
-        Tests can override it, as they can `save`, `deliver` and `log`.
+        Tests can override this method, and also `save`, `deliver` and `log`.
         """
 
     def save(self) -> None: ...

@@ -1,8 +1,9 @@
 """Benchmark cases: a command to measure, and the data that it runs on.
 
-Both use redis-benchmark's placeholder, `__rand_int__`. In a measured command it is a random number
-below the case's `span`. In a fill (a command that loads the data) it counts up from 0. Both format
-it with twelve digits, so a fill over the whole span creates every key that a command can pick.
+Commands may contain redis-benchmark's placeholder, `__rand_int__`. In a measured command it is a
+random number below the case's `span`. In a fill (a command that loads the data) it counts up from
+0. The number always has twelve digits, so a fill over the whole span creates every key that a
+measured command can pick.
 """
 
 from __future__ import annotations
@@ -32,10 +33,11 @@ class Fill:
 class Case:
     """A command to measure, and the commands that load its data (`fills`).
 
-    `drain` is the number of items that each request consumes, such as 1 for LPOP. If it is nonzero:
-    - The data is reloaded before every run.
-    - A fill with a count of 0 loads as many items as the run will consume.
-    - The command's random numbers stay below that item count, instead of below `span`.
+    `__rand_int__` in the command stands for a random number below `span`.
+
+    `drain` is the number of items that each request consumes, such as 1 for LPOP. If it is nonzero,
+    the data is reloaded before every run, and each `Fill` whose `count` is 0 loads as many items as
+    the run will consume. That number of items then replaces `span`.
     """
 
     name: str

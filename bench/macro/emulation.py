@@ -119,10 +119,11 @@ class Emulation:
         ]
 
     def check(self, workloads: Sequence[Workload]) -> list[dict[str, Any]]:
-        """Measure CPU time per operation on real and on emulated cores, to check the emulation.
+        """Check the accuracy of the emulated CPUs (virtual_cores.py) against real ones.
 
-        Return the samples, for both Redis and shardis (with a fixed shard count). Return [] unless
-        this process is confined to exactly CHECK_CPUS CPUs.
+        Return samples of the CPU time per operation on both kinds of CPU, for Redis and for shardis
+        with a fixed shard count. Return [] unless this process is confined to exactly CHECK_CPUS
+        CPUs.
         """
         if len(os.sched_getaffinity(0)) != CHECK_CPUS or not workloads:
             return []

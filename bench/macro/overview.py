@@ -154,12 +154,15 @@ def drive_script(
 ) -> list[float]:
     """Run `generator`, the compiled scripted_load.c, and return the numbers that it prints.
 
-    `commands` make up one operation, and their random numbers are below `keys`. Each client
-    pipelines `depth` operations. The result starts with the operation count, the elapsed seconds,
-    and the p50 and p99 latency in ms. `prefix` is a wrapper command to run the generator with.
+    The result starts with the operation count, the elapsed seconds, and the p50 and p99 latency in
+    ms.
+
+    One operation consists of all `commands`, with @a to @z replaced by random numbers below `keys`.
+    Each client pipelines `depth` operations. `prefix` is a wrapper command to run the generator
+    with.
 
     On emulated CPUs (virtual_cores.c), the run continues until at least `pipelines` pipelines have
-    completed, and it ends early, with an empty result, once `until` returns true.
+    completed. It ends early, with an empty result, once `until` returns true.
     """
     script = "".join("\t".join(shlex.split(command)) + "\n" for command in commands)
     arguments = map(str, (server.port, clients, depth, seconds, keys, pipelines))

@@ -69,9 +69,9 @@ def publish(result: dict[str, Any], root: Path) -> None:
     """Publish a benchmark run: save its result and update the docs. Exits if it is unsuitable.
 
     The published result comes from the "overview" scenario, with an extra section for each scenario
-    in PARTS. A run of one of those replaces only its own section. An overview run replaces
-    everything except the sections that it did not measure. Each section records the commit that it
-    was measured at.
+    in PARTS. A run of a PARTS scenario replaces only its own section. An overview run replaces the
+    whole result, but keeps any extra section for which it has no new data. Each section records the
+    commit that it was measured at.
     """
     old = json.loads((root / RESULT).read_text()) if (root / RESULT).exists() else {}
     part = PARTS.get(result["scenario"]) if old else None

@@ -1,4 +1,7 @@
-"""Tables and the plot of a scaling sweep, with measured and emulated figures kept apart."""
+"""Formats the benchmark of throughput by CPU count as tables and a plot.
+
+Results from real CPUs are kept apart from those from emulated CPUs.
+"""
 
 from __future__ import annotations
 
@@ -153,10 +156,10 @@ class Report:
         return f"{ratio:.2f}{'†' * cell['is_capped']} ({cell['shape']})"
 
     def _ratio(self, row: str, cpus: int, clients: int, workload: str) -> float:
-        """Return a server's throughput divided by Redis's, or 0 if either run failed.
+        """Return shardis's throughput divided by Redis's, or 0 if either run failed.
 
-        Both rates come from runs on emulated CPUs (see virtual_cores.py). `row` names the server's
-        configuration, such as "default" or "fixed".
+        Both rates come from runs on emulated CPUs (see virtual_cores.py). `row` selects how shardis
+        was configured: "default" for `shards auto`, or "fixed" for a fixed shard count.
         """
         cells = _where(self._emulated, clients=clients, workload=workload)
         ours, redis = _where(cells, row=row, cpus=cpus), _where(cells, row=REFERENCE)
@@ -175,8 +178,8 @@ class Report:
     def _ratios(self, row: str, cpus: int, clients: int) -> list[float]:
         """Return the throughput of the server setup `row` as a ratio to Redis's, per workload.
 
-        Background clients are not included, because the report's means exclude them. Return an
-        empty list if any workload failed, since leaving it out would inflate the mean.
+        Only workloads that count towards the report's means are included (`_averaged`). Return an
+        empty list if any of them failed, since leaving it out would inflate the mean.
         """
         ratios = [self._ratio(row, cpus, clients, name) for name in self._averaged()]
         return ratios if all(ratios) else []

@@ -195,7 +195,7 @@ def start_redis(
 
 
 def compiled(name: str, directory: Path, *flags: str) -> Path:
-    """Compile a C file of this folder into `directory`, and return the program's path."""
+    """Compile the C file bench/macro/`name` into `directory`, and return the program's path."""
     source = Path(__file__).with_name(name)
     program = directory / source.stem
     made = subprocess.run(
@@ -265,10 +265,11 @@ def start_shardis(
 
 
 def start_fixed(cpus: int = 0, *options: str, prefix: tuple[str, ...] = ()) -> Server:
-    """Start shardis with a fixed shard count: the maximum of `shards auto`, but at least two.
+    """Start shardis with a fixed number of shards, enough to use `cpus` CPUs.
 
-    That maximum is computed for `cpus` CPUs, or for this machine if `cpus` is 0. `prefix` is put in
-    front of the server's command line, to run it under another program.
+    That number is the one that `shards auto` would grow to, but at least two. If `cpus` is 0, all
+    of this machine's CPUs count. `prefix` is put in front of the server's command line, to run it
+    under another program.
     """
     return start_shardis(0, max(default_shards(cpus=cpus), 2), *options, prefix=prefix)
 

@@ -1,4 +1,4 @@
-"""The performance goals, mostly as ratios to redis-server in the same round."""
+"""The performance goals, mostly as ratios to redis-server in the same benchmark round."""
 
 from __future__ import annotations
 

@@ -97,7 +97,10 @@ def in_two_shards(draw: random.Random) -> bytes:
 
 
 def pairs(sockets: list[socket.socket], timeout: int = 0) -> list[Connection]:
-    """Set up ping-pong pairs: each client pushes to its partner's list, and blocks on its own."""
+    """Set up ping-pong pairs: each client pushes to its partner's list, and blocks on its own.
+
+    `timeout` is BLPOP's timeout in seconds, where 0 means forever.
+    """
     made = []
     for number, (left, right) in enumerate(zip(sockets[::2], sockets[1::2], strict=True)):
         there, back = (words(f"RPUSH {name}{number} x") for name in ("there", "back"))
@@ -148,9 +151,10 @@ def measure_rate(server: Server, rate: Rate, seconds: float) -> dict[str, float]
 def transactions(
     variants: Sequence[Variant], options: Options, rates: Sequence[Rate]
 ) -> dict[str, Any]:
-    """Measure the throughput of each workload in `rates` on each server, in interleaved rounds.
+    """Measure the throughput of each case in `rates` on each server, in interleaved rounds.
 
-    Return the "samples", and the servers that "failed".
+    Return a dict. Its "samples" has one measurement per server, case and round, and its "failed"
+    has the servers that failed.
     """
     order = random.Random(options.seed)
     samples: list[dict[str, Any]] = []

@@ -182,8 +182,9 @@ def measure(server: Server, name: str, options: Options) -> dict[str, float]:
 def for_each(
     kinds: Iterable[str], measure: Callable[[Server, str, Options], dict[str, float]]
 ) -> Callable[[Sequence[Variant], Options], dict[str, Any]]:
-    """Return a scenario that runs `measure` for each dataset name in `kinds` and each variant.
+    """Return a benchmark function that runs `measure` for each dataset name in `kinds`.
 
+    The function measures every dataset on every server configuration (Variant) that it is given.
     Each measurement gets a fresh server, and only one server runs at a time.
     """
 

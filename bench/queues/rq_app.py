@@ -1,4 +1,7 @@
-"""With a count, enqueue that many RQ jobs. Without one, run a worker, which forks for each job."""
+"""The RQ application for the job queue benchmark.
+
+`rq_app.py N` enqueues N jobs. Without an argument, it runs a worker, which forks for each job.
+"""
 
 import os
 import sys
