@@ -63,10 +63,11 @@ class Identity:
 
 
 def resized(identities: Sequence[Identity], size: int, going: int | None = None) -> list[Identity]:
-    """Return the node identities for `size` shards, by dropping the last ones or adding new ones.
+    """Return the shards' cluster node identities (IDs and ports) after a resize to `size` shards.
 
-    If the list shrinks by exactly one, `going` may give the index of the identity to drop instead.
-    The last identity then takes its place. New identities get the lowest free port offsets.
+    Identities are added or dropped at the end. If the list shrinks by exactly one, `going` may give
+    the index of the identity to drop instead. The last identity then takes its place. A new node
+    gets the lowest free offset from the server's own ports.
     """
     found = list(identities[:size])
     if going is not None and size == len(identities) - 1 > going:
@@ -278,10 +279,10 @@ class NodesFile:
         self.save(slots, self.open_slots, self.dropped)
 
     def let_go(self, place: int | None, slots: Slots) -> None:
-        """Mark which node to remove if the server restarts with one shard fewer, and save the file.
+        """Record in the nodes file which node is about to be removed. Raises OSError.
 
-        `place` is the node's index, or None to clear the mark. `slots` has the slot owners to write
-        to the file. Raises OSError.
+        If the server restarts midway and has one shard fewer, it removes that node. `place` is the
+        node's index, or None to cancel. `slots` has the slot owners to write to the file.
         """
         self.going = place
         self.save(slots, self.open_slots, self.dropped)

@@ -91,7 +91,10 @@ class Forecast:
         return extra_us / self.work_us if self.work_us else 0.0
 
     def speedup(self, shards: int) -> float:
-        """Return the throughput of `shards` shards relative to one, assuming enough I/O workers."""
+        """Return the predicted throughput with `shards` shards, divided by that with one shard.
+
+        This assumes that the I/O workers are not the bottleneck.
+        """
         if shards == 1 or not self.work_us:
             return 1.0
         total_us = self.work_us * (1 + self.overhead(shards))

@@ -128,10 +128,11 @@ def _has_tag(key: bytes) -> bool:
 
 
 def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
-    """Return whether these key groups would put most sampled keys or bytes into one slot.
+    """Return whether the rules `groups` would put most sampled keys or bytes into one slot.
 
-    Only slots that hold a key starting with one of `prefixes` are considered. A slot's share of the
-    bytes is ignored if its estimated size is at most SMALL_BYTES.
+    The rules give keys an implied hash tag by prefix. Only slots that hold a key starting with one
+    of `prefixes` are considered. Having most of the bytes counts only if the slot would hold more
+    than SMALL_BYTES of the whole dataset.
     """
     fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
     counts: Counter[bytes] = Counter()
@@ -209,9 +210,10 @@ def _tag_component(
     `keys` maps each key to its use count. `stems` maps it to the prefix that a rule would match,
     such as `user:` for `user:7`.
 
-    The tag is the string that these keys most often hash by already, so that those keys keep their
-    slot. A string qualifies only if the key's stem starts with it: `user:7` does not, because it
-    names just one user of many. If none qualifies, the tag is one of the stems.
+    To leave busy keys in their slot, the tag is the most used of the keys' current tags. A key
+    without a tag is its own tag. A current tag is considered only if it is a prefix of the key's
+    stem. That rules out `user:7`, which names just one user of many. If there is no such tag, one
+    of the stems is used.
     """
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():
@@ -223,10 +225,10 @@ def _tag_component(
 
 
 def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
-    """Map each key to its stem: its leading words that are common in `requests`, or b"".
+    """Map each key to its stem: its longest prefix that many requests use, or b"" if none.
 
-    For example, with many users the stem of `user:7:cart` is `user:`. `requests` maps each set of
-    keys to the number of requests that use it.
+    A stem ends at a word boundary. For example, with many users the stem of `user:7:cart` is
+    `user:`. `requests` maps each set of keys to the number of requests that use it.
     """
     uses: Counter[bytes] = Counter()
     for keys, count in requests.items():

@@ -1,10 +1,12 @@
 """Decides the shard count from the load, and from a sample of requests and keys.
 
-Splitting one shard into several must gain more than cross-shard coordination costs. With spare CPUs
-and little predicted coordination, the split happens early, while the load is still low. Otherwise
-it waits until the shard is the bottleneck, or until the data is large enough for saves and restarts
-to matter. The thresholds for splitting and for merging back are far apart. All functions are pure;
-advisor.py adds the history.
+One shard is split into several only if the gain outweighs the cost of cross-shard coordination.
+With spare CPUs and little predicted coordination, the split happens early, while the load is still
+low. Otherwise it waits until the shard is the bottleneck, or until the data is large enough for
+saves and restarts to matter.
+
+The thresholds for splitting and for merging back are far apart. All functions are pure; advisor.py
+keeps the state between decisions.
 """
 
 from __future__ import annotations

@@ -46,18 +46,17 @@ def take(state: State) -> Assignment:
 
 
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
-    """Return whether the router must act on a change of this node's cluster state.
+    """Return whether the router must act when this node's state goes from `applied` to `wanted`.
 
-    `applied` is the old state, and `wanted` is the new one. If the result is False, it is enough to
-    publish `wanted.view` in shared memory. The caller must have checked that the server loses none
-    of the slots that it owns or replicates.
+    If not, it is enough to publish the new routing table, `wanted.view`, in shared memory. The
+    caller must have checked that the server loses none of the slots that it owns or replicates.
 
-    Among other changes, the router must handle these two, which affect clients:
+    Most changes need the router. Those of slot owners or migrations need it only in two cases:
 
-    - A slot import ends, and this node does not own the slot. Clients blocked on the slot must be
-      redirected.
+    - This node stops importing a slot that it does not own, or a third node takes that slot.
+      Clients blocked on the slot must be redirected.
     - A slot changes owner while `asked_for_channel` is true. That flag means that a client may have
-      used ASKING to subscribe to a channel in another node's slot. It must then be unsubscribed.
+      used ASKING to subscribe to a channel in another node's slot, and may need unsubscribing.
     """
     old, new = applied.view, wanted.view
     importing = dict(new.importing)
@@ -77,9 +76,10 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
 
 
 def give_back(state: State, failed: Assignment) -> None:
-    """Requeue the key deletions of a cluster state update that the server failed to apply.
+    """Requeue the key deletions in `failed`, an update that the server could not apply.
 
-    Do nothing if this node is no longer a primary.
+    The deletions are a full flush, or the keys in slots that this node has lost. The next `take`
+    returns them again. Do nothing if this node is no longer a primary.
     """
     if state.myself.is_primary:
         state.lost_slots |= bitmap.of(failed.lost_slots) & ~state.myself.slots

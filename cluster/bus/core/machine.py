@@ -132,9 +132,8 @@ def commit(state: State) -> None:
 def prepare_commit(state: State) -> bool:
     """Update failovers and cluster health, and return whether the nodes file must be saved.
 
-    This is the first step of `commit`, which follows each batch of events. The caller then saves
-    the file if needed, and calls `finish_commit` to send the queued packets. It must process no
-    event in between.
+    Call this after each batch of events. Then save the file if needed, and call `finish_commit` to
+    send the queued packets. Process no event in between. `commit` runs all three steps.
     """
     manual.advance(state)
     election.campaign(state)

@@ -11,7 +11,7 @@ from cluster.bus.core.state import State
 
 
 def assign(state: State, slots: int, owner: Node | None) -> None:
-    """Give the slots to `owner`, or leave them unassigned if it is None. O(nodes)"""
+    """Give the slots in the bitmask `slots` to `owner`, or unassign them if it is None. O(nodes)"""
     state.disowned &= ~slots
     if not slots or (owner and slots & owner.slots == slots):
         return

@@ -146,10 +146,11 @@ class State:
 
     @property
     def offers_handover(self) -> bool:
-        """Whether this primary may tell the replica in a manual failover that its offset is final.
+        """Whether this primary is ready to let a replica take over in a manual failover.
 
-        Writes must be paused, and the replica must share our replication history. Packets carry no
-        replication ID, so the replica cannot check that an equal offset means equal data.
+        If so, it may send the replica the final replication offset to catch up to. Writes must be
+        paused, and the replica must share this primary's replication history. The replica cannot
+        check the history itself, because bus packets carry no replication ID.
         """
         handover = self.handover
         if handover is None or handover.pause_until != self.server.paused_until:
