@@ -501,7 +501,8 @@ def gauge(name: str, help_text: str, value: float) -> Metric:
 def counter(name: str, help_text: str, value: float) -> Metric:
     """Return a counter, or a gauge if `name` lacks the _total suffix.
 
-    Metric names must match redis_exporter's, but prometheus_client adds _total to every counter.
+    prometheus_client would append _total to such a counter's name, which would then differ from the
+    name that redis_exporter uses.
     """
     if not name.endswith("_total"):
         return GaugeMetricFamily(name, help_text, value=value)

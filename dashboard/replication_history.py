@@ -1,4 +1,4 @@
-"""Records replication lag for the chart, which has one line per connected primary or replica."""
+"""Records data for the dashboard's replication lag chart: one line per primary or replica."""
 
 from __future__ import annotations
 

@@ -24,9 +24,9 @@ MEASURES: Final = ("keys", "slots", "memory", "operations")
 
 
 class Line:
-    """A blocking client that uses a signed-in user's asyncio connection to the server.
+    """A synchronous wrapper around a signed-in user's asyncio connection to the server.
 
-    It lets another thread run synchronous shardctl code.
+    It lets shardctl's synchronous code use that connection from another thread.
     """
 
     def __init__(self, session: Session) -> None:
