@@ -15,7 +15,8 @@ logger = logging.getLogger("shardis")
 class HeldLog:
     """The buffered `redis.log` lines of one script run.
 
-    Create the buffer when the first line is logged, because `is_due` measures its age from then.
+    Do not create this object until the first line is logged, because `is_due` measures the lines'
+    age from the object's creation.
     """
 
     def __init__(self) -> None:

@@ -30,8 +30,9 @@ class ScriptSession:
     def come_by(self, client: Any) -> None:
         """Copy the cluster state, local address and transport from the client that runs a script.
 
-        `client` is the real client's session. It is None if a worker sent the script to this shard.
-        The cluster state is then `server_cluster`, and the rest is left unchanged.
+        `client` is that client's session, or None if a worker sent the script to this shard. With
+        None, use the server-wide cluster state (`server_cluster`), and keep the current address and
+        transport.
         """
         self.cluster = self.server_cluster if client is None else client.cluster
         if client is not None:
