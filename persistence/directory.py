@@ -102,10 +102,11 @@ def dataset_of(path: Path) -> str:
 def require_released_map(directory: Path, log: Path, manifest: manifests.Manifest) -> None:
     """Raise LayoutError if the slot map was written by a newer release than the AOF in `log`.
 
-    That is the case if the map has a dataset ID and the AOF's `manifest` has none. Call this when
-    an old-format AOF has keys in other shards' slots. Those keys are about to be dropped as
-    leftovers of a slot migration, which is safe only if the map belongs with the AOF. Also raises
-    OSError.
+    The map is newer if it has a dataset ID and the AOF's `manifest` has none. Raises OSError if the
+    map cannot be read.
+
+    Call this before dropping the keys that an old-format AOF has in other shards' slots. They look
+    like leftovers of a slot migration, but with the wrong map they could be live data.
     """
     path = directory / slot_files.SLOT_MAP
     if dataset_of(path) and not manifest.dataset:

@@ -40,7 +40,7 @@ class Position(NamedTuple):
 
 
 class Generation(NamedTuple):
-    """A period of writes that begins with the same header in every shard's AOF.
+    """A period in the AOFs' history. Every shard marks its start with the same AOF header.
 
     When a generation begins, all earlier writes are durable, and every earlier cross-shard
     transaction has been either committed or aborted.
@@ -56,10 +56,11 @@ class Generation(NamedTuple):
     def after(
         cls, number: int, positions: Iterable[Sequence[int] | None], *, is_start: bool
     ) -> Generation:
-        """Create the AOF generation (period of writes) that follows generation `number`.
+        """Create AOF generation (period of writes) `number` + 1, with a new random ID.
 
-        `positions` has each shard's current (generation ID, sequence number), or None for a shard
-        whose AOF begins with the new generation. `is_start` means that the server is starting up.
+        `positions` says where each shard's AOF currently ends, as (generation ID, sequence number).
+        It has None for a shard whose AOF begins with the new generation. `is_start` means that the
+        server is starting up.
         """
         id = FIRST_RANDOM_ID | int.from_bytes(os.urandom(7))
         checkpoint = (
@@ -78,9 +79,9 @@ class Generation(NamedTuple):
     def header(self, sequence: int, stamps: tuple[int, int]) -> Iterator[bytes]:
         """Yield the AOF comment lines that start or resume this generation (period of writes).
 
-        `sequence` is the AOF's current sequence number. `stamps` identifies the current slot map
-        and the proposed one. Each stamp combines a map's version and checksum, or is 0 if there is
-        no such map.
+        `sequence` is the AOF's current sequence number. `stamps` identifies two slot maps: the
+        current one, and a new one that the router is about to commit. Each stamp combines a map's
+        version and checksum, or is 0 if there is no such map.
         """
         for shard, position in enumerate(self.checkpoint):
             yield b"#CHECKPOINT %d %d %d" % (shard, *position)
@@ -98,9 +99,11 @@ def has_header(path: Path) -> bool:
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
     """Yield the AOF comment lines that record `debt`: a transaction's writes that a shard missed.
 
-    `tag` is b"#REDO" in the AOF of that shard, which must redo the writes. It is b"#OWE" in the AOF
-    of a surviving shard. With b"#OWE", `assigned` is the last sequence number that `debt.shard` has
-    given to a write.
+    `tag` is b"#REDO" for the AOF of the shard that missed the writes and must redo them. It is
+    b"#OWE" for the AOF of a surviving shard.
+
+    With b"#OWE", `assigned` is the sequence number of the last write on `debt.shard`. Recovery uses
+    it to tell whether that shard went on writing, in which case a redo would overwrite newer data.
     """
     size = 0
     for at in range(0, len(debt.commands), DATA_BYTES_MAX):
@@ -112,7 +115,7 @@ def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
 
 
 def decode_data(lines: bytes) -> bytes:
-    """Decode the commands that `debt_lines` stored in #DATA lines. Raises ValueError."""
+    """Decode the commands of a redo record from its base64 #DATA lines. Raises ValueError."""
     pieces = (line.removeprefix(b"#DATA ") for line in lines.splitlines())
     return b"".join(binascii.a2b_base64(piece, strict_mode=True) for piece in pieces)
 
@@ -122,11 +125,10 @@ def joined(lines: Iterable[bytes]) -> bytes:
 
 
 def standalone(number: int) -> int:
-    """Return the transaction number `number`, changed to say that only one shard takes part.
+    """Return the transaction number `number` with its count of participating shards set to 1.
 
-    The low bits of a transaction number count the participating shards. Use this to redo one
-    shard's part when the other shards logged theirs in an earlier AOF generation (the period
-    between two #ERA lines).
+    The count is in the low bits. A restarted shard uses this to redo its part of a transaction that
+    the other shards logged in an earlier AOF generation (the period between two #ERA lines).
     """
     return number >> PARTICIPANT_BITS << PARTICIPANT_BITS | 1
 

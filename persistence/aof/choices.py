@@ -76,10 +76,11 @@ def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
 
 
 def append_unchecked_generation(repairs: Sequence[Repair]) -> None:
-    """Make each repair end its AOF with a header that makes startup accept the earlier writes.
+    """Add a header to each planned AOF repair, so that startup accepts the repaired AOFs.
 
-    A generation header normally has a checkpoint, with which startup checks that the shards' AOFs
-    agree, and names a slot map, which must match the stored one. This header has neither, so both
+    The header goes at the end of the AOF, and begins a new generation (period of writes). Startup
+    normally uses such a header for two checks: that the shards' AOFs agree with each other, and
+    that they match the stored slot map. This one has no checkpoint and names no slot map, so both
     checks are skipped.
     """
     newest = newest_generation([repair.log for repair in repairs])

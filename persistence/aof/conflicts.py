@@ -57,11 +57,13 @@ def log_conflicts(logs: Sequence[ScannedLog]) -> Iterator[Conflict]:
 
 
 def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
-    """Return whether a restarting shard's AOF is consistent with those of the running shards.
+    """Return whether `log`, the AOF of a restarting shard, is consistent with the other AOFs.
 
-    `generation` is the period of writes that the running shards are in; it begins with the same
-    header in every AOF. This shard's AOF must have no gaps. It must also either end in that
-    generation, or reach the position that was durable for `shard` when the generation began.
+    A generation is a period of writes that begins with the same header in every shard's AOF.
+    `generation` is the one that the running shards are in.
+
+    `log` must have no gaps, and must end in that generation. If a crash lost the header, `log` must
+    instead contain all the writes that `shard` had fsynced when the generation began.
     """
     is_member = log.generation.id == generation.id
     return (is_member or not _checkpoint_problem(shard, log, generation)) and not any(
@@ -70,10 +72,11 @@ def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
 
 
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
-    """Return the last sequence number in `log`, the AOF of `shard`.
+    """Return the sequence number of the last write in `log`, the AOF of `shard`.
 
-    If the AOF has no sequence numbers, fall back on `newest`, the latest generation header in the
-    AOFs. That header records how far each shard's AOF was durable when it was written.
+    If the AOF does not number its writes, take the number from `newest`, the latest generation
+    header in any AOF. Such a header begins a period of writes, and records how far each shard's AOF
+    was durable at that time.
     """
     if log.position.is_sequenced or shard >= len(newest.checkpoint):
         return log.position.sequence
@@ -81,11 +84,12 @@ def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
 
 
 def _checkpoint_problem(shard: int, log: ScannedLog, newest: Generation) -> str:
-    """Describe how a shard's AOF contradicts the checkpoint of generation `newest`, or return "".
+    """Describe why a shard's AOF does not end where generation `newest` expects, or return "".
 
-    The checkpoint records how far each shard's AOF was durable when that generation began. A crash
-    may lose the generation's header, but the AOF must still reach the checkpoint. If the generation
-    began at server startup, the AOF must end exactly there.
+    A generation is a period of writes that begins with the same header in every shard's AOF. The
+    header has a checkpoint: how far each AOF was durable at that time. `log` lacks the header,
+    which a crash can cause, but it must still reach the checkpoint. If the generation began at
+    server startup, `log` must end exactly there.
     """
     if shard >= len(newest.checkpoint) or newest.checkpoint[shard].generation != log.generation.id:
         return "is from an earlier time or another history than"
@@ -120,12 +124,12 @@ def _follows_gap(shard: int, header: Header) -> bool:
 def fitting_maps(logs: Sequence[ScannedLog], ends: Sequence[int]) -> list[int]:
     """Return the stamps (IDs) of the slot maps with which the AOFs can be loaded.
 
-    Each AOF is read only up to its offset in `ends`. The first stamp is that of the map in use at
-    that point. The list is empty if the AOFs record no map.
+    Each AOF is read only up to its offset in `ends`. The list starts with the map that was in use
+    at that point, and is empty if the AOFs record no map.
 
-    Before the router commits a new map, every AOF records it as proposed. So if they all have, the
-    proposed map is listed too. Either map is safe, because no command uses the moved slots until
-    the AOFs record a later stamp as being in use.
+    Before the router switches to a new map, it has every AOF record that map as proposed. If all
+    AOFs have the same proposal, the switch may have happened, so that map is listed second. Either
+    map is safe: no command uses the moved slots until the AOFs record a newer map as in use.
     """
     newest = newest_generation(logs)
     in_force, proposals = 0, set()

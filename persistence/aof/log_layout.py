@@ -4,17 +4,17 @@
     more        dir/shard-N/appendonlydir/      each is a valid AOF; its manifest names its shard
 
 A manifest's owner line names the shard and any key groups (rules that give keys an implied hash tag
-by prefix): "shard 1 of 2 key-groups bull:=2". Versions without key groups reject that line;
-otherwise they would delete the keys that seem to belong to another shard.
+by prefix): "shard 1 of 2 key-groups bull:=2". Older versions, which do not know key groups, reject
+such a line. That stops them from deleting keys that only seem to belong to another shard.
 
 AOFs for a new shard count or new key groups are built beside the old ones
 (shards/durability/resharding), and committed atomically. Each step is a single rename, and `settle`
 resumes after a crash at any step:
 
-    dir/resharding/new      being built. Once it is complete and fsynced, it is renamed to
-    dir/resharded/new       committed. The old AOFs move to resharded/old, and `new` becomes
-    dir/resharded/moving    from which each new AOF moves into place. Finally,
-    dir/before-resharding   keeps the old AOFs until the shard count changes again
+    dir/resharding/new      1. The new AOFs are built and fsynced here.
+    dir/resharded/new       2. This rename commits them. The old AOFs then move to resharded/old.
+    dir/resharded/moving    3. `new` is renamed to this, and each AOF in it moves into place.
+    dir/before-resharding   4. The old AOFs are kept here until the shard count changes again.
 
 When shards are added or removed at run time, the other shards' AOFs keep their paths and names, and
 the slot map determines the shard count (persistence/files/slot_files). The next start renames the
@@ -23,8 +23,8 @@ AOFs to match that count (`rename_to_shard_count`), before any AOF is read.
 When the AOF is enabled, dir/log-begins exists until every shard has its first base file. Until
 then, any AOF files may be left over from long ago, while the data is in a snapshot, so the next
 start loads whichever is newer (recency.py). Once all base files are complete, the marker is renamed
-to dir/log-begun. That commits the new AOFs of all shards, and AOFs from an earlier shard count move
-to dir/before-resharding. A rewrite with `appendonly no` also commits through dir/log-begun,
+to dir/log-begun. That commits the new AOFs of all shards. AOFs from an earlier shard count then
+move to dir/before-resharding. A rewrite with `appendonly no` also commits through dir/log-begun,
 together with its slot map (`commit_detached`).
 
 CONFIG SET dir leaves the AOFs in place, and the next rewrite moves them
@@ -151,9 +151,10 @@ def place_of(directory: Path) -> Path:
 
 
 def base_of(directory: Path) -> Path:
-    """Follow the log-elsewhere pointer files from `directory`, and return where they lead.
+    """Return the directory that holds the AOFs of the data directory `directory`.
 
-    Without a pointer file, return `directory` itself. Raises LayoutError, OSError.
+    This is `directory` itself, unless a `log-elsewhere` file there points to another one, as after
+    CONFIG SET dir. A chain of such files is followed to its end. Raises LayoutError, OSError.
     """
     note = directory / ELSEWHERE
     try:
@@ -177,9 +178,9 @@ def base_of(directory: Path) -> Path:
 def _is_copy(directory: Path, origin: str) -> bool:
     """Return whether the log-elsewhere file in `directory` was copied from another directory.
 
-    That file points to AOFs outside `directory`. It also records `origin`, the URL-quoted path of
-    the directory that it was written in. A directory that was only renamed, or is reached through a
-    symlink, is not a copy.
+    A data directory has that file if its AOFs are stored elsewhere. The file records `origin`, the
+    URL-quoted path of the directory that it was written in. It is a copy if `origin` still exists
+    and is a different directory. So a rename or a symlink does not make it a copy.
     """
     if origin.isdecimal():  # earlier releases recorded nothing but the inode
         return origin != str(directory.stat().st_ino)
@@ -251,10 +252,11 @@ def shards_of_logs(
 def active_aofs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> tuple[list[Path], int]:
-    """Return the AOF directories that startup loads, and the shard count behind their paths.
+    """Return the AOF directories that startup loads, and the shard count used to name them.
 
-    Paths depend on the shard count, but an online resize does not rename them. So after a resize,
-    the returned count is still the one with which the server last started.
+    A single shard keeps its AOF under `directory`, while several shards use shard-N subdirectories.
+    An online resize does not rename them, so the returned count is then still the one with which
+    the server last started.
 
     `folder` is appenddirname, `shards` is the server's shard count (0 if unknown), and `read`
     returns the manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
@@ -279,10 +281,11 @@ def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
 
 
 def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> None:
-    """Atomically commit a BGREWRITEAOF that ran under `appendonly no`, and its slot map.
+    """Commit a BGREWRITEAOF that ran under `appendonly no`, atomically with its slot map.
 
-    `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. The
-    old AOF may have a different map, and loading a base file with the wrong map deletes keys.
+    `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. They
+    must change together: the old AOF may have a different map, and loading a base file with the
+    wrong map deletes keys.
 
     This only records the commit. Call `install_first_rewrite` afterwards to move the files into
     place. Raises OSError.
@@ -292,19 +295,21 @@ def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> N
 
 
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
-    """Return the contents of log-begins or log-begun, the files that mark an AOF being enabled.
+    """Return the text of the marker file (log-begins or log-begun) used while enabling the AOF.
 
-    There is a line `0 0 PATH` for each manifest, and one for a path that never exists. That extra
-    line is for earlier releases, which consider the AOF unfinished while any such path is missing.
+    It has a line `0 0 PATH` for each manifest, and an extra one for a path that never exists.
+    Earlier releases consider the AOF unfinished while any listed path is missing, so the extra line
+    ensures that they do.
     """
     names = [str(path.relative_to(directory)) for path in manifests]
     return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
 
 
 def unmark_first_rewrite(directory: Path) -> None:
-    """Delete log-begins and log-begun, the marker files of a rewrite that starts new AOFs.
+    """Delete the marker files log-begins and log-begun. Raises OSError.
 
-    Call it once the new AOFs are installed or abandoned. Raises OSError.
+    They track a rewrite that creates the AOFs from scratch, as when the AOF is enabled. Call this
+    once the new AOFs are installed or abandoned.
     """
     notes = [path for path in (directory / BEGINS, directory / BEGUN) if path.exists()]
     for path in notes:
@@ -314,9 +319,10 @@ def unmark_first_rewrite(directory: Path) -> None:
 
 
 def has_all_bases(directory: Path) -> bool:
-    """Return False if the AOFs' initial rewrite has begun but is not committed, else True.
+    """Return True unless an unfinished initial rewrite has left the AOFs without base files.
 
-    That rewrite creates every shard's first base file. Raises OSError.
+    The initial rewrite creates every shard's first base file. It is unfinished from when it begins
+    until it is committed. Raises OSError.
     """
     return not (directory / BEGINS).exists()
 
@@ -368,9 +374,10 @@ def next_of(manifest: Path) -> Path:
 
 
 def strays(log: Path, manifest: Manifest) -> list[Path]:
-    """Return the symlink targets of any files that `manifest` lists in the AOF directory `log`.
+    """Return where the symlinks point, for the files in `manifest` that are symlinks in `log`.
 
-    A rewrite that fails to move the AOF to another directory leaves such symlinks.
+    `log` is the AOF directory. Such symlinks remain after a rewrite fails to move the AOF to
+    another directory.
     """
     paths = [log / part.name for part in manifest.parts]
     return [path.readlink() for path in paths if path.is_symlink()]
@@ -379,8 +386,9 @@ def strays(log: Path, manifest: Manifest) -> list[Path]:
 def retire(directory: Path, log: Path) -> None:
     """Move the obsolete AOF directory `log` into `directory`/before-resharding.
 
-    It is kept in case the slot map that made it obsolete turns out to be wrong. If `log` holds no
-    AOF, only the dummy manifests that stop Redis from starting empty there, it is deleted instead.
+    The AOF is kept in case the slot map that made it obsolete turns out to be wrong. If `log` holds
+    only placeholder manifests, it is deleted instead. Those stand in for an AOF that has moved, so
+    that Redis refuses to start with no data (see signpost.py).
     """
     kept = directory / BEFORE / log.relative_to(directory)
     if has_only_signposts(log):  # moving it would overwrite the real AOF in `kept`
@@ -466,7 +474,10 @@ def commit(directory: Path) -> None:
 
 
 def _logs(directory: Path) -> Iterator[Path]:
-    """Yield the subdirectories that may be AOF directories, sharded or not."""
+    """Yield the subdirectories of the data directory, any of which may hold an AOF.
+
+    For a shard-N directory, yield its own subdirectories instead.
+    """
     for path in sorted(directory.iterdir()):
         if path.is_dir() and re.fullmatch(r"shard-\d+", path.name):
             yield from sorted(log for log in path.iterdir() if log.is_dir())

@@ -45,10 +45,11 @@ def can_nest(directory: Path, name: AofName) -> bool:
 
 
 def nest(directory: Path, name: AofName) -> None:
-    """Move the AOF of a single shard, if there is one, under appendonlydir/shards.
+    """Move a single-shard server's AOF, if any, to appendonlydir/shards, before adding a shard.
 
-    No manifest may change meanwhile. Afterwards, call `tidy` if `log_layout.root_in` shows that the
-    move was committed. Raises OSError.
+    No AOF manifest may change during the call. Raises OSError, possibly after the move has taken
+    effect. So in either case, ask `log_layout.root_in` whether the AOF has moved. If it has, call
+    `tidy` to delete the leftovers at the old location.
     """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     make_directory(log)
@@ -133,10 +134,10 @@ def tidy(directory: Path, name: AofName) -> None:
 
 
 def unnest(directory: Path, name: AofName) -> None:
-    """Undo `nest` at startup: move a single shard's AOF back into appendonlydir.
+    """Move a single shard's AOF from appendonlydir/shards back into appendonlydir, at startup.
 
-    Do nothing if several shards have AOFs. The caller must first finish or discard any interrupted
-    resharding. Raises OSError.
+    This undoes `nest`. It does nothing if several shards have AOFs. The caller must first finish or
+    discard any interrupted resharding. Raises OSError.
     """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     source = manifest.path_of(root / name.folder, name.file)

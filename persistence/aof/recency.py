@@ -1,11 +1,12 @@
 """Decides whether the AOF or the RDB snapshot has the newer data, from the files' contents.
 
-Each snapshot records where the directory's AOFs ended, even if they were not in use. The record is
-`INDEX:BASE:BYTES` per AOF: its index, a fingerprint of its base file and the size of its incr
-files. The AOF is newer if it has commands past that point, or has been rewritten since.
+Each snapshot records where every shard's AOF ended when it was taken, even if `appendonly` was off.
+The format is `INDEX:BASE:BYTES`: the shard's index, a fingerprint of the base file, and the size of
+the incr files. The AOF is newer if it has commands past that point, or has been rewritten since.
 
 Snapshots from Redis and from earlier releases have no such record. If such a snapshot exists when
-the AOF is switched off, its fingerprint is saved in dir/log-ended, to show that the AOF is newer.
+the AOF is switched off, the snapshot's fingerprint is saved in dir/log-ended, to show that the AOF
+is newer.
 """
 
 from __future__ import annotations
@@ -121,11 +122,13 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
-    """Record that the AOF is newer than the snapshot, as the AOF is being switched off.
+    """When the AOF is turned off, record that it has newer data than the snapshot.
 
-    This writes the snapshot's fingerprint to the file `log-ended`, but only if `which_is_newer`
-    could not decide without it. The arguments are the same as for that function. Errors are
-    ignored.
+    The record is the file `logs`/log-ended, which holds the snapshot's fingerprint. It is written
+    only if `which_is_newer` could not decide without it. Errors are ignored.
+
+    The AOF is in `logs`, and the snapshot in `directory`. `folder`, `file` and `name` are
+    appenddirname, appendfilename and dbfilename.
     """
     with contextlib.suppress(LayoutError, OSError):  # the result then stays Newer.UNKNOWN
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:

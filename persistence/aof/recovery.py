@@ -144,12 +144,14 @@ def plan_recovery(
 ) -> Plan:
     """Plan the repairs that make the shards' AOFs consistent. Raises LogError, OSError.
 
-    If `slot_map` is given and does not match the AOFs, the plan lists a conflict. `debts` comes
-    from the router: each is one shard's writes in a committed transaction, to be redone if that
-    shard's AOF lacks them. The AOFs may record more debts.
+    If `slot_map` is given and does not match the AOFs, the plan lists a conflict.
 
-    `is_shortened` means that the AOFs may have lost writes even though the machine has not
-    rebooted. It matters only for AOF formats before 4. O(commands since the last generation header)
+    `debts` are redo records from the router. Each holds one shard's writes in a committed
+    transaction, and is redone if that shard's AOF lacks them. Redo records in the AOFs are used
+    too.
+
+    Pass `is_shortened` if the AOFs may have lost writes even though the machine has not rebooted.
+    It matters only for AOF formats before 4. O(commands since the last generation header)
     """
     plan = Plan([Repair(log, log.end) for log in logs], [log.position for log in logs], [])
     plan.conflicts += log_conflicts(logs)
@@ -182,11 +184,11 @@ def plan_recovery(
 
 
 def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
-    """Return the recovery plan for a single-shard server: no repairs, but possibly a conflict.
+    """Return the recovery plan for a single-shard server, whose AOF needs no cross-shard repair.
 
-    There is a conflict if the AOF ends at a time when other shards owned slots, since it then lacks
-    their keys. This is checked against the slot map (the record of slot owners) in `root`.
-    `directory` is the AOF directory. Raises LayoutError, LogError, OSError.
+    The plan reports a conflict if the AOF was last written while other shards owned slots, since it
+    then lacks their keys. To detect this, the AOF in `directory` is compared with the slot map (the
+    record of slot owners) in `root`. Raises LayoutError, LogError, OSError.
     """
     plan = Plan([], [], [])
     if any(has_header(directory / part.name) for part in manifest.increments):
@@ -262,11 +264,13 @@ def _resolve_transactions(plan: Plan, merge: Merge, debts: Iterable[Debt]) -> No
 
 
 def _truncate_at_incomplete(plan: Plan, members: dict[int, ScannedLog], merge: Merge) -> None:
-    """Plan to truncate each AOF before its first incomplete cross-shard transaction.
+    """Update `plan` to truncate each AOF before its first incomplete cross-shard transaction.
 
-    This is for formats before 4, which do not record what depends on a lost write. Truncating can
-    make more transactions incomplete, so it is repeated until none is left. Each pass rereads only
-    the tails of the AOFs.
+    `members` has the AOFs by shard, and `merge` has matched up their transactions. This is for AOF
+    format versions before 4, which do not record which writes depend on a lost one.
+
+    Truncating can make more transactions incomplete, so it is repeated until none is left. Each
+    pass rereads only the tails of the AOFs.
     """
     shards = range(len(plan.repairs))
 

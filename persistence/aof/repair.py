@@ -93,8 +93,9 @@ class FileEdit:
     def save_discarded(self, root: Path, folder: Path) -> None:
         """Back up the bytes that this edit will discard, in a file in `folder`.
 
-        The backup has the ranges that will be overwritten with blank comments, followed by the end
-        of the file that will be truncated. `root` is the data directory.
+        An edit discards bytes in two ways: it overwrites some ranges with blank comment lines, and
+        it cuts off the file's tail. The backup holds those ranges, then the tail. `root` is the
+        data directory.
         """
         target = folder / f"{self.path.replace('/', '_')}.discarded"
         with (root / self.path).open("rb") as source, target.open("wb") as saved:
@@ -152,9 +153,11 @@ def apply_repairs(root: Path, repairs: Collection[Repair], *, is_copy: bool = Fa
 
 
 def resume_repairs(root: Path, directories: Collection[Path]) -> None:
-    """Finish any interrupted repair that involves only the AOFs in `directories`.
+    """Finish applying the AOF edits of any crash recovery that was interrupted.
 
-    `root` is the directory with the aof-recovery-* folders. Raises LogError, OSError.
+    `root` is the directory with the aof-recovery-* folders, each of which lists one recovery's
+    edits. A recovery is skipped if it edits any file outside `directories`. Raises LogError,
+    OSError.
     """
     for path in sorted(root.glob(f"{FOLDER_PREFIX}*/{PENDING}")):
         try:

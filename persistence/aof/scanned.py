@@ -35,10 +35,11 @@ UNEXPECTED_END: Final = (
 
 
 class Header(NamedTuple):
-    """A generation header found in an AOF, and its location there.
+    """The lines that start a generation in an AOF, and their location in that AOF.
 
-    A generation is a period of writes that begins with the same header in every shard's AOF. A
-    shard that restarts logs the header again, to continue the same generation.
+    The shards' AOFs are divided into generations, which begin at the same point on all shards and
+    with identical headers. A shard that restarts logs the current header again, and continues the
+    same generation.
     """
 
     generation: Generation
@@ -69,13 +70,14 @@ class DebtAnnotation(NamedTuple):
 
 
 class ScannedLog:
-    """The result of scanning the incr files of one shard's AOF. O(commands)
+    """The result of scanning the incr files of one shard's AOF.
 
-    Offsets refer to the files as if they were concatenated. Data from offset `limit` on is ignored.
-    `shards` is the shard count. Raises OSError, LogError.
+    The constructor does the scan, in O(commands), and raises OSError or LogError. `shards` is the
+    shard count. Offsets refer to the files as if they were concatenated, and data from offset
+    `limit` on is ignored.
 
-    `wanted` has the numbers of cross-shard transactions to look for. The attribute `parts` maps
-    each one that was found to the (start, end) offsets of this shard's commands.
+    `wanted` lists cross-shard transactions to look for, by transaction number. The attribute
+    `parts` maps each one that was found to the (start, end) offsets of this shard's commands.
     """
 
     def __init__(
@@ -113,7 +115,7 @@ class ScannedLog:
 
     @property
     def generation(self) -> Generation:
-        """The generation (period of writes) that this AOF's last header begins or continues.
+        """This AOF's latest generation (period of writes), according to its last header.
 
         It is an empty generation numbered 0 if the AOF has no header.
         """
@@ -121,9 +123,10 @@ class ScannedLog:
 
     @property
     def first_header(self) -> Header:
-        """The header at which this AOF's last generation (period of writes) begins.
+        """The first header of this AOF's newest generation.
 
-        A shard writes the header again whenever it restarts. Those repeats are skipped.
+        A generation is a period of writes that begins with the same header (comment lines) in every
+        shard's AOF. A shard repeats that header whenever it restarts, so there can be several.
         """
         entered = (
             one for one in reversed(self.headers) if one.before.generation != self.generation.id
@@ -132,7 +135,7 @@ class ScannedLog:
 
     @property
     def name(self) -> Path:
-        """The path of the last file, for messages."""
+        """The path of the incr file in which this AOF ends, to identify the AOF in messages."""
         return self.locate(self.size - 1)[0]
 
     def scanner(self, start: int, limit: int | None) -> Scanner:

@@ -31,10 +31,10 @@ NESTED_SIGNPOST: Final = b"#".ljust(LINE_BYTES_MAX) + (
 
 
 def leave_signpost(log: Path, moved_to: Path) -> None:
-    """Write a placeholder manifest that stops Redis from starting with no data.
+    """Write a placeholder manifest that makes Redis exit with an error instead of starting empty.
 
-    `log` is the directory where the unsharded AOF used to be, and `moved_to` is where it is now. A
-    manifest that already exists in `log` is left alone. Raises OSError.
+    `log` is the directory where the unsharded AOF used to be, and `moved_to` is where it is now.
+    The placeholder goes in `log`, unless a manifest already exists there. Raises OSError.
     """
     for manifest in moved_to.glob("*.manifest"):
         if not (log / manifest.name).exists():

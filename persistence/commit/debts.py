@@ -49,24 +49,24 @@ class Debt(NamedTuple):
 
 
 def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:
-    """Build a SHARDIS.RELEASE command that carries a dead shard's unfinished transaction parts.
+    """Build a SHARDIS.RELEASE command, which unlocks a transaction's keys on a surviving shard.
 
-    The surviving shard that receives the command writes those parts (`debts`) to its AOF before it
-    unlocks its keys.
+    `debts` are redo records for the writes that dead shards may have missed (see `Debt`). The
+    surviving shard logs them to its own AOF before it unlocks the keys.
     """
     return [b"SHARDIS.RELEASE", *(msgpack.packb(list(debt)) for debt in debts)]
 
 
 def debts_in(release: Sequence[bytes]) -> list[Debt]:
-    """Decode from a SHARDIS.RELEASE command the committed writes that dead shards must redo."""
+    """Decode the redo records that a SHARDIS.RELEASE command carries for dead shards."""
     return [Debt(*msgpack.unpackb(argument)) for argument in release[1:]]
 
 
 @dataclass(slots=True)
 class Owed:
-    """The unfinished transactions of a dead shard, which its replacement process must complete.
+    """The unfinished transactions of a dead shard, which its replacement process must resolve.
 
-    Each is to be redone, is to be discarded, or is in doubt (its outcome is not known yet).
+    They are grouped by outcome: those to redo, those to discard, and those still in doubt.
     """
 
     parts: list[list[Any]] = field(default_factory=list)
@@ -93,7 +93,7 @@ class Debts:
         os.close(self._file)
 
     def fileno(self) -> int:
-        """Return the descriptor of the in-memory file that holds the records.
+        """Return the descriptor of the in-memory file that stores the unfinished transactions.
 
         A forked process must keep it open.
         """
@@ -115,17 +115,18 @@ class Debts:
         self._note(shard, DISOWNED, number)
 
     def doubt(self, shard: int, number: int) -> None:
-        """Record that `shard` may or may not have run its commands of transaction `number`.
+        """Record that the dead `shard` may or may not have run its part of transaction `number`.
 
-        They cannot be redone, so the other shards keep the transaction's keys locked.
+        This is for when no copy of its commands is available to redo them. The other shards keep
+        the transaction's keys locked.
         """
         self._note(shard, DOUBTED, number)
         self._has_new_doubt = True
 
     def take_new_doubt(self) -> bool:
-        """Return whether this process has recorded an in-doubt transaction since the last call.
+        """Return whether a transaction's outcome has been recorded as unknown since the last call.
 
-        The result is True even if that record has been dropped since.
+        Only records made by this process count, including any that have since been removed.
         """
         found, self._has_new_doubt = self._has_new_doubt, False
         return found
@@ -133,7 +134,7 @@ class Debts:
     def forget(self, shard: int) -> None:
         """Drop a shard's unfinished transactions, once it has resolved them and is serving again.
 
-        O(bytes) if it had any.
+        O(total size of all shards' records)
         """
         if not os.fstat(self._file).st_size:
             return
@@ -145,11 +146,10 @@ class Debts:
             self._note(shard, PAID, None)
 
     def mark_redone(self, shard: int) -> None:
-        """Mark a shard's unfinished transactions as resolved. O(bytes)
+        """Mark a shard's unfinished transactions as resolved, so that `read` omits them. O(bytes)
 
-        They are then no longer listed by `read`. The worker that owns these records normally drops
-        them itself (`forget`), but that may happen much later. So the supervisor calls this as soon
-        as the shard has restarted.
+        The router calls this as soon as the shard has restarted. The worker that recorded the
+        transactions drops them too (`forget`), but it may do so much later.
         """
         if shard in self.read():
             self._note(shard, PAID, None)

@@ -24,7 +24,10 @@ LEARNED: Final = "\nlearned "
 
 
 def read_groups(directory: Path) -> KeyGroups | None:
-    """Read the stored key groups, or None if there is no file. Raises LayoutError, OSError."""
+    """Read the key groups (rules that map a key prefix to one slot) from the data directory.
+
+    Return None if their file does not exist. Raises LayoutError, OSError.
+    """
     try:
         text = (directory / GROUP_FILE).read_text("utf-8-sig", "replace")
     except FileNotFoundError:

@@ -93,7 +93,10 @@ class Manifest:
 
 
 def parse_groups(word: str, name: str) -> KeyGroups:
-    """Decode the key groups in `word`. Raises LayoutError, which mentions the file `name`."""
+    """Decode key groups (rules that give keys an implied hash tag) from their stored form.
+
+    `word` is the output of `KeyGroups.encode`. Raises LayoutError, which cites the file `name`.
+    """
     try:
         return KeyGroups.decode(word)
     except RuleError as error:

@@ -89,11 +89,11 @@ def _layout(manifest: Manifest) -> str:
 
 
 def describes(manifest: Manifest, name: str) -> bool:
-    """Whether the shards' RDB files called `name` were saved with the manifest's layout.
+    """Whether `manifest` has the layout with which the shards saved their RDB files `name`.
 
-    The layout decides which shard has each key. It consists of the slot ranges and the key groups
-    (prefix rules). Return True for a manifest from an older version, which does not record file
-    names.
+    `name` is a dbfilename. The layout decides which shard has each key: it consists of the slot
+    ranges and the key groups (prefix rules). Return True for a manifest from an older version,
+    which does not record file names.
     """
     if not _is_maintained(manifest):  # older versions do not record the name
         return True
@@ -104,10 +104,10 @@ def describes(manifest: Manifest, name: str) -> bool:
 
 
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
-    """Return a new value for `manifest.others`, with `record` stored for the dbfilename `name`.
+    """Return the manifest's extra lines (`others`), with the "copy" line for `name` updated.
 
-    Each dbfilename has a "copy" line there, with the fingerprints of the files known under that
-    name. If `record` is None, the line for `name` is removed.
+    Each recent dbfilename has one such line, with the fingerprints of the RDB files that have had
+    that name. `record` is the new content of the line, or None to remove it.
     """
     records = _records(manifest) if _is_maintained(manifest) else {}
     records.pop(name_key(name), None)
@@ -199,8 +199,10 @@ def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Rec
     """Return the shards.manifest entry that marks the RDB file `name` as out of date.
 
     `saving` is the number of the new snapshot, and `before` is the manifest before that snapshot.
-    The file, if it exists, is recorded as `older` if `before` shows that the server produced it by
-    merging the shards' files, and as `superseded` otherwise.
+
+    The entry holds the file's fingerprint, if the file exists. It goes in the field `older` if
+    `before` lists the file as this server's own merge of the shards' files. For any other file, it
+    goes in `superseded`.
     """
     found = fingerprint(directory / name)
     known = _records(before).get(name_key(name), _Record(0))
@@ -212,10 +214,11 @@ def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Rec
 def lines_for_commit(
     directory: Path, name: str, before: Manifest | None, saving: int
 ) -> tuple[str, ...]:
-    """Return the `Manifest.others` lines to write when snapshot number `saving` is committed.
+    """Return the extra lines (`Manifest.others`) for the manifest of snapshot number `saving`.
 
-    They are copied from `before`, the previous manifest. The "copy" line for `name` is updated to
-    record that the new snapshot makes the existing RDB file `directory`/`name` obsolete.
+    They are copied from `before`, the previous manifest, with one change. The "copy" line, which
+    tracks the merged RDB file `directory`/`name`, now records that the new snapshot makes that file
+    obsolete.
     """
     before = before or Manifest(())
     try:

@@ -64,8 +64,8 @@ _active: ModeRecord | None = None
 def use_mode(record: ModeRecord | None) -> None:
     """Set whether the shard count is automatic or fixed, for `remember_mode` to save later.
 
-    Pass None if no shards.mode file is needed, because the count is configured explicitly or comes
-    from data that has no such file.
+    Pass None if there should be no shards.mode file. That is so if the count is configured
+    explicitly, in cluster mode, or if existing data came without that file.
     """
     global _active
     _active = record
@@ -91,10 +91,11 @@ def read_mode(directory: Path) -> ModeRecord | None:
 
 
 def remember_mode(directory: Path) -> None:
-    """Save to shards.mode in `directory` whether the server chooses its own shard count.
+    """Record in `directory`/shards.mode whether the shard count is automatic. Raises OSError.
 
-    The value comes from `use_mode`; if it is None, the file is deleted. Call this for any directory
-    whose data files record a shard count. Raises OSError.
+    This writes the value last passed to `use_mode`, or deletes the file if that was None. Call it
+    whenever you write data files that imply a shard count. Without shards.mode, a server that
+    starts from those files would treat their count as fixed.
     """
     record = _active
     if record == read_mode(directory):

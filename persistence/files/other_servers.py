@@ -1,8 +1,8 @@
-"""Finds a server that uses a data directory without locking it: Redis, Valkey, or shardis 0.3.0.
+"""Detects that a data directory is in use by a server that does not lock the directory.
 
-Such a server has `dir` as its working directory, and keeps its AOF open for writing. /proc reveals
-the working directory, but only within this PID namespace. A file lease reveals the open AOF from
-any container.
+Redis, Valkey and shardis 0.3.0 take no such lock. But they have `dir` as their working directory,
+and keep their AOF open for writing. /proc reveals the working directory, but only within this PID
+namespace. A file lease reveals the open AOF from any container.
 """
 
 from __future__ import annotations
@@ -70,7 +70,10 @@ def _processes() -> Iterator[Process]:
 
 
 def _servers() -> Iterator[Process]:
-    """Yield the running servers, except this process, its ancestors and its forks. O(processes)"""
+    """Yield the other server processes on this machine: shardis, Redis, Valkey, KeyDB or Dragonfly.
+
+    Sentinels, and this process's ancestors and forks, are left out. O(processes)
+    """
     own = set(_lineage(os.getpid()))
     has_forks = SERVER_NAME.fullmatch(getattr(_process(os.getpid()), "name", ""))
     for process in _processes():
@@ -83,11 +86,12 @@ def _servers() -> Iterator[Process]:
 
 
 def server_in(directory: Path, data: Iterable[Path], *, unlocked_only: bool = False) -> str:
-    """Describe a running server whose working directory is `directory`, or return "".
+    """Return a description of a server that is running in `directory`, or "" if there is none.
 
-    The working directory of another user's server may be unreadable. Such a server counts if its
-    user owns one of the `data` files. With `unlocked_only`, servers that have the directory open,
-    and so hold a lock on it, are ignored.
+    Servers are matched by working directory. If that is unreadable because the server runs as
+    another user, the server matches if that user owns one of the `data` files.
+
+    With `unlocked_only`, ignore servers that have the directory open, and so hold a lock on it.
     """
     for process in _servers():
         try:
@@ -133,10 +137,10 @@ def is_any_exiting() -> bool:
 def aof_in_use(paths: Iterable[Path], *, may_wait: bool) -> Path | None:
     """Return one of `paths` that some process is writing, or None.
 
-    The test is to take a read lease (fcntl F_SETLEASE), which fails if a file is open for writing.
-    `may_wait` allows two slower fallbacks for when no lease can be taken. One is to fork and take
-    the lease as the file's owner. The other is to watch the recently modified files for
-    WATCH_SECONDS, to see whether they grow.
+    This tries to take a read lease (fcntl F_SETLEASE), which fails if a file is open for writing.
+    Leases are not always available. In that case, `may_wait` enables two slower checks: fork and
+    take the lease as the file's owner, or watch recently modified files for WATCH_SECONDS to see
+    whether they grow.
     """
     doubtful: dict[Path, int] = {}
     for path in paths:
@@ -160,10 +164,11 @@ def _current_size(path: Path) -> int:
 
 
 def _is_open_for_writing(path: Path, *, may_fork: bool) -> bool | None:
-    """Return whether a process has the file open for writing. Raises OSError.
+    """Return whether any process has the file open for writing, or None if unknown.
 
-    Return None if a file lease cannot tell, as for another user's file. With `may_fork`, root
-    retries a denied lease in a child process that runs as the file's owner.
+    The test is to take a read lease (F_SETLEASE), which fails if there is a writer. It does not
+    work on another user's file, for example. In that case, if `may_fork` is set and we are root,
+    try again in a child process that runs as the file's owner. Raises OSError.
     """
     with path.open("rb") as file:
         status = os.fstat(file.fileno())

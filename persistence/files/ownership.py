@@ -85,8 +85,9 @@ class DirectoryLocks:
     ) -> None:
         """Lock a data directory, and check that no server is using it without a lock.
 
-        `names` matches the directory's data files. With `may_wait`, retry for a while, in case the
-        other server is exiting. Raises DirectoryInUse.
+        The lock is shared unless `exclusive` is set. `names` matches the directory's data files.
+        With `may_wait`, retry for a while if the directory is in use, in case its user is exiting.
+        Raises DirectoryInUse.
         """
         identity = _identity(directory)
         held = self._held.get(identity)
@@ -145,10 +146,11 @@ class DirectoryLocks:
 
 
 def _pauses(seconds: float) -> Iterator[bool]:
-    """Pace the retries to lock a directory: sleep, then yield True, until it is time to stop.
+    """Sleep and then yield True before each retry to lock a directory.
 
-    A killed server keeps its files open until it has finished exiting. So stop only once no server
-    process has been seen exiting for `seconds`, or after EXIT_SECONDS_MAX in total.
+    Stop after `seconds`. A killed server keeps its files open until it has finished exiting, so
+    that timer restarts whenever a server process is seen exiting. Stop after EXIT_SECONDS_MAX in
+    any case.
     """
     began = quiet_since = time.monotonic()
     while (now := time.monotonic()) - began < EXIT_SECONDS_MAX:

@@ -4,8 +4,9 @@ The manifest has a line for each recent dbfilename, with the snapshot's number a
 
     save dump.rdb 12 18f3...
 
-Earlier releases advance the manifest's snapshot number without updating this line, and their RDB
-files have no save ID. Such files count as one save if their creation times are close enough.
+Older shardis releases write RDB files without a save ID. They also increment the manifest's
+snapshot number but leave this line as it was. Their files are taken to be from one save if they
+were created at about the same time.
 """
 
 from __future__ import annotations

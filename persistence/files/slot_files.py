@@ -76,8 +76,8 @@ def read_resized_groups(directory: Path) -> KeyGroups:
 def read_began(directory: Path, name: str = SLOT_MAP) -> int:
     """Return the shard count that the server had before it was resized at run time.
 
-    The AOFs' names keep using that count until the next start. Return 0 if the slot map file `name`
-    records no such resize. Raises LayoutError, OSError.
+    The AOFs' directory layout and manifests still reflect that count until the next start. Return 0
+    if the slot map file `name` records no such resize. Raises LayoutError, OSError.
     """
     try:
         lines = (directory / name).read_text("utf-8", "replace").splitlines()
@@ -109,7 +109,7 @@ def record_moves(directory: Path, second: int, slots: Iterable[Sequence[int]]) -
 
 
 def sync_moved(directory: Path) -> None:
-    """Fsync the slot history, after `record_moves` has appended to it. Raises OSError."""
+    """Fsync the log of past slot moves, after `record_moves` appends to it. Raises OSError."""
     sync_file(directory / MOVED_SLOTS)
     sync_directory(directory)
 
@@ -180,9 +180,9 @@ def roll_back_map(directory: Path, second: int) -> None:
 def shard_counts(directory: Path) -> dict[int, int]:
     """Return the history of the shard count, as {Unix time: number of shards from then on}.
 
-    The times ascend from 0. Each count is derived from the slot map at that time: the highest shard
-    index that owns a slot, plus 1. The result is empty if no slot moves are recorded. Raises
-    LayoutError, OSError.
+    The entries are in time order, and the first has the time 0. Each count is derived from the slot
+    map at that time: the highest shard index that owns a slot, plus 1. The result is empty if no
+    slot moves are recorded. Raises LayoutError, OSError.
     """
     path, slots, counts = directory / MOVED_SLOTS, read_slot_map(directory), {}
     if slots is not None and path.exists():

@@ -86,10 +86,11 @@ def replace_with_plain(source: Path, target: Path) -> None:
 
 
 def settle(directory: Path, name: str) -> Manifest | None:
-    """Finish the committed snapshot's renames, and delete uncommitted files.
+    """Give the last committed snapshot's files their final names, and delete other temp files.
 
-    Return the manifest, or None if there is none. `name` is dbfilename. Raises LayoutError,
-    OSError.
+    Each shard saves to a temporary RDB file, which is renamed to `name` (dbfilename) once the
+    manifest has committed the snapshot. Return the manifest. If there is none, do nothing and
+    return None. Raises LayoutError, OSError.
     """
     manifest = read_manifest(directory)
     if manifest is None:
@@ -170,7 +171,8 @@ def _problem(directory: Path, name: str, manifest: Manifest) -> str:
 def require_accounted(directory: Path, name: str) -> None:
     """Raise LayoutError if startup would ignore shard RDB files and load stale or no data.
 
-    That happens when shards.manifest is missing, or does not list or describe those files.
+    `name` is the files' dbfilename. They would be ignored if shards.manifest is missing or omits
+    their shard. It is also an error if that manifest may have been written for other files.
     """
     if is_restored(directory, name):
         return

@@ -1,8 +1,9 @@
-"""Tracks an RDB snapshot or AOF on disk that startup skipped because of the `appendonly` setting.
+"""Marks an imported or restored RDB snapshot or AOF, so that startup can warn if it skips it.
 
-shardctl import and restore write the marker dir/unloaded-data, since file times cannot show that an
-old backup is the wanted data. The marker holds "rdb" or "aof" and a fingerprint of the data files,
-and applies until those files are loaded, overwritten or deleted.
+Startup loads either the snapshot or the AOF, depending on `appendonly`. File times cannot show that
+the skipped one is the wanted data, since a backup may be old. So shardctl import and restore write
+the marker file dir/unloaded-data. It holds "rdb" or "aof" and a fingerprint of the data files, and
+applies until those files are loaded, overwritten or deleted.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Logs a large value to the AOF piece by piece, while it arrives from another shard.
 
-The pieces build a temporary *staging key*, which exists only in one incr file, so the commit only
-has to log a RENAME. A rollback or the end of the transaction logs a DEL for that key. After a
-crash, replay deletes the key at the end of that file.
+The value is part of a cross-shard transaction. Its pieces are logged under a temporary *staging
+key*, so committing the transaction only has to log a RENAME to the real key. A DEL of the staging
+key is logged when the transaction rolls back or ends.
+
+A staging key exists in only one incr file. If a crash leaves one behind, replay deletes it at the
+end of that file.
 """
 
 from __future__ import annotations
@@ -29,10 +32,11 @@ class StagingKey:
         self._file = ctx.settings.aof_file
 
     def is_in_aof(self, ctx: Context) -> bool:
-        """Return whether the AOF still writes to the incr file in which this staging key was begun.
+        """Return whether the AOF's current incr file is the one in which this key was created.
 
-        After a switch to a new file, as in an AOF rewrite, the part of the value logged so far
-        cannot be used, because a staging key exists in only one file.
+        A staging key is a temporary key under which a large value is logged in pieces. It exists in
+        only one file. So after a switch to a new file, as in an AOF rewrite, the pieces logged so
+        far are useless.
         """
         return ctx.settings.aof_file is self._file
 
@@ -64,7 +68,10 @@ class StagedParcel:
             self._parcel.add(ctx, piece)
 
     def is_staged(self, ctx: Context) -> bool:
-        """Return whether the AOF has all pieces of the value that have arrived so far."""
+        """Return whether every piece received so far has been logged to the current AOF file.
+
+        Logging stops if the AOF switches to a new file, or if disk space cannot be reserved.
+        """
         self._check_file(ctx)
         return self._parcel.is_logged
 
