@@ -39,7 +39,10 @@ ACL rules and rename-command lines that restrict that command also restrict the 
 
 
 def resolve_alias(args: list[bytes]) -> list[bytes] | None:
-    """Translate an alias into its SHARDIS command. Return None if `args` is not an alias."""
+    """Translate an older spelling, such as BGSAVE MOVE, into its SHARDIS subcommand.
+
+    Return the whole translated command, or None if `args` is not such an alias.
+    """
     for subcommand, alias in ALIASES.items():
         words = alias.words.encode().split()
         head, rest = args[: len(words)], args[len(words) :]

@@ -1,4 +1,7 @@
-"""Tells which cluster mode `cluster-member` selects: one node per server, or one per shard."""
+"""Tells the two cluster modes apart, based on the `cluster-member` directive.
+
+Either the whole server is one cluster node, or each of its shards is a node.
+"""
 
 from __future__ import annotations
 

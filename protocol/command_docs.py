@@ -240,7 +240,11 @@ def read_entries(text: str) -> Iterator[tuple[str, list[str]]]:
 
 
 def parse_entry(group: str, lines: list[str]) -> Docs:
-    """Parse the lines of one entry. Raises DocsError."""
+    """Parse one command's documentation, for COMMAND DOCS. Raises DocsError.
+
+    `lines` holds its syntax, its summary, and then details such as the version that added it.
+    `group` is its command group, such as "list".
+    """
     name, _, syntax = lines[0].partition(" ")
     if len(lines) < 2:
         raise DocsError(f"{name} has no summary")

@@ -36,7 +36,10 @@ FIXES: Final = {
 
 
 def rules_of_redis(module_version: int) -> int:
-    """Return the JSON compatibility flags for a RedisJSON version, such as 20803 for 2.8.3."""
+    """Return bit flags for the ways in which a RedisJSON version's writes differ from ours.
+
+    `module_version` is a number such as 20803, for 2.8.3.
+    """
     rules = CLAMPS_INDEXES
     for rule, fixes in FIXES.items():
         if module_version < next(
@@ -49,9 +52,9 @@ def rules_of_redis(module_version: int) -> int:
 def rules_of_release(major: int, minor: int) -> int:
     """Return flags for how JSON writes in Redis `major`.`minor` differ from this server's.
 
-    The exact RedisJSON version is unknown: Redis 8.2 has some 8.2.x, and Redis before 8.0 may have
-    any of 2.0 to 2.8. Flags that hold for only some of these versions are shifted left by
-    UNCERTAIN_SHIFT.
+    The Redis version gives only a range of RedisJSON versions: any 8.2.x for Redis 8.2, for
+    example, and 2.0 to 2.8 for Redis before 8.0. Flags that apply to the oldest version in the
+    range but not to the newest are shifted left by UNCERTAIN_SHIFT.
     """
     branch = major * 10000 + minor * 100
     oldest, newest = map(rules_of_redis, (20000, 20899) if major < 8 else (branch, branch + 99))

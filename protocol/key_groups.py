@@ -30,7 +30,7 @@ COLON: Final = b":"
 
 
 class RuleError(ValueError):
-    """The rules are invalid; the message says why."""
+    """The key group rules are invalid; the message says why."""
 
 
 class Rule(NamedTuple):
@@ -82,7 +82,8 @@ class Rule(NamedTuple):
     def validate(self) -> None:
         """Raise RuleError if the rule is invalid.
 
-        A rule needs a prefix. It also needs either a tag, or a one-byte separator and a depth.
+        A rule needs a key prefix, and exactly one way to hash its keys: either a fixed hash tag
+        (`tag`), or the key up to the `depth`-th occurrence of a one-byte `separator`.
         """
         if not self.prefix:
             raise RuleError("a key group prefix can't be empty")
@@ -182,8 +183,9 @@ class KeyGroups:
     def encode(self) -> str:
         """Encode the rules as one ASCII string without spaces, for files and INFO.
 
-        The rules are comma-separated, URL-quoted `prefix=form` pairs (see `Rule.parse`), as in
-        `bull:=2,celery={jobs},my%20app.=3x.`. Without any rules, the result is "none".
+        Each rule is a URL-quoted `prefix=form` pair, where the form says which part of a key to
+        hash (see `Rule.parse`). Commas separate the rules, as in `bull:=2,celery={jobs}`. Without
+        any rules, the result is "none".
         """
         pairs = ((rule.prefix, rule.form()) for rule in self.rules)
         words = (f"{quote_from_bytes(a, ':/')}={quote_from_bytes(b, ':/{}')}" for a, b in pairs)

@@ -134,9 +134,10 @@ def _bitfield(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _sort(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return the argument index and key spec of SORT's source key, and of its STORE key if any.
+    """Return (argument index, key spec) for SORT's source key, and for its STORE key if any.
 
-    The last STORE wins, and the values of LIMIT, BY and GET are skipped. The result is never None.
+    The last STORE wins, and the values of LIMIT, BY and GET are skipped. The return type allows
+    None only to match the other commands' key finders.
     """
     following = {b"LIMIT": 2, b"BY": 1, b"GET": 1}
     target = 0

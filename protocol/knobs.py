@@ -98,9 +98,9 @@ class _Observed(int):
 def knob(name: str, default: int, lowest: int) -> int:
     """Return the value of the threshold `name`, which is normally `default`.
 
-    Tests can reduce it, down to `lowest`, with the SHARDIS_KNOBS environment variable. If the
-    variable includes `report=FOLDER`, the result is an int subclass that records in FOLDER whether
-    it was compared with smaller values, and with larger ones.
+    Tests can reduce it, down to `lowest`, with the SHARDIS_KNOBS environment variable. They can
+    also add `report=FOLDER` to that variable, to see whether the code paths on both sides of the
+    threshold ran. The result is then an int subclass that records its comparisons in FOLDER.
     """
     value = SETTING.value(name, default, lowest)
     if not (markers := SETTING.markers(name)):

@@ -1,7 +1,8 @@
 """Splits commands such as SUNION into a partial result per shard and a final combining command.
 
-Each function here is the `reduce` of a Compute strategy (protocol/strategies). It returns None if
-the arguments are invalid, or if combining the source keys shard by shard could change the result.
+Each public function takes a command's arguments and returns such a plan, a `Reduction`. It returns
+None if the arguments are invalid, or if combining the source keys shard by shard could change the
+result. Commands declare which function to use with `Compute(reduce=...)` (protocol/strategies).
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ def enforced_maxmemory(values: Mapping[str, Any]) -> int:
 def has_fence(settings: Mapping[str, Any]) -> bool:
     """Return whether the server is configured to pause writes that a failover could discard.
 
-    It is if sentinel-group is set, or if both min-replicas-to-write and min-replicas-max-lag are.
+    That requires either sentinel-group, or both min-replicas-to-write and min-replicas-max-lag.
     """
     wants_replicas = settings["min-replicas-to-write"] and settings["min-replicas-max-lag"]
     return bool(wants_replicas or settings["sentinel-group"])

@@ -66,8 +66,9 @@ class PerKey:
 class Validated:
     """The cross-shard strategy that validates all keys before writing any of them (JSON.MSET).
 
-    Each shard checks its own keys, and then writes them. An error about any key prevents all
-    writes. The reply is the first shard reply that is not OK, or OK if there is none.
+    First, every shard checks its own keys. If any check fails, nothing is written, and that error
+    is the reply. Otherwise the shards write their keys. The reply is then the first shard reply
+    that is not OK, or OK if there is none.
     """
 
     check: bytes
@@ -153,10 +154,11 @@ class Selection(Enum):
 class Summary:
     """The strategy for a multi-key read that merges a summary from each shard, such as PFCOUNT.
 
-    It needs no locks or key copies. All arguments are keys. The command must act as if it read them
-    in order and stopped at the first invalid one, so later keys must not count as keyspace hits or
-    misses. That key is known only once all shards have replied, so a second round trip updates the
-    stats.
+    It needs no locks or key copies. All of the command's arguments must be keys.
+
+    Redis reads the keys in order and stops at the first invalid one, so later keys do not count as
+    keyspace hits or misses. Here, the first invalid key is known only once all shards have replied.
+    The hit and miss counters are therefore updated in a second round trip.
     """
 
     partial: bytes
@@ -255,8 +257,9 @@ class Survey:
 class FanOut:
     """The strategy for a keyless command that runs on every shard, such as DBSIZE.
 
-    All shards run it at the same position in the global transaction order. It needs locks only if
-    it writes, or if it takes several round trips to the shards (see `rounds` and `survey`).
+    All shards run the command at the same position in the global transaction order. It needs locks
+    only if it writes, or if the field `rounds` or `survey` makes it take several round trips to the
+    shards.
     """
 
     merge: Response | Callable[[Args, list[bytes]], bytes]

@@ -1,4 +1,4 @@
-"""Checks that a command meets the assumptions of its cross-shard strategy, when it is declared.
+"""Checks each command declaration against the assumptions of its cross-shard strategy.
 
 The strategy (strategies.py) says how the command runs when its keys are on different shards. A
 command that breaks one of these rules works on one shard, but fails or loses writes on several.

@@ -13,7 +13,10 @@ SHARDIS_VERSION: Final = "0.4.0"
 
 @dataclass(slots=True)
 class Reported:
-    """The Redis version that the server reports (`redis-version`). Set before the first fork."""
+    """The Redis version that the server reports to clients (`redis-version`).
+
+    The router sets it before forking, so that all processes inherit it.
+    """
 
     text: str = REDIS_VERSION
     has_74: bool = True  # 7.4 or later; if False, replies and errors are those of older versions
