@@ -112,7 +112,10 @@ class Freeze(Order):
 
 @dataclass(frozen=True)
 class RequestAcks(Order):
-    """Add one REPLCONF GETACK to the replication stream, even while `Freeze` is in effect."""
+    """A request to add one REPLCONF GETACK to the replication stream.
+
+    It is added even if a `Freeze` request has suspended the usual PINGs and GETACKs.
+    """
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,5 @@
-"""Defines how a new primary is elected under min-sync-replicas, so that no confirmed write is lost.
+"""Defines how a new primary is elected when `min-sync-replicas` is set.
 
-Servers and sentinels share these rules. No I/O.
+With that directive, a client gets the reply to a write only once a replica has the write. The
+election must not lose any such write. Servers and sentinels share these rules. No I/O.
 """

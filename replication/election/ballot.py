@@ -37,8 +37,8 @@ class Mode(IntEnum):
 class Ballot:
     """One server's report of its replication state, for the election of a new primary.
 
-    If `is_current` is False, `epoch` and `offset` come from the server's disk, and `offset` is only
-    a lower bound.
+    `is_current` means that the server has every write that it has ever acknowledged. Otherwise
+    `epoch` and `offset` come from its disk, and `offset` is only a lower bound.
     """
 
     members: int
@@ -151,7 +151,7 @@ def _most_recent(ballots: Mapping[K, Ballot]) -> K:
     """Return the key in `ballots` (the servers' reports) of the server with the newest data.
 
     The last primary had every write, so it wins unless it has provably lost some. In that case the
-    highest-ranking ballot wins.
+    server with the highest (epoch, offset) wins.
 
     A loss is proven if another server's `confirmed` offset (which the primary is known to have
     saved) is beyond the primary's offset. If the primary's AOF is not durable, a higher offset on

@@ -133,8 +133,9 @@ class Elector:
     def lose(self) -> None:
         """Record that this server may have lost data.
 
-        Its current replication offset then no longer proves that it has every write that it
-        acknowledged. It also cannot win an election for which it has already reported its position.
+        The server's replication offset then no longer proves that it has every write that it
+        acknowledged. If the server has already reported its position for an election, it can no
+        longer win that election.
         """
         if self._report is not None:
             self._closed = max(self._closed, self._report[0])
@@ -158,9 +159,9 @@ class Elector:
     def ballot(self, stored: Ballot, at: Point) -> Ballot:
         """Return this server's ballot: its replication state, as reported in an election.
 
-        `stored` is the ballot built from the state on disk, and `at` is the current replication ID
-        and offset. The result normally has the current epoch and offset. If the server may have
-        lost data, it has those of `stored` instead.
+        `at` is the current replication ID and offset. The ballot normally reports the current epoch
+        (election number) and offset. If the server may have lost data, it reports the epoch and
+        offset in `stored`, the ballot built from the state on disk.
         """
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)

@@ -30,9 +30,10 @@ _log = logging.getLogger("shardis")
 
 
 class Handover:
-    """Listens at `path` for replica connections from the workers, and adds them to `owner`.
+    """Receives the replica connections that workers pass on through the Unix socket `path`.
 
-    `spawn` starts a background task. The constructor raises OSError if it cannot listen.
+    Each one is added to `owner`, the collection of this server's replicas. `spawn` starts a
+    background task. The constructor raises OSError if it cannot listen.
     """
 
     def __init__(

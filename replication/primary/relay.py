@@ -110,9 +110,9 @@ class Lease:
             self._session.abort()
 
     def wake(self) -> None:
-        """Do nothing when the session has new input.
+        """Ignore the notification that the session has new input.
 
-        The replication process reads the replica's socket, not this worker.
+        The replica's socket is read by the replication process, not by this worker.
         """
 
     def leave(self) -> None:

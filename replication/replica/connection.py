@@ -86,7 +86,7 @@ class Connection(asyncio.Protocol):
         self._status.last_io = time.monotonic()
 
     def read_directly(self, poller: Poller) -> None:
-        """Receive input through `poller` instead of asyncio.
+        """Read the socket through `poller`, an epoll set, bypassing the asyncio transport.
 
         The connection switches back to asyncio the next time that it pauses reading.
         """

@@ -118,8 +118,8 @@ class FullSync:
     def _open_spool(self) -> Iterator[tuple[IO[bytes], str]]:
         """Yield an open temporary file for the primary's snapshot, and its path.
 
-        The server uses the path to keep the file as its RDB file. If `appendonly`, `save` or
-        `rdb-del-sync-files` is set, the file is not to be kept, so it is unnamed and the path is
+        A replica with no AOF and no save points uses the path to keep the file as its RDB file,
+        unless `rdb-del-sync-files` is set. In all other cases the file is unnamed, and the path is
         "".
         """
         settings = self._host.settings

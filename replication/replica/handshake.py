@@ -111,8 +111,9 @@ def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 def relay_id(proposed: str) -> Generator[bytes, bytes, str]:
     """Offer the primary an ID for this replica. Return the ID, or "" if the primary refuses it.
 
-    Client connections that this replica relays to the primary carry the same ID, so the primary can
-    close them if it loses the replica. Yields requests and receives replies, like `greet`.
+    With `primary-port`, a replica proxies client connections to its primary. It tags them with this
+    ID, so that the primary can close them if it loses the replica. Like `greet`, this generator
+    yields requests and is sent their replies.
     """
     reply = yield encode([b"REPLCONF", b"relay-id", proposed.encode()])
     return proposed if reply.startswith(b"+") else ""

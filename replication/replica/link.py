@@ -44,11 +44,12 @@ logger = logging.getLogger("shardis")
 class PrimaryLink:
     """Replicates from the primary at `address`, and reconnects after a failure.
 
-    With `failover`, the first PSYNC has the FAILOVER option. `on_change` is called when `status`
-    gets a new state or a new port for relayed clients.
+    With `failover`, the first PSYNC has the FAILOVER option. `on_change` is called whenever
+    `status.state` or `status.primary_port` (the port to relay clients to) is set.
 
-    As in Redis, a server that `was_primary` offers its own ID in its first PSYNC, even without a
-    backlog. Its new primary then counts the full sync in `sync_partial_err`.
+    If this server was a primary until now (`was_primary`), its first PSYNC offers its own
+    replication ID even without a backlog, as in Redis. The new primary then counts the full sync in
+    `sync_partial_err`.
     """
 
     def __init__(

@@ -28,9 +28,10 @@ def stream_path(directory: str) -> Path:
 
 
 def record_from_boot(directory: str) -> None:
-    """Make shards that start from now on buffer their writes until the replicator connects.
+    """Make newly started shards buffer their writes until the replication process connects.
 
-    The signal is an empty file at the path of the replicator's socket, which is in `directory`.
+    This creates an empty file in `directory`, at the path where that process's socket will be. A
+    shard looks for the file when it starts.
     """
     stream_path(directory).touch()
 

@@ -56,7 +56,10 @@ class Recording:
         self._connection: socket.socket | None = None
 
     def loaded(self) -> None:
-        """Start recording changes, now that the shard has loaded its data."""
+        """Note that the shard has loaded its data, and start recording writes for replication.
+
+        Recording starts only if replication is on.
+        """
         self._loaded = True
         self.follow()
         self._board.note_uncounted()  # the replicator may refuse the ring, and so miss writes

@@ -138,7 +138,7 @@ class Stream:
             self.on_cursors()
 
     async def stop(self) -> None:
-        """Make the shards stop recording writes, and discard those that have not been emitted."""
+        """Make the shards stop recording writes, and discard any not yet added to the stream."""
         self._close()
         path = stream_path(self._directory)
         from_boot = path.is_file()
@@ -186,9 +186,10 @@ class Stream:
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
         """Configure how the replication stream handles stalls and crashes.
 
-        `is_urgent` is for a primary whose writes depend on its replicas keeping up, as with
-        min-sync-replicas. A stalled shard then delays the replication of other shards' writes only
-        briefly. The stream can also be resumed after this process crashes.
+        Set `is_urgent` on a primary whose writes depend on its replicas keeping up, as with
+        min-sync-replicas. It has two effects: the stream waits only briefly for a stalled shard
+        before it goes on with the other shards' writes, and it can resume after a crash of the
+        replication process.
 
         With `outlasts_shards`, the stream continues for some seconds after a shard crashes, so that
         the replicas get the remaining writes.
