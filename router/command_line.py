@@ -2,9 +2,12 @@
 
     shardis-server [file] [--directive value ...] [-]
 
-Options become config lines, applied after the file. "-" as the first or last argument reads the
-config from stdin. "--" starts a directive, unless the previous one still needs a value. Each value
-is quoted so that it stays one word, but a directive and its values may also share one argument.
+Options become config lines, which are applied after the file. A "-" as the first or last argument
+reads the config from stdin.
+
+An argument that starts with "--" begins a new directive, unless the previous directive has no value
+yet. Any other argument is one value, even if it contains spaces. A single argument may also hold a
+directive together with its values, as in "--port 7000".
 """
 
 from __future__ import annotations

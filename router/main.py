@@ -118,7 +118,10 @@ def main(
 
 
 def run(config: Config, load: Callable[[Config], Program]) -> int:
-    """Run the server with a loaded configuration, and return the exit code."""
+    """Run the server with a loaded configuration, and return the exit code.
+
+    `load` imports the server's code, and returns its entry points and command table.
+    """
     try:
         handler = log.set_up(config["logfile"])
     except OSError as error:
@@ -244,7 +247,11 @@ def run(config: Config, load: Callable[[Config], Program]) -> int:
 
 
 def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, Acl]:
-    """Import the server's code and load the configured ACL users. Raises UsersError."""
+    """Call `load` to import the server's code, and load the configured ACL users.
+
+    Return both. The `Program` holds the command table and the child processes' main functions.
+    Raises UsersError.
+    """
     program = load(config)
     pin_program()
     return program, Acl(config, program.table)
@@ -272,10 +279,11 @@ def _inherit(
 
 
 def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
-    """Choose the shard count from the data directory and `config`, and return the shard mode.
+    """Set the shard count in `config`, based on the settings and the data on disk.
 
-    The mode says whether the server adjusts the count automatically. maxclients is lowered if the
-    shards would leave too few file descriptors for it. Raises OSError, TooFewDescriptors.
+    The returned mode says whether the server adjusts the count automatically. `place` locates the
+    AOF. maxclients is lowered if the shards would leave too few file descriptors for it. Raises
+    OSError, TooFewDescriptors.
     """
     before = reserved_descriptors(config.values), router_descriptors(config.values)
     mode = ShardMode(config, place)

@@ -149,7 +149,10 @@ class Acl:
         return self._message([], removed=[self.numbers.pop(name) for name in found])
 
     def set_password(self, password: str) -> ChangeUsers:
-        """Apply requirepass: set the default user's only password, or nopass if it is empty."""
+        """Apply requirepass: set the default user's only password, or nopass if it is empty.
+
+        Return the message that tells the other processes of the change.
+        """
         user = self.default
         user.passwords = {hashed(bytes_of(password)): None} if password else {}
         user.nopass = not password

@@ -320,9 +320,9 @@ def _bind(
 ) -> Listener:
     """Listen on the first address in `found` whose family the kernel supports. Raises OSError.
 
-    If the port is in use, call `make_room(port, staged)`, where `staged` is the pending change of
-    listening sockets. If it returns True, it has shut down this server's old sockets on the port,
-    and the bind is retried once.
+    This server's own old sockets may still hold the port. So if the port is in use, call
+    `make_room(port, staged)` to shut them down, and retry once if it returns True. `staged` is the
+    pending change of listening sockets.
     """
     problem: OSError | None = None
     for family, address in found:

@@ -117,7 +117,8 @@ class SyslogHandler(logging.Handler):
 def set_up(path: str, router: int = 0) -> LineHandler:
     """Log to a file, or to stdout if `path` is empty. Raises OSError if it is not writable.
 
-    `router` is the router's pid, which defaults to that of this process.
+    `router` is the router's PID, or 0 if this process is the router. Lines from any other process
+    get the role letter C (child), as in Redis.
     """
     if path:
         with open(path, "ab"):

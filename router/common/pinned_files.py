@@ -64,10 +64,10 @@ class PinnedFile:
         return _identity(self.path) == (self._inode, self._size, self._modified_ns)
 
     def restore(self) -> int:
-        """Copy the preserved contents to a new in-memory file, and return its descriptor.
+        """Create an in-memory file with this file's original contents. Return its descriptor.
 
-        Raises OSError. Raises OverwrittenError if the contents are lost because the file was
-        overwritten in place, which is detected only if its size has changed.
+        Raises OSError. Raises OverwrittenError if the contents are lost because the file on disk
+        was overwritten in place. That is detected only if its size has changed.
         """
         contents = memoryview(self._copy)
         if self._address:

@@ -54,7 +54,7 @@ class Machine:
 
     @property
     def group(self) -> tuple[Path, Path]:
-        """The paths /sys/fs/cgroup and /proc/<process>/cgroup, under `root`."""
+        """The paths of the cgroup mount point and of the file that lists the process's cgroups."""
         return self.root / "sys/fs/cgroup", self.root / "proc" / self.process / "cgroup"
 
 

@@ -63,9 +63,10 @@ class ValueRefused(Exception):
 class Rewritten:
     """The lines that CONFIG REWRITE produces for a directive.
 
-    They overwrite the directive's old lines in order, even if they set the default. Leftover old
-    lines are removed. A leftover new line, `lines[i]`, is appended only if `forced[i]` is true,
-    which usually means that its value is not the default.
+    They replace the directive's existing lines in the file one for one, even if they only set the
+    default value. Surplus old lines are removed. If there are more new lines than old ones, each
+    extra `lines[i]` is appended only if `forced[i]` is true. That usually means that its value is
+    not the default.
     """
 
     lines: tuple[str, ...] = ()

@@ -16,7 +16,10 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """Why a directive has no effect, and whether its values are accepted anyway."""
+    """Describes a config directive that has no effect in shardis.
+
+    It gives the reason, and says which values are accepted anyway.
+    """
 
     reason: str
     taken: bool = True  # non-default values are accepted

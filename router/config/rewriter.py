@@ -44,8 +44,9 @@ def rewrite_file(path: str, directives: Iterable[tuple[str, Rewritten]]) -> None
 def rewritten(old: str, directives: Iterable[tuple[str, Rewritten]]) -> str:
     """Return the config file text `old`, updated for CONFIG REWRITE. O(lines + directives)
 
-    `directives` pairs each directive's name with its new lines. These replace its old lines in
-    place. Any extra lines are appended to the file if they are marked as `forced`.
+    `directives` pairs each directive's name with its new lines, which replace its old lines in
+    place. A new line with no old line to replace is appended only if its `forced` flag is set,
+    which usually means that its value is not the default.
     """
     lines: list[str] = []
     places: dict[str, deque[int]] = {}  # directive -> its lines in the file

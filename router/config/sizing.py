@@ -35,9 +35,9 @@ def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
 def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
     """Return the default worker count: one per CPU that is not used by a shard or kept spare.
 
-    With `auto` (`shards auto`), the server may run with a single shard, which leaves more CPUs for
-    workers. It then gets enough workers for that case from the start, because existing connections
-    cannot move to a worker that is added later.
+    `cpus` is the number of CPUs, or 0 to detect it. With `auto` (`shards auto`), the server may run
+    with a single shard, which leaves more CPUs for workers. The count is then high enough for that
+    case from the start, because existing connections cannot move to a worker that is added later.
     """
     cpus = cpus or processors()
     beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0
@@ -51,9 +51,9 @@ def has_explicit_shards(config: Config) -> bool:
 def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True) -> None:
     """Replace the automatic shard, worker and scheduling settings with concrete values.
 
-    Call it again once the data directory has been read. `stored_shards` is the shard count found
-    there, or 0 if there is none. `auto` is False if the directory is not in `shards auto` mode, in
-    which the server chooses its own shard count.
+    This is called once the configuration is parsed, and again once the data directory has been
+    read. `stored_shards` is the shard count found there, or 0 if there is none. `auto` says whether
+    the directory is in `shards auto` mode, in which the server chooses its own shard count.
     """
     auto = auto and not has_explicit_shards(config) and not config["cluster-enabled"]
     if not has_explicit_shards(config):
@@ -73,7 +73,7 @@ def resolve_scheduling(config: Config) -> None:
 
 
 def record_shard_count(config: Config, count: int) -> None:
-    """Set `shards` to the count after a resize.
+    """Update the `shards` directive to `count`, the number of shards after a resize.
 
     CONFIG REWRITE writes the new count only if an explicit count was configured.
     """

@@ -176,7 +176,10 @@ class Config:
         self.lines.setdefault(name, []).append(arguments)
 
     def _check_all(self) -> None:
-        """Check for conflicts between directives, and clamp values. Called after each file."""
+        """Check for conflicts between directives, and clamp values to their limits.
+
+        Called each time a config file has been read to its end.
+        """
         if self["logfile"] and self.opens_log:
             try:
                 os.close(os.open(self["logfile"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666))
@@ -316,9 +319,9 @@ class Config:
     def rewrite(self, all_values: bool = False, users: Sequence[str] = ()) -> None:
         """Write the current values and the ACL lines in `users` to the config file.
 
-        A directive at its default is normally not added to the file, unless `all_values` is set. If
-        our default differs from redis-server's, it is added only when it was set explicitly,
-        because the file must stay usable by redis-server. Raises OSError.
+        A directive at its default value is normally not added, unless `all_values` is set. One
+        exception is a directive that was set explicitly, and whose default differs in redis-server.
+        It is added so that redis-server would get the same value from the file. Raises OSError.
         """
         skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
         new = [

@@ -80,7 +80,10 @@ class Admin:
         self.acl, self.stats = components.acl, components.stats
 
     async def dispatch(self, message: RunAdmin) -> dict[str, bytes]:
-        """Run an ADMIN command forwarded by a worker, and return a message with its reply."""
+        """Run a server-wide command, such as CONFIG SET, that a worker forwarded to the router.
+
+        Return {"reply": the raw RESP reply}.
+        """
         caller = message["caller"]
         aliased = aliased_command(self.config, self.table, message["args"])
         args = aliased or message["args"]
@@ -138,8 +141,9 @@ class Admin:
     def _rename_refusal(self, name: str) -> bytes | None:
         """Return an error if the command `name` would bypass `rename-command`, or else None.
 
-        Some SHARDIS subcommands also have an older spelling under BGSAVE or SHUTDOWN. Such a
-        subcommand is refused if that older command is renamed and SHARDIS is not.
+        Some SHARDIS subcommands have an older alias that starts with BGSAVE or SHUTDOWN. For
+        example, SHARDIS MOVE is also BGSAVE MOVE, so it is refused if BGSAVE is renamed and SHARDIS
+        is not.
         """
         former = FORMER_COMMANDS.get(name)
         if former and is_renamed(self.config, former) and not is_renamed(self.config, "shardis"):

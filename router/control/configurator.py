@@ -70,7 +70,8 @@ class Configurator:
         """Run a client's CONFIG SET of the (name, value) `pairs`. Raises CommandError, SetError.
 
         In a sentinel group, changes to shared directives also go to the other members. `local`
-        means that the client is on this machine.
+        means that the client is on this machine, which matters for `enable-protected-configs
+        local`.
         """
         in_exec = bool(caller.get("exec"))
         named = ((lookup(text_of(name).lower()), value) for name, value in pairs)
@@ -136,8 +137,8 @@ class Configurator:
     async def reload_certificates(self) -> None:
         """Make every process reload the TLS files. Raises TlsError if they are invalid.
 
-        Unlike CONFIG SET, this does not mark any directive as changed at run time. An upgrade
-        therefore has no extra value to pass on to the new version.
+        Unlike CONFIG SET, this does not mark any directive as changed at run time. That matters
+        because an upgrade passes the directives marked that way on to the new version.
         """
         async with self.scheduler.run(Operation.CONFIGURE):
             same = {"tls-cert-file": self.config["tls-cert-file"]}
@@ -154,7 +155,10 @@ class Configurator:
             await self.fanout.broadcast({"op": "config", "changes": same})
 
     async def remove_shard(self, number: int, in_exec: bool) -> None:
-        """Start removing the shard with index `number`. Raises ResizeError, SetError."""
+        """Start removing the shard with index `number`. Raises ResizeError, SetError.
+
+        `in_exec` means that the request comes from inside an EXEC.
+        """
         async with self.scheduler.run(Operation.CONFIGURE):
             count = self.resizer.choose(number)
             try:
@@ -167,7 +171,10 @@ class Configurator:
     def _check(
         self, pairs: list[tuple[bytes, bytes]], local: bool, in_exec: bool
     ) -> dict[str, Any]:
-        """Validate a CONFIG SET and return the new values. Raises SetError."""
+        """Validate a CONFIG SET and return the new values by directive. Raises SetError.
+
+        `local` means that the client is on this machine, and `in_exec` that it is running an EXEC.
+        """
         is_loading = self.supervisor.is_loading or self.resync.is_active
         # `appendonly` decides which files a restarting shard loads.
         is_loading |= Operation.RELOAD_SHARD in self.scheduler.running

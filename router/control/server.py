@@ -50,7 +50,7 @@ LONG_START_SECONDS: Final = 2.0
 
 
 async def serve(config: Config, program: Program, acl: Acl, startup: Startup) -> int:
-    """Run the server. Returns the exit code, or REPLACED after an upgrade."""
+    """Run the server. Return the exit code, or REPLACED if an upgraded server has taken over."""
     try:
         renames = renames_of(config.lines.get("rename-command", []), program.table)
     except RenameError as error:

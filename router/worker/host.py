@@ -135,9 +135,9 @@ class Host(Barriers):
     def _copy_bytes_max(self, grows: bool) -> int:
         """Return how many bytes this worker may have in flight when copying values between shards.
 
-        0 means no limit. The workers share transit-memory-budget equally, rounded up. `grows` means
-        that the copy will enlarge the dataset. The budget is then first capped by the memory left
-        below maxmemory.
+        This is an equal share of transit-memory-budget, rounded up, or 0 for no limit. If the copy
+        will enlarge the dataset (`grows`), the total budget is capped at the memory left below
+        maxmemory.
         """
         budget = transit_budget(self.settings)
         if grows and (room := self.bytes_until_oom()) is not None:

@@ -1,7 +1,7 @@
 """Drops the TEMPORARY search indexes that have been idle on all shards for their timeout.
 
-A failed drop is not retried here, because shard 0 keeps asking for one as long as it has an idle
-index.
+This module does not retry a failed drop, because shard 0 repeats its request for as long as it has
+an idle index.
 """
 
 from __future__ import annotations

@@ -27,7 +27,11 @@ class QueueProbe:
         self._longest: dict[int, float] = {}  # by the second in which probes returned
 
     async def longest_wait(self) -> float:
-        """Probe all shards. Returns the longest recent or unfinished round trip, in seconds."""
+        """Send a no-op to each shard, and return the longest recent round trip in seconds.
+
+        This covers the last WINDOW_SECONDS. A no-op that is still in flight counts with the time
+        that it has waited so far.
+        """
         dispatcher = self._shard_client.dispatcher
         replies = [
             self._send(shard)

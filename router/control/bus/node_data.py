@@ -122,7 +122,7 @@ class NodeData:
     async def deliver(self, messages: Iterable[Published]) -> None:
         """Deliver pub/sub messages from other nodes to this node's subscribers.
 
-        One shard is enough, because every shard knows all subscribers.
+        The messages are sent to just one shard, because every shard knows all subscribers.
         """
         supervisor = self._supervisor
         shards = [one for one in supervisor.shards if one.ready and not supervisor.is_deaf(one)]

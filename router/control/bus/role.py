@@ -75,9 +75,10 @@ class NodeRole:
         self._poll_due.set()
 
     def restart_stopped_link(self) -> None:
-        """Restart the replication link if it has stopped.
+        """Begin a full sync if this replica has stopped replicating because of invalid data.
 
-        CLUSTER REPLICATE needs this, because it may name the primary that is already assigned.
+        Called for CLUSTER REPLICATE. If that names the current primary, the node's role does not
+        change, so nothing else would restart the link.
         """
         self._replication.restart_stopped_link()
 
@@ -161,8 +162,9 @@ class NodeRole:
     async def _hand_over(self, seconds: float) -> None:
         """Pause writes for `seconds`, so that a replica can catch up for a manual failover.
 
-        Then keep the bus informed of the final replication offset, and of the replicas that have
-        synced with this server's current replication ID. This runs until its task is cancelled.
+        Then keep reporting two things to the cluster bus: the replication offset at which writes
+        stopped, and the replicas that have synced with this server's current replication ID. This
+        runs until its task is cancelled.
         """
         replication = self._replication
         replication.writes.hold(FAILOVER, seconds)

@@ -122,12 +122,13 @@ class AdminBlocks:
     async def _settle(self, block: Block, *, must: bool) -> None:
         """Suspend all other clients for the EXEC `block`, and wait for the commands in flight.
 
-        Normally, stop waiting after a timeout or if a process is stuck. A failover sends REPLICAOF
-        in an EXEC, which has to run in exactly that situation.
+        Normally, stop waiting after a timeout or if a process is stuck. That is because a failover
+        sends REPLICAOF in an EXEC, which must run even when the server is stuck.
 
         With `must`, keep waiting for a stuck process, and raise CommandError on a timeout. This is
-        for an EXEC with CLIENT PAUSE, after which no write may complete. A busy script always
-        raises CommandError.
+        for an EXEC with CLIENT PAUSE, after which no write may complete.
+
+        In both cases, raise CommandError if a script is running past busy-reply-threshold.
         """
         supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
         message: Pause = {**self._pause.announcement(), "for_block": True}

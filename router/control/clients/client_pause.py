@@ -71,10 +71,10 @@ class ClientPause:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the pause state differs from the one last sent to the processes.
+        """Whether the pause state has changed since it was last sent to the workers and shards.
 
-        For example, CLIENT PAUSE ALL may expire during a longer internal write pause. The processes
-        were sent only one mode and one end time, so they must be told to resume reads.
+        They know only the effective mode and its end time. So if CLIENT PAUSE ALL expires during a
+        longer internal write pause, for example, they need an update to resume reads.
         """
         return self.state != self._announced
 

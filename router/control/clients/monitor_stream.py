@@ -112,7 +112,10 @@ class MonitorFeed:
             await self._switch(False)
 
     def _take_late(self, process: Child, answer: Any) -> None:
-        """Keep the MONITOR lines in a reply that arrived too late, and send them next round."""
+        """Queue the MONITOR lines that `process` returned after `_round` had stopped waiting.
+
+        The next `_round` sends them to the MONITOR clients.
+        """
         if self.on:
             self._late.append((process, answer))
             self.due.set()

@@ -64,8 +64,8 @@ class Refusals:
     def hold_during_load(self, *, is_replicated: bool) -> None:
         """Make commands wait for the initial load instead of failing with LOADING.
 
-        A replicated server still answers PING with LOADING, because sentinels would take silence
-        for a crash.
+        `is_replicated` means that the server is a replica or expects replicas. PING then still gets
+        LOADING at once, because sentinels would take silence for a crash.
         """
         self._holds_commands = True
         self._loading_ping = LOADING if is_replicated else b""
@@ -104,7 +104,7 @@ class Refusals:
         return any(reason.startswith("aof") for reason in self._writes)
 
     def restrict(self, restrictions: Restrictions) -> None:
-        """Set which commands are refused because of the replication state, as with READONLY.
+        """Set the errors that the replication state imposes, such as -READONLY for writes.
 
         The change is sent to all workers and shards without waiting. Each applies it before any
         later control message.

@@ -50,9 +50,10 @@ def ids_of(supervisor: Supervisor) -> list[bytes]:
 
 
 def node_to_change(config: Config, caller: Caller) -> int:
-    """Return the index of the node whose slots the caller wants to change. Raises CommandError.
+    """Return the index of the node that the caller's slot change applies to. Raises CommandError.
 
-    A call from a script is refused, because a shard cannot apply the change while it runs a script.
+    That is the shard whose port the caller is on, or 0 for the main port. A call from a script is
+    refused, because a shard cannot apply the change while it runs a script.
     """
     if caller.get("script"):
         raise CommandError(NOT_FROM_SCRIPT)
@@ -89,9 +90,10 @@ async def delslots(call: Call, config: Config, claims: SlotAssignment) -> None:
 async def slot_stats(
     call: Call, config: Config, moves: SlotMover, claims: SlotAssignment, bus: Bus | None
 ) -> None:
-    """Return the key counts of this node's slots, or of all slots on the main port. O(slots)
+    """Return the number of keys in each of this node's slots. O(slots)
 
-    The arguments are SLOTSRANGE first last, or ORDERBY key-count [LIMIT n] [ASC | DESC].
+    The arguments are SLOTSRANGE first last, or ORDERBY key-count [LIMIT n] [ASC | DESC]. When sent
+    to the main port instead of a shard's port, the command covers all of the server's slots.
     """
     node_of(config, call.caller)
     node = call.node

@@ -59,7 +59,10 @@ async def reload(
 
 
 async def reshape(reshaper: Reshaper, count: bytes) -> None:
-    """DEBUG RESHAPE: resize as `shards auto` would, and reply when all slots have moved."""
+    """DEBUG RESHAPE: resize to `count` shards, the way that `shards auto` would do it.
+
+    The reply is sent once all slots have moved.
+    """
     if not (count.isdigit() and len(count) < 10 and 1 <= int(count) <= PROCESSES_MAX):
         raise CommandError(b"ERR The shard count must be between 1 and %d" % PROCESSES_MAX)
     try:

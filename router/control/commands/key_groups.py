@@ -99,10 +99,11 @@ async def shardis_set_key_groups(
 
 @admin_command("SHARDIS|REGROUP", arity=-3, flags=DATA | F.NO_MULTI)
 async def shardis_regroup(call: Call, config: Config, acl: Acl, regrouping: Regrouping) -> None:
-    """Start adding or removing a key group, a rule that hashes keys by their prefix.
+    """Start adding or removing a key group, which gives keys with a prefix an implied hash tag.
 
-    A prefix with a rule adds the group, and a prefix alone removes it. This works only while the
-    server has a single shard.
+    For example, `SHARDIS REGROUP bull: 2` hashes the keys that start with `bull:` up to their
+    second colon, and `SHARDIS REGROUP bull:` removes that group. This works only while the server
+    has a single shard.
     """
     if len(call.args) > REGROUP_ARGUMENTS_MAX:
         raise CommandError(SYNTAX)
@@ -129,7 +130,7 @@ async def _store(
     """Store the key group rules for the server's next start. Raises RegroupError.
 
     They go to the config file if the `key-group` directive is set, and otherwise to the data
-    directory. `is_pending` means that they take effect only after a restart.
+    directory. Pass `is_pending` if the running server keeps its old rules until the restart.
     """
     had_pending = regrouping.has_pending
     # Set this before the write, so that the server learns no key groups of its own meanwhile.

@@ -77,7 +77,7 @@ async def latency_latest(call: Call, stats: ServerStats) -> None:
 
 @admin_command("LATENCY|HISTORY", arity=3, **REPORT)
 async def latency_history(call: Call, stats: ServerStats) -> None:
-    """Show all samples of one slow event."""
+    """Return the recorded latency spikes of one event, as (Unix time, latency in ms) pairs."""
     event = (await collect_events(stats)).get(call.args[2].decode("latin-1"))
     write_value(call.reply, event.samples if event else [])
 
@@ -98,7 +98,7 @@ async def latency_reset(call: Call, stats: ServerStats) -> None:
 
 @admin_command("LATENCY|GRAPH", arity=3, **REPORT)
 async def latency_graph(call: Call, stats: ServerStats) -> None:
-    """Draw the samples of one slow event."""
+    """Reply with an ASCII graph of one event's latency spikes over time."""
     name = call.args[2].decode("latin-1")
     event = (await collect_events(stats)).get(name)
     if event is None:
@@ -147,7 +147,7 @@ def _mark(height: int) -> str:
 
 
 def age(seconds: int) -> str:
-    """Format a duration in its largest unit."""
+    """Format a duration in whole days, hours, minutes or seconds, such as "2h" for 9000."""
     for unit, size in (("d", 86400), ("h", 3600), ("m", 60)):
         if seconds >= size:
             return f"{seconds // size}{unit}"

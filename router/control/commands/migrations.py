@@ -111,10 +111,11 @@ class MigrationParser:
         return found
 
     def source(self, ranges: Ranges) -> int:
-        """Return the index of the node that owns the slots in `ranges`, and mark them as seen.
+        """Return the index in `self.ids` of the node that owns the slots in `ranges`.
 
-        Raises CommandError if that node is not in `self.nodes`, or if a slot is already migrating
-        or appeared in an earlier clause.
+        Raises CommandError if that node may not be a source (`self.nodes`), or if a slot is already
+        migrating or was in an earlier SLOTSRANGE clause. For that last check, the slots are added
+        to `self.seen`.
         """
         source = self.owners[ranges[0][0]]
         if source is None or source not in self.nodes:
@@ -129,7 +130,11 @@ class MigrationParser:
         return source
 
     def target(self, id: bytes, source: int) -> tuple[bytes, int]:
-        """Validate a target node ID, and return it with its index. Raises CommandError."""
+        """Validate the ID of a migration's target node, and return (ID, shard index).
+
+        `source` is the shard index of the source node. Raises CommandError if the ID is malformed,
+        unknown or the source's own.
+        """
         if len(id) != ID_BYTES:
             raise CommandError(b"ERR Invalid node name: %b" % quoted(id))
         if id not in self.ids:

@@ -74,8 +74,8 @@ async def replicaof(
 ) -> None:
     """Replicate another server, or with NO ONE become a primary.
 
-    Inside EXEC, a primary finishes becoming a replica after the transaction. Writes wait until
-    then.
+    Inside EXEC, the change from primary to replica completes only after the transaction. Writes
+    wait until then.
     """
     if is_cluster_node(config.values) or "node" in call.caller:
         raise CommandError(b"ERR REPLICAOF not allowed in cluster mode.")
@@ -265,7 +265,10 @@ def _failover_options(words: list[bytes]) -> tuple[Address | None, int, bool]:
     "ROLE", arity=1, flags=F.NOSCRIPT | F.LOADING | F.STALE | F.FAST, acl=("admin", "dangerous")
 )
 async def role(call: Call, replication: Replication, failover: Failover) -> None:
-    """Show the role and offset, with the replicas or the state of the link. O(replicas)"""
+    """Show the replication role and offset. O(replicas)
+
+    A primary also lists its replicas, and a replica shows the state of its link to the primary.
+    """
     status = await replication.status(drain=not call.in_exec)
     call.reply.raw(role_reply(replication.describe(failover.state), status))
 
@@ -299,8 +302,9 @@ async def waitaof(
 ) -> None:
     """Wait until this client's writes are fsynced to the AOF, here and on replicas. O(shards)
 
-    If numlocal is 1, this forces an fsync. With waitaof-forces-fsync off, it first waits for the
-    periodic fsync, except inside EXEC.
+    If numlocal is 1, this forces an fsync. With waitaof-forces-fsync off, it waits for the periodic
+    fsync instead, and forces one only if that wait fails. Inside EXEC it never waits for the
+    periodic fsync.
     """
     local = int64(call.args[1])
     if not 0 <= local <= 1:

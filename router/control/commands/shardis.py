@@ -201,11 +201,11 @@ async def shardis_accept_loss(
 
 @admin_command("SHARDIS|ELECT", arity=-3, flags=LIFECYCLE)
 async def shardis_elect(call: Call, config: Config, elections: Elections | None) -> None:
-    """Take part in a sentinel's election, with min-sync-replicas.
+    """Handle one step of the election of a new primary, at a sentinel's request.
 
-    When min-sync-replicas is set, sentinels send this command to elect a new primary. PROMISE and
-    FLUSH make this server stop accepting writes and report how recent its data is. LEAD makes it
-    the primary, and CHECK only replies OK.
+    Sentinels send this command when min-sync-replicas is set. The steps PROMISE and FLUSH make this
+    server stop accepting writes and report how recent its data is. LEAD makes it the primary, and
+    CHECK only replies OK.
     """
     _require_own_port(config, call.caller)
     if elections is None:
@@ -226,10 +226,10 @@ async def shardis_elect(call: Call, config: Config, elections: Elections | None)
 
 @admin_command("SHARDIS|FORGET-REPLICAS", arity=2, flags=LIFECYCLE)
 async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
-    """Stop protecting replicas that are not connected: none will come back.
+    """Stop expecting the disconnected replicas to come back.
 
-    A server that expects replicas to return stops serving if a shard loses data, because a full
-    sync would delete that data on the replicas too.
+    While a server expects replicas, it stops serving if a shard loses data. Otherwise their next
+    full sync would delete that data on the replicas too.
     """
     await replication.forget_replicas()
     await DATA_DISK.drain()  # reply only once the marker file is gone from disk

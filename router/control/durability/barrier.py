@@ -115,7 +115,8 @@ class Barrier:
     async def hold(self, alone: bool) -> None:
         """Pause writes on all shards at one point in time; with `alone`, pause reads too.
 
-        The caller must call `release` and `pause(False)` afterwards. Raises SaveError.
+        Afterwards, the caller must call `release` to resume the shards, and `pause(False)` to
+        resume replication and key expiry. Raises SaveError.
         """
         try:
             while not await self._try_hold(alone):
@@ -145,9 +146,10 @@ class Barrier:
         return living == self._living
 
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
-        """Wait for the shards' `answers`, as long as the requests ahead of the barrier advance.
+        """Wait for the shards' `answers`, but give up if the shards stop making progress.
 
-        Raises SaveError if those requests make no progress for HOLD_SECONDS_MAX.
+        The shards must first run the requests that were queued before the pause. Raises SaveError
+        if those requests make no progress for HOLD_SECONDS_MAX.
         """
         future = asyncio.ensure_future(answers)
         progress, stall = None, StallTimer(HOLD_SECONDS_MAX)
@@ -161,10 +163,11 @@ class Barrier:
             _discard(future)
 
     async def _progress(self, before: list[Any] | None) -> list[Any]:
-        """Return one value per shard, which changes as it runs the requests ahead of the barrier.
+        """Return a progress value for each shard, while waiting for the shards to pause.
 
-        `before` is the previous result, or None on the first call. If there is one, it is returned
-        unchanged when a shard does not reply, for example during a slow script.
+        A shard's value changes as it runs the requests that were queued before the pause. `before`
+        is the previous result, or None on the first call. If a shard does not reply, as during a
+        slow script, return `before` unless it is None.
         """
         shards = self._supervisor.shards
         answers = await self._supervisor.ask(shards, {"op": "hold-progress"}, patient=False)

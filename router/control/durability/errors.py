@@ -12,7 +12,7 @@ class NotNow(SaveError):
 
 
 class ShardDown(NotNow):
-    """A shard has died or is still starting, so a retry can succeed once its state changes."""
+    """A shard has died or is still starting. Retry once it has restarted or become ready."""
 
     def __init__(self, shard: Child, epoch: int, was_ready: bool) -> None:
         super().__init__(f"{shard.name} {'died' if was_ready else 'is not ready'}")

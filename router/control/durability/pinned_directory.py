@@ -1,4 +1,7 @@
-"""Runs disk jobs that must survive a rename of the data directory between their steps."""
+"""Runs file operations on the disk thread, safely even if the data directory is renamed.
+
+The job gets a /proc/self/fd path to the directory, which stays valid after a rename.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,11 @@ from actors.system.disk_queue import DATA_DISK
 
 
 def run_pinned(directory: Path, job: Callable[[Path], None]) -> asyncio.Future[None]:
-    """Run `job(path)` on the disk thread, where `path` leads to `directory` even after a rename.
+    """Run `job(path)` on the disk thread, where `path` refers to `directory`.
 
-    Only the working directory gets such a path, because opening any other could block the event
-    loop on the disk. For any other directory, `path` is just `directory`.
+    If `directory` is the working directory, `path` goes through an open descriptor, so it stays
+    valid even if the directory is renamed. Otherwise `path` is just `directory`, because opening it
+    could block the event loop on the disk.
     """
     try:
         descriptor = os.open(".", os.O_PATH) if directory == Path.cwd() else None

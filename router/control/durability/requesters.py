@@ -20,10 +20,11 @@ class Requesters:
         self._nodes = set() if node is None else {node}
 
     def join(self, node: int | None) -> bool:
-        """Let a request on shard `node`'s port share the running job, and return whether it may.
+        """Try to add a request to the running BGSAVE or BGREWRITEAOF. Return True if added.
 
-        Each node may share a job only once. Requests on other ports (`node` is None) cannot share a
-        job, and a job that they started cannot be shared.
+        `node` is the shard whose port received the request, and each shard may join only once. For
+        other ports, `node` is None: such a request cannot join, nor can others join a save or
+        rewrite that it started.
         """
         if node is None or not self._nodes or node in self._nodes:
             return False

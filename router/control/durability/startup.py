@@ -39,10 +39,11 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
 
 
 def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Raise LayoutError if a one-shard server's AOF is inconsistent with the stored slot map.
+    """Raise LayoutError if a one-shard server's AOF does not cover all slots.
 
-    With several shards, the same check runs when they recover their AOFs together. A single shard
-    skips that recovery.
+    That is the case if other shards owned slots when the AOF ended, so that it lacks their keys.
+    With several shards, the AOFs are checked against the slot map during their joint recovery,
+    which a single shard skips.
     """
     try:
         plan = plan_sole(root, log, manifest)

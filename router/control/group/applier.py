@@ -1,4 +1,4 @@
-"""Applies the changes shared within a sentinel group to this server's processes."""
+"""Applies a sentinel group's shared ACL users, settings and scripts to this server's processes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Pairs = list[tuple[bytes, bytes]]
 
 @dataclass(eq=False, repr=False)
 class Applier:
-    """Applies the group's users, settings and scripts to this server.
+    """Applies the users, settings and scripts that a sentinel group shares to this server.
 
     `send_users` sends changed ACL users to the other processes. `configure` runs CONFIG SET with
     the given (name, value) pairs, and raises SetError.
@@ -74,9 +74,9 @@ class Applier:
     def drop_revoked_links(self, members: Collection[str]) -> None:
         """Start disconnecting the replicas whose password is revoked, except the group's members.
 
-        Members are recognized by `members`, the source addresses of their replication links. One
-        behind NAT is not recognized, and is disconnected too. To ensure that it can log in again,
-        this method does nothing while the ACL rejects masteruser and masterauth.
+        `members` has the source addresses of the members' replication links. A member behind NAT
+        appears under another address, so it is disconnected too, and has to log in again. This
+        method therefore does nothing while the ACL rejects masteruser and masterauth.
         """
         is_idle = self._dropping is None or self._dropping.done()
         if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):
@@ -95,7 +95,7 @@ class Applier:
         return await supervisor.ask(supervisor.client_holders, request, patient=False)
 
     async def apply_settings(self) -> None:
-        """Apply the group's pending settings.
+        """Apply the sentinel group's shared settings that are still pending on this server.
 
         A setting that fails stays pending, and does not block the others.
         """

@@ -65,7 +65,7 @@ def is_valid_key(key: str) -> bool:
 
 
 def parse_entries(data: object) -> Entries:
-    """Validate entries that were decoded from JSON. Raises ValueError."""
+    """Convert decoded JSON, {key: [timestamp, value]}, to ledger entries. Raises ValueError."""
     if not isinstance(data, dict):
         raise ValueError("invalid entries")
     entries = {}
@@ -103,18 +103,19 @@ class Ledger:
         return self._digest
 
     def settle(self) -> None:
-        """Record that every server has all changes so far, so that `trim` can drop old deletions.
+        """Record that every server has all changes so far.
 
-        A deleted user's entries are normally kept until then. Call this only once all servers have
-        stored this version of the ledger.
+        This lets `trim` forget old deleted users, which are normally remembered until every server
+        knows of their deletion. Call this only once all servers have stored this version of the
+        ledger.
         """
         if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
             self.merge({SETTLED: Entry(self.highest, "")})
 
     def _deleted(self) -> list[tuple[int, str]]:
-        """Return (timestamp, name) for each deleted user that may be forgotten, newest first.
+        """Return (timestamp, name) for each user whose tombstone is safe to drop, newest first.
 
-        These users are in no config or ACL file, so a restart cannot bring them back.
+        These deleted users are in no config or ACL file, so a restart cannot bring them back.
         """
         users = self.newest_first(USER)
         return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
@@ -147,9 +148,10 @@ class Ledger:
         return [(key, entry) for entry, key in sorted(found, reverse=True)]
 
     def index(self) -> Entries:
-        """Return a summary that another server can pass to `compare`.
+        """Return the ledger's entries with each value replaced by its hash, and timestamps intact.
 
-        It has each entry's key and timestamp, with a hash in place of the value.
+        The ledger is the map of users, settings and scripts that a sentinel group shares. Another
+        server passes this result to `compare`, to find the entries that differ from its own.
         """
         return {key: Entry(one.stamp, fingerprint(one.value)) for key, one in self.entries.items()}
 
@@ -167,8 +169,8 @@ class Ledger:
     def trim(self) -> None:
         """Drop the scripts that predate the last SCRIPT FLUSH, and old entries over the limits.
 
-        The limits apply to scripts, logins and deleted users. The choice is deterministic, so all
-        members drop the same entries.
+        There are limits on scripts, on remembered masteruser/masterauth pairs and on deleted users.
+        The choice is deterministic, so all servers of the sentinel group drop the same entries.
         """
         dropped = [key for key, _ in self.newest_first(LOGIN)[LOGINS_MAX:]]
         flushed = self.entries.get(FLUSH, Entry(WEAK, "")).stamp

@@ -1,11 +1,13 @@
-"""Syncs the ledger with the other servers of a sentinel group, through SHARDIS SHARE.
+"""Syncs shared ACL users, settings and scripts within a sentinel group, by SHARDIS SHARE.
 
-The ledger is the replicated map of shared ACL users, settings and scripts. Its index has hashes in
-place of the values. A server's view has a hash of each user and setting that is in effect.
+Each server keeps them in a map called the *ledger*. It also computes a *view*: a hash of each user
+and setting that is actually in effect. Requests and replies are JSON objects. An exchange is:
 
-Requests and replies are JSON objects. The first request of an exchange has only the digests of the
-ledger and of the view. Where they differ, the reply has the index or the view. A second request
-then sends `entries`, and lists the keys that it needs in `wants`.
+1. We send one hash of our whole ledger, and one of our view.
+2. If the peer's ledger differs, it replies with an `index`: its entries, with hashes for values.
+   If only its view differs, it replies with that view, so that we can report the differences.
+3. If we got an index, we send the `entries` that the peer needs, and ask for the keys that we
+   need in `wants`.
 """
 
 from __future__ import annotations
@@ -45,10 +47,11 @@ class Kind(Enum):
 
 @dataclass(slots=True)
 class Peer:
-    """Another server of the sentinel group, and the state of our ledger sync with it.
+    """Another server of the sentinel group, and the state of our sync with it.
 
-    Syncs run in numbered rounds. `tried` is the last round in which we contacted the server,
-    `answered` the last in which it replied, and `stored` the last in which it stored our ledger.
+    What is synced is the ledger, the group's map of shared ACL users, settings and scripts. Syncs
+    run in numbered rounds. `tried` is the last round in which we contacted the server, `answered`
+    the last in which it replied, and `stored` the last in which it stored our ledger.
     """
 
     address: Address
@@ -105,8 +108,8 @@ class Peers:
     def size(self) -> int:
         """The number of other servers in the group.
 
-        The configured addresses normally include this server's own. So one is subtracted from their
-        number until this server has identified its own address, or every address has answered.
+        The configured addresses normally include this server's own. So one of them is assumed to be
+        ours, and is not counted, until we have found our own address or all have answered.
         """
         others = self.others
         has_own = len(others) == len(self._peers) and not all(one.answered for one in others)
@@ -137,11 +140,11 @@ class Peers:
                     await self._progress.wait()
 
     async def run_round(self, is_enough: Callable[[int], bool]) -> int:
-        """Sync the shared state once with each other server, and return this round's number.
+        """Start a round of syncing the shared state with each other server, and return its number.
 
-        Wait until `is_enough`, called with that number, returns True, or until all servers have
-        been tried or a timeout expires. Then wait briefly for the remaining servers, except those
-        known to be slow.
+        Wait until `is_enough(number)` reports that enough servers have synced in this round, all
+        servers have been tried, or a timeout expires. Then wait briefly for the remaining servers,
+        except those known to be slow.
         """
         round, started = self.begin_round(), time.monotonic()
 
@@ -188,9 +191,10 @@ class Peers:
         peer.answered, peer.is_slow = round, False
 
     async def _identify(self, peer: Peer) -> bool:
-        """Read the peer's INFO, and return whether it is another member that has SHARDIS SHARE.
+        """Read the peer's INFO, and return whether it can share our users, settings and scripts.
 
-        If not, set `peer.kind` and `peer.error` to say what kind of server it is.
+        It must be another server of the group, and support SHARDIS SHARE. Otherwise, set
+        `peer.kind` and `peer.error` to say what kind of server it is.
         """
         info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
         peer.is_primary = info.get("role") == "master"

@@ -26,10 +26,11 @@ Settings that have their default value are left out.
 
 @dataclass(slots=True)
 class Record:
-    """What a server stores on disk about its group's shared users, settings and scripts.
+    """What a server stores on disk about its sentinel group's users, settings and scripts.
 
-    This is its copy of the shared entries, plus summaries of its own config and ACL files. The
-    summaries distinguish a file that an operator edited from one that is merely out of date.
+    `entries` is the server's copy of that shared data. The record also remembers which users and
+    settings the server's own config and ACL files held. That makes it possible to tell a file that
+    an operator edited from one that is merely out of date.
     """
 
     monitors: Sequence[str]  # "GROUP at ADDRESS" for each sentinel and server; identifies the group
@@ -46,7 +47,7 @@ class Record:
 
     @classmethod
     def decode(cls, data: bytes) -> Record:
-        """Parse a stored record. Raises ValueError."""
+        """Parse the JSON that `encode` wrote. Raises ValueError."""
         try:
             fields = json.loads(data)
         except RecursionError:

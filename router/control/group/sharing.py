@@ -99,10 +99,10 @@ class Sharing:
     # Startup
 
     async def open(self, *, is_upgrade: bool) -> None:
-        """At startup, apply the ACL users and settings that this group's servers share.
+        """At startup, apply the ACL users and settings shared within this sentinel group.
 
-        Use the copy on disk, then wait briefly for newer changes from the other servers, unless
-        `is_upgrade`.
+        Apply the copy on disk first, then wait briefly for newer changes from the group's other
+        servers. The wait is skipped if this start is part of an upgrade (`is_upgrade`).
         """
         config, state = self._config, self.state
 
@@ -146,7 +146,8 @@ class Sharing:
     ) -> None:
         """Connect this object to the running server's components.
 
-        `on_change` is called when `fields`, the INFO fields, or the server's readiness changes.
+        `on_change` is called when this object's INFO fields (`self.fields`) change, and when the
+        server has caught up with the group and stops refusing commands.
         """
         self._applier, self._replication, self._on_change = applier, replication, on_change
         self._connect(queries, self._receive)
@@ -205,8 +206,8 @@ class Sharing:
     def _members(self) -> list[Peer]:
         """The other servers of the sentinel group.
 
-        Without sentinel-servers, they are discovered through the sentinels. Those that turn out to
-        be plain Redis, or to have no sentinel-group, are then left out.
+        If the `sentinel-servers` directive does not list them, they are discovered through the
+        sentinels. A discovered server is left out if it is plain Redis or has no `sentinel-group`.
         """
         is_listed = bool(self._config["sentinel-servers"])
         return [one for one in self.peers.others if is_listed or one.kind is not Kind.STRANGER]
@@ -221,11 +222,11 @@ class Sharing:
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
 
     def _has_heard_enough(self) -> bool:
-        """Whether enough servers have answered for this one to know every acknowledged change.
+        """Whether enough servers have answered that this server cannot miss an acknowledged change.
 
-        An answer from the primary is enough. Otherwise, the state of all servers but one must be
-        known, because an acknowledged change is stored on two. This server's own state counts only
-        if it found its stored ledger at startup.
+        An answer from the primary is enough. Otherwise, this server must know the state of all
+        servers but one, because every acknowledged change is stored on two. Its own state counts
+        only if it found its saved copy of the group's users and settings at startup.
         """
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
@@ -270,9 +271,8 @@ class Sharing:
     def denial(self) -> str | None:
         """Return a message naming a server that denies SHARDIS SHARE to masteruser, or None.
 
-        The group's servers exchange changes to users, settings and scripts with that command. If
-        one's ACL denies it, a failover could undo a change, even though all of them support
-        sharing.
+        The servers of a sentinel group use that command to exchange changes to users, settings and
+        scripts. A server whose ACL denies it can miss a change, which a failover could then undo.
         """
         denying = (one.name for one in self._members if one.kind is Kind.DENYING)
         return next((f"{name} denies SHARDIS SHARE to masteruser" for name in denying), None)
@@ -281,21 +281,21 @@ class Sharing:
 
     @property
     def _can_confirm(self) -> bool:
-        """Whether the other members are able to store a second copy of a shared change.
+        """Whether the group's other servers can store a second copy of a configuration change.
 
-        False if one is an older release or lacks sentinel-group, or if all deny SHARDIS SHARE.
-        Changes are then accepted without a second copy, so that an operator can repair the group or
-        finish an upgrade.
+        False if any of them runs an older release or has no sentinel-group setting, or if all of
+        them deny SHARDIS SHARE. Changes are then accepted without a second copy, so that an
+        operator can repair the group or finish an upgrade.
         """
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
 
     @property
     def _wants_quorum(self) -> bool:
-        """Whether the configuration requires two servers to store each shared change.
+        """Whether a change to the group's users, settings or scripts must be stored on two servers.
 
-        A shared change is one to the sentinel group's users, settings or scripts. By default one
-        server is enough, because startup scripts configure each before the others are up.
+        `shared-config-quorum` decides. By default one server is enough, unless min-sync-replicas is
+        set, because startup scripts often configure a server before the others are up.
         """
         setting = self._config["shared-config-quorum"]
         return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
@@ -313,11 +313,11 @@ class Sharing:
         return bool(is_wanted and has_others and self._can_confirm)
 
     def _refusal(self, round: int, is_strict: bool) -> bytes:
-        """Return an error reply if this server may not change the group's shared state, or b"".
+        """Return an error reply if this server may not change shared users, settings or scripts.
 
-        A change is refused if the other servers reject this server's login. With `is_strict`, it is
-        also refused unless a quorum has answered in sync round `round` or later
-        (`Peers.run_round`).
+        Return b"" if it may. A change is refused if the other servers of the sentinel group reject
+        this server's login. With `is_strict`, a quorum of them must also have answered recently: in
+        the round of syncing numbered `round`, or a later one (see `Peers.run_round`).
         """
         if any(one.error == REJECTS for one in self._members):
             if not any(map(self.state.accepts, self.state.logins())):
@@ -398,11 +398,13 @@ class Sharing:
     async def _outlast_primary(self, round: int, stamp: int) -> None:
         """If a change has revoked access, wait until the primary can no longer grant that access.
 
-        A primary that is cut off accepts revoked passwords on primary-port until
-        min-replicas-max-lag has passed. So wait that long, or until the primary has the change.
+        A primary that is cut off from the group still accepts revoked passwords on primary-port,
+        until min-replicas-max-lag has passed. So wait that long, or until the primary has the
+        change.
 
-        `stamp` is the ledger's highest timestamp before the change. `round` is the number of the
-        first round of exchanges with the other servers that included the change.
+        The servers exchange their shared users and settings (the ledger) in numbered rounds.
+        `round` is the first round that included the change. `stamp` is the ledger's highest
+        timestamp before the change.
         """
         config = self._config
 
@@ -432,9 +434,10 @@ class Sharing:
         logger.warning("The ACL users now reject masterauth, so members cannot connect. Set it")
 
     def has_confirmed(self, key: str) -> bool:
-        """Whether the ledger entry `key` is safely stored on this server and at least one other.
+        """Whether the shared entry `key` is safely stored on this server and at least one other.
 
-        This requires both servers to have stored the whole current ledger.
+        The entry is part of the ledger, the sentinel group's map of users, settings and scripts. A
+        server counts only if it has stored the whole current ledger.
         """
         ledger = self.state.ledger
         has_copy = any(one.stored_digest == ledger.digest for one in self._members)
@@ -474,10 +477,11 @@ class Sharing:
             await peers.wait(round, has_met, MEETING_SECONDS_MAX)
 
     async def answer(self, data: bytes, caller: int) -> bytes:
-        """Handle another member's SHARDIS SHARE request, and return the JSON reply.
+        """Handle SHARDIS SHARE from another server of the group, and return the JSON reply.
 
-        `data` is the JSON request, and `caller` the sender's client ID. Merge the ledger entries
-        that it sends, and return those that it asks for. Raises CommandError.
+        The servers use this command to exchange their shared users, settings and scripts. Merge the
+        entries that the JSON request `data` carries, and return those that it asks for. `caller` is
+        the sender's client ID. Raises CommandError.
         """
         state, reply = self.state, dict[str, Any]()
         try:
@@ -512,10 +516,11 @@ class Sharing:
         await self._store()
 
     async def _apply(self, caller: int) -> None:
-        """Apply the group's changes to users, settings and scripts that are not in effect here yet.
+        """Apply the sentinel group's pending changes to users, settings and scripts here.
 
-        `caller` is the ID of the client whose command led to this call, or 0. The router's ACL is
-        updated before the first await, so no command runs under the outdated ACL.
+        `caller` is the ID of the client whose command led to this call, or 0. That client stays
+        connected even if its password is revoked. The router's ACL is updated before the first
+        await, so no command runs under the outdated ACL.
         """
         applier = self._applier
         self._changes += 1

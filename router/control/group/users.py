@@ -42,7 +42,8 @@ def facets_of(definition: Sequence[str] | None) -> Facets:
 def definition_of(facets: Facets) -> list[str] | None:
     """Return the ACL rules that recreate a user, or None if it was deleted. Raises ValueError.
 
-    `facets` has the parts in which the user is stored, such as its on/off flag and each password.
+    A sentinel group stores each user as separate entries, such as its on/off flag and each
+    password. `facets` holds this user's entries.
     """
     facets = live(facets)
     if EXISTS not in facets:
@@ -94,7 +95,10 @@ def loses_access(before: Facets, after: Facets) -> bool:
 
 
 def has_restricted(ledger: Ledger, stamp: int) -> bool:
-    """Whether a change after timestamp `stamp` may have reduced an existing user's access."""
+    """Whether an ACL change made after `stamp` may have reduced an existing user's access.
+
+    `ledger` holds the timestamped users and settings that the sentinel group's servers share.
+    """
     changes = by_user((key, one.value) for key, one in ledger.entries.items() if one.stamp > stamp)
     return any(
         facet == RULES or value == "off" or value.startswith(REMOVED)
@@ -110,8 +114,9 @@ def record_change(
     """Record in `ledger`, the sentinel group's shared map, that a command changed user `name`.
 
     `before` and `after` describe the ACL user on this server, and `known` is what the ledger has so
-    far. An empty `after` means that the user was deleted. If a config or ACL file defines the user
-    (`is_in_file`), the tombstone is kept permanently.
+    far. If `after` is empty, the user was deleted, and the ledger gets a tombstone. `is_in_file`
+    means that a config or ACL file defines the user. The tombstone is then permanent, because a
+    restart could otherwise bring the user back.
     """
     old = live(known) if known else before
     for facet, value in old.items():

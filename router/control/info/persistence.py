@@ -64,7 +64,7 @@ def _seconds_since(started: float | None) -> int:
 
 
 def append_only(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
-    """Return the AOF status fields, combined over all shards."""
+    """Return INFO's server-wide AOF status fields. `logs` has each shard's AOF stats."""
     failed = any(log["write_error"] for log in logs)
     return [
         ("aof_enabled", int(rewriter.is_on)),
@@ -81,7 +81,7 @@ def append_only(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
 
 
 def append_only_sizes(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
-    """Return the AOF size fields, which appear only while the AOF is on."""
+    """Return INFO's AOF size fields from each shard's stats (`logs`), or [] if the AOF is off."""
     if not rewriter.is_on:
         return []
     return [
@@ -95,7 +95,10 @@ def append_only_sizes(rewriter: Rewriter, logs: list[dict[str, Any]]) -> Fields:
 
 
 def loading_progress(figures: Figures, resync: SyncTarget) -> Fields:
-    """Return the progress fields for the shards that are loading data."""
+    """Return INFO's `loading_*` fields, summed over the shards that are loading data.
+
+    During a replica's full sync, the progress comes from `resync` instead.
+    """
     parts = [shard["loading"] for shard in figures.shards if shard and shard.get("loading")]
     if not resync.refusals.is_starting:  # after startup, count only the shards still loading
         parts = [part for part in parts if not part.get("is_done")]

@@ -42,7 +42,7 @@ def cpu(figures: Figures, stats: ServerStats) -> Fields:
 
 
 def cpu_seconds(figure: dict[str, Any]) -> str:
-    """Format the total CPU time of one process."""
+    """Format a process's user plus system CPU time in seconds, given its stats (`figure`)."""
     return f"{figure.get('cpu_user', 0.0) + figure.get('cpu_system', 0.0):.6f}"
 
 

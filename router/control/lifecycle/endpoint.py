@@ -81,10 +81,10 @@ class Endpoint:
         return change
 
     def commit(self, change: Change) -> None:
-        """Switch the router, and any child that it forks later, to the staged sockets and TLS.
+        """Start using the sockets and TLS context that `stage` prepared in `change`.
 
-        The configuration must already have the new values. Running children get the sockets from
-        `hand_over`.
+        This affects the router and any child that it forks later. Running children get the sockets
+        from `hand_over`. The configuration must already have the new values.
         """
         plan = self._supervisor.plan
         if change.tls_files is not None:

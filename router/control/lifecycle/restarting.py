@@ -72,7 +72,7 @@ class Job:
 
 @dataclass(eq=False, repr=False)
 class Restarts:
-    """Runs restart jobs, one at a time."""
+    """Restarts workers and shards on request, running one restart job at a time."""
 
     _config: Config
     _supervisor: Supervisor

@@ -1,4 +1,4 @@
-"""Passes a shard's data to its replacement when it restarts without an AOF."""
+"""Passes a shard's data to its new process through a file, for a restart without an AOF."""
 
 from __future__ import annotations
 

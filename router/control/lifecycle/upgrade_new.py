@@ -102,10 +102,10 @@ class Predecessor:
 
     @classmethod
     def found(cls) -> Predecessor:
-        """Return the connection to the old server, which does nothing if this is not an upgrade.
+        """Return the connection to the old server, or a no-op stand-in outside an upgrade.
 
-        The environment variable SHARDIS_PREDECESSOR has the connection's file descriptor. It is
-        removed from the environment.
+        The connection's file descriptor is read from the environment variable SHARDIS_PREDECESSOR,
+        which is then unset.
         """
         descriptor = os.environ.pop(VARIABLE, "")
         if not descriptor:
@@ -198,7 +198,7 @@ class Predecessor:
 
 
 def pack(**message: Unpack[Packet]) -> bytes:
-    """Encode a message as a packet."""
+    """Encode the keyword arguments as one JSON message of the live upgrade protocol."""
     return json.dumps(message).encode()
 
 

@@ -77,7 +77,7 @@ class Successor:
     """
 
     def __init__(self, sockets: Sequence[Listener]) -> None:
-        """Start the process, and send it the listeners. Raises OSError."""
+        """Start the new server process, and send it the listening `sockets`. Raises OSError."""
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             _start_program(theirs)
@@ -323,7 +323,10 @@ class Upgrade:
     # End
 
     async def _end_clients(self, grace_seconds: float) -> None:
-        """Stop accepting connections, and drain all clients."""
+        """Stop accepting connections, and disconnect each client between two commands.
+
+        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish.
+        """
         began = time.monotonic()
         holders = self._supervisor.client_holders
         answers = await self._restarts.drain(holders, grace_seconds, alone=True)
@@ -352,8 +355,8 @@ class Upgrade:
     async def hand_over(self) -> int:
         """Stop all child processes, and let the new server take over.
 
-        Return REPLACED if it does, or GO_ON if it fails and this server must start again. Return
-        the exit code 0 if a shutdown was requested meanwhile.
+        Return REPLACED if it takes over, or GO_ON if it fails and this server must resume serving.
+        Return the exit code 0 if a shutdown was requested meanwhile.
         """
         successor, self._successor = self._successor, None
         assert successor is not None

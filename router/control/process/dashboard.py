@@ -151,7 +151,10 @@ class Dashboard:
         asyncio.get_running_loop().add_reader(self._sentinel, self._ended, self._process)
 
     def _tell(self) -> None:
-        """Send the dashboard the settings that it uses (TOLD and the log file), if they changed."""
+        """Send the dashboard process the settings that it uses, if they have changed.
+
+        These are the directives listed in the constant TOLD, and the log file's path.
+        """
         if self._process is None or self._process.stdin is None:
             return
         values = {name: self._config[name] for name in sorted(TOLD)}

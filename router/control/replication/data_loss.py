@@ -71,9 +71,10 @@ class DataLoss:
             self._clear()
 
     def accept_loss(self) -> Awaitable[None]:
-        """Clear the damaged state, and serve the dataset without the lost keys.
+        """Resume serving after a shard has lost data, without the keys that were lost.
 
-        Replicas that sync from this server lose the same keys.
+        This clears the "damaged" state, in which the server refuses to serve its data. Replicas
+        that sync from this server lose the same keys.
         """
         logger.warning("Data loss accepted (%s)", self._replication.damage.reason)
         self._clear()

@@ -19,9 +19,9 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 class ReplicatorHandle:
-    """Starts and stops the replicator process, sends it orders, and keeps its last status.
+    """Starts and stops the replication process (the replicator), and sends it requests (orders).
 
-    `on_status` is called whenever `status` has been replaced.
+    `status` is the last status that the process reported. `on_status` is called after each update.
     """
 
     def __init__(self, supervisor: Supervisor, on_status: Callable[[], None]) -> None:
@@ -83,7 +83,7 @@ class ReplicatorHandle:
         """Tell the replicator that a shard has crashed, which rules out partial resyncs.
 
         `crashes` is the number of shard crashes so far. If this primary can step down in favor of a
-        replica (`defers_end`), it does that first and tells the replicator afterwards.
+        replica, start that instead. The step-down then tells the replicator.
         """
         if not self.defers_end():
             self.tell(orders.EndHistory(crashes))
@@ -128,11 +128,11 @@ class ReplicatorHandle:
         return status
 
     def died(self, crashes: int) -> None:
-        """Reset the cached status after the replicator has exited.
+        """Reset the cached status after the replicator process has exited.
 
-        Its replacement continues the same replication history if it finds a checkpoint in shared
-        memory, and otherwise starts from a later offset. `crashes`, the number of shard crashes so
-        far, is copied into the new status.
+        The next replicator continues the same replication history if the old one left a checkpoint
+        in shared memory. Otherwise it starts past the last offset that the old one reached.
+        `crashes`, the number of shard crashes so far, is copied into the new status.
         """
         if self._supervisor.stopping or self.status.is_unused:
             self.checkpoint.use(False)

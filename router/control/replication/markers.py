@@ -41,7 +41,10 @@ class Damage:
         self._paths = set(map(rename, self._paths))
 
     def load(self) -> None:
-        """Read the reason from a damage marker file, if one exists. Raises OSError."""
+        """Set `reason` from the marker file, if an earlier run recorded that data was lost.
+
+        Raises OSError.
+        """
         for path in self._paths:
             if path.exists():
                 self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"

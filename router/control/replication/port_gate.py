@@ -26,11 +26,13 @@ This is longer than a replica needs to switch to a new primary.
 
 @dataclass(eq=False, repr=False)
 class PortGate:
-    """Keeps primary-port open only while this server is the primary or can relay clients to it.
+    """Opens and closes `primary-port`, the port that leads clients to the current primary.
 
-    The port starts closed. `set_port` opens or closes it, and returns False if that failed and must
-    be retried. `on_ready` is called once, when the server may report itself ready: the port has
-    opened, or this replica's primary has no primary-port to relay to.
+    The port starts closed, and is open only while this server is the primary or can relay clients
+    to it. `set_port` opens or closes it, and returns False if that failed and must be retried.
+
+    `on_ready` is called once, when the server may report itself ready: the port has opened, or this
+    replica's primary has no primary-port to relay to.
     """
 
     _replication: Replication

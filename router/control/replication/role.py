@@ -133,9 +133,9 @@ class Replication:
 
     @property
     def is_failing(self) -> bool:
-        """Whether this server cannot apply the replication stream, or is about to stop doing so.
+        """Whether this server cannot apply the replication stream, or soon will not be able to.
 
-        The second case is a server in a sentinel group that is shutting down. In either case, a
+        The latter means that it is in a sentinel group and is shutting down. In either case, a
         replica may be missing writes, even if it has just heard from its primary.
         """
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
@@ -272,7 +272,11 @@ class Replication:
         await self.settled()
 
     async def run(self) -> None:
-        """Periodically update which commands are refused or paused; stop an unused replicator."""
+        """Periodically apply the replication state to clients, and stop the replicator if unused.
+
+        This updates which commands are paused or refused. For example, writes are refused while
+        min-replicas-to-write is not met.
+        """
         while True:
             if self.replicator.child is None and not self.is_replicated:
                 await self.replicator.ready.wait()
@@ -314,7 +318,7 @@ class Replication:
         await self._settled.wait()
 
     async def settled_in_exec(self) -> None:
-        """Wait for a pending role change from inside EXEC, where it may be unable to finish.
+        """Wait for a pending role change, as far as that is possible from inside an EXEC.
 
         For a promotion, wait until it is done or a timeout expires. A demotion cannot finish until
         the EXEC ends, so wait only for blocked clients to be disconnected.
@@ -543,7 +547,8 @@ class Replication:
     def note_loss(self) -> None:
         """Report to the `on_loss` callback that keys may have been lost.
 
-        On a replica, also start checking whether any keys are left, to update `is_blank`.
+        On a replica, also start checking whether it is now empty (`is_blank`). Promoting an empty
+        replica would empty every server that then syncs from it.
         """
         self.on_loss()
         if self.primary is not None and self._is_serving:

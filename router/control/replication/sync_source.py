@@ -27,9 +27,9 @@ from router.control.supervisor.supervisor import Supervisor
 
 @dataclass(eq=False, repr=False)
 class SyncSource:
-    """Handles the replicator's requests on behalf of this server's replicas.
+    """Handles requests from the replicator, the process that feeds this server's replicas.
 
-    A request either turns the replication stream on or off, or takes a snapshot for a full sync.
+    A request either turns the replication stream on or off, or asks for a snapshot for a full sync.
     """
 
     _config: Config

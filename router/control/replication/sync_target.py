@@ -171,11 +171,14 @@ class SyncTarget:
         await self._scheduler.begin(Operation.LOAD_SYNC)
 
     async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
-        """Watch a full sync, and end it if the replicator dies or the server is shutting down.
+        """Watch a full sync, and end it if the replication process dies or on shutdown.
 
-        A shutdown ends it only while the old dataset is still there to be saved. `epoch` is the
-        replicator's epoch when the sync began, and changes if it dies. Once the sync has lasted
-        BRIEF_SECONDS, this also makes commands fail with LOADING instead of waiting.
+        `replicator` is that process. It has died once its epoch no longer equals `epoch`. A
+        shutdown ends the sync only if the old dataset has not been flushed yet, and so can still be
+        saved.
+
+        Once the sync has lasted BRIEF_SECONDS, also make commands fail with LOADING instead of
+        waiting.
         """
         refuses_at = time.monotonic() + BRIEF_SECONDS
         while replicator.epoch == epoch:
@@ -191,8 +194,9 @@ class SyncTarget:
     def _flush(self, has_keys: bool) -> ToChild:
         """Return the request that makes the shards delete their old data for a full sync.
 
-        This also records the dataset as flushed, so call it only once the shards are paused: a busy
-        script can make the pause fail. `has_keys` says whether the old data has any keys.
+        Call this only after the shards have been paused, because it already marks the dataset as
+        flushed, and a busy script can make the pause fail. `has_keys` says whether the old data has
+        any keys. If it does, a failure of the sync is reported as data loss.
         """
         if self._scheduler.is_ending:
             raise SaveError(SHUTTING_DOWN)

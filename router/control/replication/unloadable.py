@@ -73,7 +73,10 @@ def set_aside_unloadable(
 
 
 def _rename_snapshot(directory: Path, name: str) -> None:
-    """Move the snapshot files of all shards aside, because a partial snapshot cannot be loaded."""
+    """Move all files of a snapshot aside, after one shard has failed to load its file.
+
+    The other shards' files are moved too, because they cannot be loaded without that one.
+    """
     try:
         for path in (directory / name, *shard_files(directory, name), directory / MANIFEST):
             if path.exists():

@@ -43,9 +43,9 @@ class WritePause:
     async def confirm(self) -> None:
         """Wait until all processes that serve clients have applied the current write pause.
 
-        By then they have also seen any earlier order to refuse writes, or to disconnect clients
-        with a write in flight. Unlike `finish_in_flight`, this does not wait for unresponsive
-        processes or for commands in flight.
+        They have then also received any earlier message, such as one to refuse writes or to
+        disconnect clients with a write in flight. Unlike `finish_in_flight`, this waits neither for
+        unresponsive processes nor for commands in flight.
         """
         holders, message = self._supervisor.client_holders, self._pause.announcement(at_once=True)
         await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)

@@ -87,9 +87,11 @@ def obstacle(
     """Return why this restarted server must not resume as the primary, or "" if it may.
 
     The sentinels still name it as the primary, but it may have lost writes that its replicas have.
-    `others` maps each other server to its INFO, or to None if it did not answer. `has_data` and
-    `position` describe this server's dataset. `needs_replica` means that this server would refuse
-    writes without a replica, so it also waits until another server answers.
+
+    `views` are the sentinels' reports on the replicas and on any failover. `others` maps each other
+    server to its INFO, or to None if it did not answer. `has_data` and `position` describe this
+    server's dataset. `needs_replica` means that this server would refuse writes without a replica,
+    so it also waits until another server answers.
     """
     if any(view.stage not in ("", "wait_start", "select_slave") for view in views):
         return "a failover is in progress"
@@ -147,7 +149,10 @@ def is_successor(
 
 
 def is_stale(link_down_ms: int, views: Sequence[View]) -> bool:
-    """Whether every sentinel would refuse to promote a replica whose link is down for this long."""
+    """Whether a replica has been disconnected for too long for any sentinel to promote it.
+
+    `link_down_ms` is its link's downtime so far, and `views` has each sentinel's limit.
+    """
     return all(link_down_ms > view.link_down_ms_max for view in views)
 
 
@@ -161,7 +166,7 @@ def _is_eligible(info: Fields, views: Sequence[View]) -> bool:
 def _is_empty(info: Fields) -> bool:
     """Whether this INFO shows a server that has no keys and has never synced.
 
-    A server that has synced may hold functions or index definitions.
+    Having no keys is not enough: a server that has synced may hold functions or index definitions.
     """
     has_counted = "member_position" in info or info.get("sentinel_state") != "asking"
     is_loaded = info.get("loading") == "0" and has_counted

@@ -56,10 +56,13 @@ class Refused(Exception):
 
 @dataclass(eq=False, repr=False)
 class Elections:
-    """Takes part in the sentinels' elections of a primary, unless min-sync-replicas is 0.
+    """Handles this server's side of the elections by which a sentinel group picks its primary.
 
-    `on_change` is called when `fields`, the INFO fields, may have changed. `sharing_problem`
-    returns why a failover could undo changes to the group's shared configuration, or None.
+    They keep a failover from losing acknowledged writes, and are off if min-sync-replicas is 0.
+
+    `on_change` is called when `fields`, the INFO fields, may have changed. The `sharing_problem`
+    callback returns None if the group's shared configuration would survive a failover, and
+    otherwise the reason why it might not.
     """
 
     _config: Config
@@ -114,7 +117,8 @@ class Elections:
     def _point(self, status: Status) -> Point:
         """Return the replication ID and offset in `status`.
 
-        The ID is "" if the dataset is damaged, or if a shard has crashed since `status` was taken.
+        The ID is "" if the server has stopped serving because a shard lost data, or if a shard has
+        crashed since `status` was taken.
         """
         is_valid = status.crashes == self._replication.crashes and not self._replication.damaged
         return Point(status.replid if is_valid else "", status.offset)
@@ -205,10 +209,11 @@ class Elections:
         return self._elector.is_current(self._point(self._replication.replicator.status))
 
     def _keep_epoch(self) -> None:
-        """Handle the case that this server is a primary without having won an election.
+        """If this server is a primary that was never elected, step down or adopt an epoch.
 
-        If elections are enforced, it steps down. If the group is not ready to enforce them yet, it
-        stays primary, and uses the epoch of its stored replication position as its election epoch.
+        It steps down if the group requires primaries to be elected (Mode.ENFORCING). While the
+        group still uses ordinary failovers (Mode.WAITING), it stays primary, and acts as if it had
+        been elected in the epoch of its stored replication position.
         """
         replication, position = self._replication, self._tracker.position
         if self._leads or _is_running(self._fencing) or not replication.is_settled:
@@ -222,9 +227,9 @@ class Elections:
             self._elector.adopt(position.epoch, status.offset)
 
     async def _catch_up(self, primary: Address) -> None:
-        """Ask `primary` for its election epoch, if this replica's `Elector` does not know it.
+        """Ask `primary` in which epoch it was elected, unless this replica already knows.
 
-        The epoch is unknown if the replica connected before min-sync-replicas was turned on.
+        It does not know if it connected before min-sync-replicas was turned on.
         """
         replication, elector = self._replication, self._elector
         known = self._survey.servers.get(primary)
@@ -271,8 +276,8 @@ class Elections:
     def accept_loss(self) -> bool:
         """Allow this server to be elected without a quorum, at the risk of losing writes.
 
-        Return True if that was done. It is done only if elections are enforced and this server is a
-        replica with no link to a primary.
+        Return False, and do nothing, unless this server is a replica whose link to its primary is
+        down, and it must win a min-sync-replicas election to be promoted.
         """
         replication = self._replication
         if not self.is_binding or replication.primary is None or replication.is_link_up:
@@ -387,9 +392,10 @@ class Elections:
             replication.writes.release(REASON)
 
     async def lead(self, epoch: int, *, should_yield: bool) -> None:
-        """Become the elected primary of `epoch`. Raises Refused.
+        """Become the primary, having won the election numbered `epoch`. Raises Refused.
 
-        With `should_yield`, hand the role over later to a member with a better replica-priority.
+        `should_yield` means that another server has a better replica-priority. This server then
+        asks the sentinels for another failover, once it has a replica that is ready.
         """
         elector = self._elector
         if not (self._leads and elector.epoch == epoch):  # skip this for a repeated request

@@ -24,7 +24,10 @@ Settings = Mapping[str, Any]
 
 @dataclass(slots=True)
 class Survey:
-    """The latest reply from each server and sentinel of the group that has ever replied."""
+    """The latest reply from each server and sentinel in this server's sentinel group.
+
+    Those that have never replied are absent.
+    """
 
     run_id: str  # this server's run ID
     servers: dict[Address, Fields] = field(default_factory=dict)  # each server's INFO
@@ -43,9 +46,10 @@ class Survey:
 
     @property
     def waiting(self) -> list[Address]:
-        """The addresses of the other members that still allow ordinary Sentinel failovers.
+        """The addresses of the group's other servers that still allow ordinary failovers.
 
-        They will require an election once the whole group can enforce min-sync-replicas.
+        They are waiting until the whole sentinel group can enforce min-sync-replicas. After that,
+        they can be promoted only by winning an election.
         """
         ballots = {at: ballot_in(info) for at, info in self.others.items()}
         return [at for at, one in ballots.items() if one and one.mode == Mode.WAITING]

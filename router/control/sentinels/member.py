@@ -122,8 +122,8 @@ class Member:
     async def _keep_role(self) -> None:
         """Loop forever, asking the sentinels whom to follow whenever this replica is disconnected.
 
-        They may also name this server as the primary. If it was elected but another member has a
-        better replica-priority, request a failover to that member.
+        The sentinels may name this server itself as the primary. If this server has won an election
+        but another one has a better replica-priority, ask the sentinels to fail over.
         """
         replication = self._replication
         while True:
@@ -247,11 +247,11 @@ class Member:
         return await self._resolve(host) or host, port
 
     def _stand_in(self, views: list[View], named: Fields, others: list[Fields | None]) -> None:
-        """Offer this replica for promotion if it has the newest data and the primary has lost some.
+        """Nominate this replica for promotion if the primary has lost data and ours is the newest.
 
-        It then need not sync first. `named` is the INFO of the server that the sentinels name as
-        primary. `others` has the INFO of the remaining servers, or None for one that did not
-        answer. `views` is what each sentinel reports about the group.
+        A nominated replica can be promoted without syncing first. `named` is the INFO of the server
+        that the sentinels consider the primary. `others` has the INFO of the remaining servers, or
+        None for one that did not answer. `views` is what each sentinel reports about the group.
         """
         replication = self._replication
         has_data, position = not replication.is_blank, self._tracker.position
@@ -281,7 +281,8 @@ class Member:
         """Take the next step in handing the primary role to a replica.
 
         Return what the handover still waits for, or "" when it is over. `replicas` is this server's
-        replica count before the handover. The new primary must get as many.
+        replica count before the handover. The handover waits until the new primary has that many
+        replicas online.
         """
         replication = self._replication
         status = await replication.status(drain=False)

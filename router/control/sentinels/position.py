@@ -26,12 +26,14 @@ Sizes = Mapping[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """The replication position of a server in a sentinel group.
+    """The replication position of a server in a sentinel group: how recent its data is.
 
-    `offset` is written to disk only once a second, so after a crash it is only a lower bound. A
-    replica can then report a higher offset than a primary that has more data. `confirmed` avoids
-    this problem: it never exceeds an offset that the primary has written to disk, so it is safe to
-    compare.
+    `offset` is the server's replication offset. It is written to disk only once a second, so after
+    a crash it is only a lower bound. A replica can then report a higher offset than a primary that
+    has more data.
+
+    `confirmed` is `offset`, capped at an offset that the primary is known to have written to disk.
+    Unlike `offset`, it is therefore safe to use as proof that a server is ahead.
     """
 
     epoch: int
@@ -60,9 +62,9 @@ class Position:
 class Record:
     """The state that a server in a sentinel group stores on disk across restarts.
 
-    It has the server's member ID, the epoch of each recent replication ID, and `checkpoint`, the
-    replication position that the AOF had reached. A snapshot needs no checkpoint, because it
-    contains its own offset.
+    `id` identifies the server in its group. `epochs` maps each recent replication ID to its epoch,
+    a number that is higher for each new ID. `checkpoint` is the replication position that the AOF
+    had reached. A snapshot needs no checkpoint, because it contains its own offset.
     """
 
     id: str = field(default_factory=lambda: os.urandom(20).hex())
@@ -117,13 +119,15 @@ class Record:
     def of_aof(self, files: Sizes, end: int, *, has_keys: bool) -> Position | None:
         """Return the replication position of the loaded AOF, or None if it is unknown.
 
-        Start from `checkpoint`, the last stored position, and move it back if the AOF has shrunk
-        since. `files` has the AOF's file sizes at startup, and `has_keys` says whether it held any
-        keys.
+        The result is based on `self.checkpoint`, the last stored position. `files` has the AOF's
+        file sizes at startup. If the AOF has shrunk since the checkpoint, the position moves back
+        by the missing bytes. If it also held no keys (`has_keys` is False), the position is
+        unknown.
 
-        `end` is the offset saved by a clean shutdown, or 0. It can move the position forward, even
-        if it belongs to a later replication ID. That is because offsets continue through failovers,
-        and an older release may have run without updating `checkpoint`.
+        If the AOF has not shrunk, the offset is raised to `end`, the offset saved by a clean
+        shutdown (0 if none). `end` can be ahead because an older release may have run without
+        updating the checkpoint. It is valid even under a later replication ID, since offsets
+        continue through failovers.
         """
         position, missing = self.checkpoint, _missing_bytes(self.files, files)
         if position is None or missing is None or (missing and not has_keys):
@@ -137,7 +141,8 @@ class Record:
 def _missing_bytes(recorded: Sizes, found: Sizes) -> int | None:
     """Return how many bytes the AOF has lost from its end, or None if it was deleted or replaced.
 
-    `recorded` has the file sizes at the last checkpoint, and `found` the current ones.
+    `recorded` has the file sizes that were saved with the last stored replication position, and
+    `found` has the current sizes.
     """
     parts = [part for name in found if (part := AOF_FILE.fullmatch(name))]
     missing = 0

@@ -29,7 +29,7 @@ class LoginError(QueryError):
 
 
 class Votes(NamedTuple):
-    """What one sentinel reports about its votes, and whether it can lead an election."""
+    """One sentinel's report: its latest election epoch, and whether it can lead an election."""
 
     id: str
     epoch: int = 0  # the epoch of its latest vote, or its config epoch if that is higher
@@ -96,9 +96,11 @@ class Queries:
     async def identify(self, address: Address) -> tuple[bool | None, Fields | None]:
         """Return (whether `address` leads to this server, the INFO from there or None).
 
-        If there is a reply, its run ID decides. Otherwise the address counts as this server's if
-        this server announces it. The first value is None if the host cannot be resolved. Trying to
-        bind the address would prove nothing, because ip_nonlocal_bind allows binding any address.
+        If INFO gets a reply, the run ID in it decides. Otherwise the first value says whether this
+        server announces that address, or is None if the host cannot be resolved.
+
+        Binding the address would not show that it is local, because ip_nonlocal_bind allows binding
+        any address.
         """
         if (info := await self.info(address)) is not None:
             return info.get("run_id") == self.run_id, info
@@ -108,9 +110,10 @@ class Queries:
         return (await self.identify(address))[0]
 
     async def is_announced(self, address: Address) -> bool | None:
-        """Whether this server announces this address; None if the host cannot be resolved.
+        """Whether `address` is the one that this server announces (replica-announce-ip and port).
 
-        Behind NAT, a server may be unable to reach the address that it announces.
+        Return None if its host cannot be resolved. This does not connect to `address`, because a
+        server behind NAT may be unable to reach its own announced address.
         """
         config, (host, port) = self._config, address
         announced, ports = config["replica-announce-ip"], (config["port"], config["tls-port"])

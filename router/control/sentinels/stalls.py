@@ -34,9 +34,10 @@ DOUBT_SECONDS_MAX: Final = 3.0
 class StallFence:
     """Pauses a primary's writes while one of its processes is stalled.
 
-    A stall can trigger a failover, which would lose those writes. The callback `_awaits_shard`
-    returns whether commands are waiting for a shard to restart. The callback `_ask` asks the
-    sentinels whether this server is still the primary, and is None outside a sentinel group.
+    A stall can trigger a failover, and writes accepted in the meantime would then be lost.
+
+    `_awaits_shard()` returns whether commands are waiting for a shard to restart. `_ask()` asks the
+    sentinels whether this server is still the primary. `_ask` is None if there are no sentinels.
     """
 
     _config: Config
@@ -145,10 +146,11 @@ class StallFence:
             self._announce()
 
     def _abandon_writes(self) -> None:
-        """Have clients with a write in flight disconnected, because a failover could lose it.
+        """Tell all processes to disconnect the clients that have a write in flight.
 
-        The order goes through shared memory, not in a control message. A worker that resumes after
-        a stall may read client commands before its control messages.
+        A failover could lose those writes. This uses shared memory instead of a control message,
+        because a worker that resumes after a stall may read client commands before its control
+        messages.
         """
         health = self._supervisor.plan.health
         health.set_contested(self._ask is not None)

@@ -31,7 +31,10 @@ class StandingQuery:
         self._own: Address | None = None
 
     async def can_elect(self) -> bool:
-        """Whether a majority of sentinels answer, and each sees a replica that it could promote."""
+        """Whether the sentinels could carry out a failover now.
+
+        A majority must answer, and every one that answers must see a replica that it could promote.
+        """
         views = list((await self._queries.views()).values())
         has_majority = named_primary(views, len(self._queries.sentinels)) is not None
         return has_majority and all(any(view.replicas.values()) for view in views)

@@ -40,10 +40,10 @@ class StepDown:
     _task: asyncio.Task[None] | None = None
 
     def begin(self) -> bool:
-        """Start giving up the primary role if possible, and return whether that is in progress.
+        """Try to start giving up the primary role. Return True if a step-down is in progress.
 
-        If it is, the step-down will drop the backlog and change the replication ID
-        (`orders.EndHistory`), so the caller must not.
+        In that case, the caller must not drop the backlog or change the replication ID, because the
+        step-down does both (`orders.EndHistory`).
         """
         if self._task is None:
             if self._supervisor.stopping or not could_be_deposed(self._config, self._replication):

@@ -41,7 +41,7 @@ A replica needs these updates to learn the last position that its primary has st
 
 @dataclass(eq=False, repr=False)
 class Tracker:
-    """Stores this member's replication position, and reports it for INFO.
+    """Keeps this server's replication position on disk, and reports it in INFO.
 
     Create it before startup changes the AOF. `on_change` is called when `fields`, the INFO fields,
     may have changed.
@@ -200,8 +200,8 @@ class Tracker:
     async def _is_legitimate(self, status: Status) -> bool:
         """Whether the sentinel group recognizes this server as its primary.
 
-        The sentinels decide. If no majority of them answers, it counts as recognized if it has at
-        least min-replicas-to-write good replicas.
+        The sentinels decide. If they give no majority answer, the result is True if this server has
+        at least min-replicas-to-write good replicas.
 
         Only a recognized primary may start a new epoch (term number). Data with a higher epoch
         counts as newer, so a false primary's data would win over the real one's later writes.
@@ -230,10 +230,11 @@ class Tracker:
         return known
 
     async def _store(self, record: Record, position: Position | None, files: Sizes) -> None:
-        """Write this server's `record` to disk, and only then report `position` in INFO.
+        """Write this server's election state, `record`, to disk. Then report `position` in INFO.
 
-        `position` is the replication position, or None if there is none. It is stored in the record
-        only if the AOF is on and complete. `files` has the AOF's file sizes at that position.
+        `position` is the replication position, or None if there is none. It is not reported unless
+        the write succeeds. It is also stored in the record if the AOF is on and complete. `files`
+        has the AOF's file sizes at that position.
         """
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)
@@ -253,10 +254,10 @@ class Tracker:
         self._on_change()
 
     async def _forget(self) -> None:
-        """Clear the replication position and delete its file, after a new one failed to be stored.
+        """Forget the stored replication position, and delete the file that holds it.
 
-        The stored position is of an earlier replication ID, so keeping it would make this server's
-        data look older than it is.
+        This is called when the replication ID has changed and the file could not be updated.
+        Keeping the old position would make this server's data look older than it is.
         """
         self._position = self._stored = None
         self._on_change()

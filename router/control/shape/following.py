@@ -106,5 +106,5 @@ class Following:
 
 
 async def _numeric(host: str) -> str:
-    """Return `host` unchanged. This is the resolver for `Queries` when hosts are already IPs."""
+    """Return `host` unchanged: a stand-in for a DNS lookup, for hosts that are IP addresses."""
     return host

@@ -25,7 +25,10 @@ STORED_KEYS: Final = 256
 
 
 class Meter:
-    """Turns the counters of the workers and shards into rates."""
+    """Measures the server's load for `shards auto`, such as its command rate and CPU use.
+
+    The rates are computed from the counters of the workers and shards.
+    """
 
     def __init__(self, supervisor: Supervisor, table: CommandTable) -> None:
         self._supervisor = supervisor

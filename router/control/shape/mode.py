@@ -34,9 +34,10 @@ class ShardMode:
         return self.record.mode if self.record else Mode.FIXED
 
     def choose(self) -> None:
-        """At startup, decide whether the shard count is automatic, fixed or manual.
+        """At startup, decide how the shard count is managed. Raises OSError.
 
-        Also set the shard and worker counts in the configuration. Raises OSError.
+        The mode is auto (the server chooses the count), fixed (the user set it) or manual (the user
+        placed slots by hand). Also set the shard and worker counts in the configuration.
         """
         config = self._config
         stored = next(filter(None, map(read_mode, self._directories())), None)
@@ -64,9 +65,9 @@ class ShardMode:
         return stored
 
     async def change(self, record: ModeRecord) -> None:
-        """Set whether the shard count is automatic or fixed, and then write `record` to disk.
+        """Switch to the shard count mode in `record`, automatic or fixed, and then save it.
 
-        A failed write is only logged.
+        The whole record is written to disk. A failed write is only logged.
         """
         self.record = record
         use_mode(record)

@@ -52,7 +52,10 @@ class Obstacles:
     regrouping: Regrouping
 
     def emergency(self) -> str | None:
-        """Return a reason to stop a running resize, and not to start one, or None."""
+        """Return a reason why no resize may run now, such as a failover, or None.
+
+        Such a reason also stops a resize that is already running.
+        """
         replication = self.replication
         if self.shutdown.begun.is_set() or self.scheduler.is_ending or replication.is_leaving:
             return "the server is shutting down"

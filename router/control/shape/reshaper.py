@@ -123,9 +123,9 @@ class Reshaper:
         return not problem
 
     def hindrance(self) -> str | None:
-        """Return why no automatic resize at all is possible now, or None if one is.
+        """Return the reason why all automatic resizes are blocked now, or None if they are not.
 
-        Unlike the further checks in `obstacle`, these cannot be overridden, even by DEBUG RESHAPE.
+        Not even DEBUG RESHAPE can override these checks, unlike the further ones in `obstacle`.
         """
         if not self.active:
             return "shards auto is off"
@@ -207,7 +207,10 @@ class Reshaper:
             self._forced_until = time.monotonic() + FORCED_SECONDS
 
     async def run(self) -> None:
-        """Loop forever, and resume any automatic resize that was interrupted."""
+        """Check every CHECK_SECONDS for an unfinished automatic resize, and resume it.
+
+        This runs until it is cancelled.
+        """
         logger.info("%s (%s): %s. %s", _shards(self.shards), self._mode.current, *self.texts())
         was_replica = False
         while True:

@@ -142,7 +142,10 @@ def processor_time(figures: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def refreshed(answer: Mapping[str, Any], pid: int) -> dict[str, Any]:
-    """Refresh the RSS and CPU times in the last stats of a process that is too busy to answer."""
+    """Return a copy of the stats `answer`, with the current RSS and CPU times of process `pid`.
+
+    This updates the last known stats of a process that is too busy to send new ones.
+    """
     user, system = processor_seconds(pid)
     return {
         **answer,
@@ -159,9 +162,9 @@ def added_histograms(answer: Mapping[str, Any], past: Mapping[str, Any]) -> dict
 
 
 def added_times(answer: Sequence[Any], past: Sequence[Any]) -> Sequence[Any]:
-    """Add a process's latency histogram, `answer`, to `past`, that of its exited predecessors.
+    """Return the sum of two latency histograms, each of which covers all commands together.
 
-    Each histogram covers all commands together.
+    `answer` comes from a running process, and `past` from the exited processes that it replaced.
     """
     return list(added_histograms({"": answer}, {"": past})[""])
 

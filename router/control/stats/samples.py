@@ -21,8 +21,9 @@ class Freshness:
     """How recent cached stats must be for a request to reuse them. Times are monotonic ns.
 
     All stats must have been collected at `since` or later. The default is now, which rules out
-    reuse. Two further limits apply to some processes: `own_since` to `own`, the requesting worker,
-    and `shards_since` to any shard whose stats may have changed since they were cached.
+    reuse. The stats of `own`, the requesting worker, must also be no older than `own_since`. A
+    shard's stats must also be no older than `shards_since`, unless they cannot have changed since
+    they were cached.
     """
 
     since: int = field(default_factory=time.monotonic_ns)
@@ -43,10 +44,10 @@ class Sample:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether this sample shows blocked clients on the shard; True if it has not arrived yet.
+        """Whether the shard reported blocked clients in this sample, or has not replied yet.
 
-        Such a sample can become outdated while its shard is idle, because another shard may serve
-        those clients.
+        A sample with blocked clients can become outdated even while its shard is idle, because
+        another shard may serve those clients.
         """
         if not self.answers.done():
             return True

@@ -72,7 +72,7 @@ class ServerStats:
         self.histograms = Histograms(len(table))
 
     async def replicator_stats(self, needed: Freshness) -> list[Any]:
-        """Return a list of the replicator's stats: one WorkerStats, or none if it never ran.
+        """Return the replication process's stats as [WorkerStats], or [] if it never ran.
 
         `needed` says how recent cached stats must be.
         """

@@ -68,7 +68,10 @@ class Child:
 
     @property
     def state(self) -> str:
-        """The state shown in INFO: "down", "leaving", or its health."""
+        """The process's state as shown in INFO: "up", "busy", "stuck", "leaving" or "down".
+
+        "leaving" means that it is healthy, but is being removed from the server.
+        """
         if not self.ready:
             return "down"
         return "leaving" if self.leaving and self.health == "up" else self.health

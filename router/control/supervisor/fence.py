@@ -44,9 +44,11 @@ class Participant(Protocol):
 def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]]:
     """Decide from the shards' reports which of a dead worker's transactions commit.
 
-    A transaction commits if any shard has executed its subtransaction. That shard reports the
-    number that the transaction was given at commit, and the others report 0. Return the (ID, commit
-    number) pairs to commit and the IDs to abort, both sorted.
+    Each report maps the IDs of a shard's open transactions to a number. That is the transaction's
+    commit number if the shard has executed its share of the commit, and otherwise 0. A transaction
+    commits if any shard reports a nonzero number.
+
+    Return the (ID, commit number) pairs to commit and the IDs to abort, both sorted.
     """
     numbers: dict[int, int] = {}
     for report in reports:
@@ -82,10 +84,12 @@ def ask_participants(
 ) -> list[asyncio.Future[Any]]:
     """Make each shard stop accepting a dead worker's requests and report its open transactions.
 
-    `participants` is keyed by shard index, and `epoch` identifies the worker's dead process. `sent`
-    has the subtransactions that the worker logged before sending them, as (shard, position,
-    subtransaction). The position is its place in the order that all shards follow
-    (actors/ipc/rounds). The shards execute any of these that they missed.
+    `participants` is keyed by shard index, and `epoch` identifies the worker's dead process.
+
+    The worker may have died after sending a commit to only some shards. So `sent` lists the commits
+    in its intent log, as (shard, position, that shard's commands), and each shard executes those
+    that it missed. `position` is the commit's place in the order that all shards follow
+    (actors/ipc/rounds).
 
     Return a future of each shard's report. Call this before the shards can learn of the worker's
     replacement.
@@ -109,12 +113,12 @@ async def end_transactions(
 ) -> tuple[int, int] | None:
     """Commit or abort a dead worker's transactions, and return (number committed, number aborted).
 
-    `answers` comes from `ask_participants`. `lost` means that a shard that may have taken part has
-    died too. `logged` means that the AOF is enabled.
+    `answers` are the shards' reports of those transactions, from `ask_participants`. `lost` means
+    that a shard that may have taken part has died too. `logged` means that the AOF is enabled.
 
-    Return None if a transaction is open, the AOF is enabled, and a shard has died before or during
-    this call. Only the AOFs can decide the outcome then. The locks are kept, and the caller must
-    make all shards reload their AOFs.
+    Return None if there is a transaction to resolve, the AOF is enabled, and a shard has died
+    before or during this call. Only the AOFs can decide the outcome then. The locks are kept, and
+    the caller must make all shards reload their AOFs.
     """
     answered = await asyncio.gather(*answers, return_exceptions=True)
     rows: list[Any] = [[] if isinstance(one, BaseException) else one for one in answered]

@@ -1,15 +1,14 @@
 """Resolves the cross-shard transactions that a process's death leaves in doubt.
 
-    a worker dies   the shards report its open transactions, and commit or abort them
-                    (router/control/supervisor/fence)
-    a shard dies    each worker finishes its commits in flight, and records the subtransactions
-                    that the shard must redo or discard (persistence/commit/debts). After that,
-                    the worker is no longer involved.
-    both die before the worker has recorded them
-                    the outcomes are unknown, so all shards reload their AOFs, if they have any
+- If a worker dies, the shards report its open transactions, and are told to commit or abort each
+  one (router/control/supervisor/fence).
+- If a shard dies, each worker finishes its commits in flight. It records whether the dead shard
+  must redo or discard its part of each (persistence/commit/debts), and is then no longer involved.
+- If a worker dies too before it has recorded that, the outcomes are unknown. All shards then
+  reload their AOFs, if they have any.
 
-A restarted shard's recovery waits until this is done (`over`). The shard then receives the
-subtransactions to redo or discard (`owed_by`).
+A restarted shard's recovery waits for these steps (`InDoubtResolver.over`). It then gets the parts
+to redo or discard from `InDoubtResolver.owed_by`.
 """
 
 from __future__ import annotations
@@ -45,8 +44,9 @@ class InDoubtResolver:
 
     `_workers` and `_shards` are the supervisor's own lists, which it updates in place. `kill` kills
     a process, and `end` also waits for it to exit. `has_logs` returns whether the AOF is enabled.
-    `on_doubt` is called after the resolver has killed all shards, to make their replacements
-    recover the AOFs together.
+
+    If only the AOFs can tell a transaction's outcome, the resolver kills all shards. It then calls
+    `on_doubt`, which makes the restarted shards recover from their AOFs together.
     """
 
     _workers: Sequence[Child]
@@ -76,11 +76,11 @@ class InDoubtResolver:
             self._under_way.spawn(self._end_commits(worker, concerned))
 
     def shard_ready(self, index: int) -> None:
-        """Forget the transactions that shard `index` had to redo or discard, now that it has.
+        """Clear the records of transactions that restarted shard `index` has redone or discarded.
 
-        This must happen before the next AOF rewrite, after which the shard's AOF would no longer
-        show that it has applied them. The workers keep such records too. The router clears those
-        itself, because a worker may be unresponsive.
+        Call this before the next AOF rewrite, which erases the evidence that the shard has done so.
+        The workers' records are cleared directly, without asking the workers, because one may be
+        unresponsive.
         """
         self._left.pop(index, None)
         for debts in self.debts.values():
@@ -89,10 +89,12 @@ class InDoubtResolver:
     def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
         """Start resolving a dead worker's transactions.
 
-        `epoch` identifies the process that died. Workers number each round of requests from a
-        shared counter (actors/ipc/rounds). `last_round` is the number of this worker's last round,
-        or 0 if it died before taking that number. Call this before the shards learn of the worker's
-        replacement.
+        Call this before the shards learn of the worker's replacement. `epoch` identifies the
+        process that died.
+
+        Workers send cross-shard requests in rounds, which a shared counter numbers
+        (actors/ipc/rounds). `last_round` is the number of this worker's last round, or 0 if it died
+        before that round got a number.
         """
         shards = self._shards
         debts = self.debts[worker.index]
@@ -128,8 +130,8 @@ class InDoubtResolver:
     def owed_by(self, shard: int) -> Owed:
         """Return the unfinished cross-shard transactions that a dead shard must resolve on restart.
 
-        Each one is to be redone, is to be discarded, or has an unknown outcome. The workers
-        recorded them, including workers that have died since. O(outcomes)
+        They are grouped by outcome: redo, discard or unknown. The result combines the records of
+        all workers, even those that have died since. O(records)
         """
         found: dict[int, Owed] = {}
         for notes in (self._left, *(debts.read() for debts in self.debts.values())):
@@ -137,16 +139,21 @@ class InDoubtResolver:
         return found.get(shard, Owed())
 
     def needs_logs(self) -> bool:
-        """Whether a crash may have left a transaction that only the AOFs can resolve."""
+        """Whether crash recovery may still need the AOFs, so `appendonly` must stay on.
+
+        After a crash, the AOFs may be the only record of whether a cross-shard transaction
+        committed.
+        """
         down = (shard.index for shard in self._shards if not shard.ready)
         return self.has_logs() and (
             bool(self._under_way) or any(self.owed_by(index).doubted for index in down)
         )
 
     async def await_outcomes(self) -> None:
-        """Wait up to OUTCOMES_SECONDS_MAX until no crash has left a transaction in doubt.
+        """Wait until the transactions that crashes have left in doubt are committed or aborted.
 
-        The wait is limited because resolving the transactions may need locks that the caller holds.
+        Give up silently after OUTCOMES_SECONDS_MAX, because resolving them may need locks that the
+        caller holds.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(OUTCOMES_SECONDS_MAX):

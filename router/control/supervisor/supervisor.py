@@ -206,7 +206,10 @@ class Supervisor:
         return clean
 
     def revive(self) -> None:
-        """Reset after `stop`, so that `start` can be called again. Epochs keep increasing."""
+        """Reset the supervisor after `stop`, so that `start` can be called again.
+
+        The children's epochs (restart counters) are not reset.
+        """
         self.stopping = self._at_once = False
         self._beginning.update(self.everyone)
         for child in self.everyone:
@@ -752,7 +755,8 @@ class Supervisor:
     def _link_closed(self, child: Child, epoch: int) -> None:
         """Kill a child that is still alive LINK_GRACE_SECONDS after its control connection closed.
 
-        The router cannot manage the child without that connection.
+        The router cannot manage the child without that connection. `epoch` identifies the process
+        that had the connection, so that its replacement is not killed by mistake.
         """
 
         def kill_if_alive() -> None:

@@ -178,10 +178,11 @@ class Ownership:
                 await self.sync(self._supervisor.shards)
 
     async def sync(self, shards: Sequence[Child]) -> None:
-        """Flush the AOFs of `shards`, then fsync them. Raises Again if one cannot be synced.
+        """Make all writes so far on `shards` durable: flush every AOF, and then fsync every AOF.
 
-        A write on one shard may depend on a write on another. Flushing every AOF before the first
-        fsync ensures that both become durable.
+        A write on one shard may depend on a write on another. Flushing all AOFs before the first
+        fsync ensures that both become durable. Raises Again (retry later) if an AOF cannot be
+        synced.
         """
         for step in ("flush-log", "sync-log"):
             if not all(await asyncio.gather(*(ask(shard, {"op": step}) for shard in shards))):
@@ -216,11 +217,13 @@ class Ownership:
 
 
 class Change:
-    """A change of the slot map, split into steps so that slow work runs while clients are served.
+    """A change of the slot map, in three steps: `prepare`, `commit` and `finish`.
 
-    With the AOF on, the slot map file must be durable before any process acts on it, because each
-    shard's AOF has only the slots that it owned at the time. Without the AOF, the file just records
-    the latest assignment.
+    Slow disk work goes in the first and last steps, while clients are still being served.
+
+    With the AOF on, the slot map file must be durable before any process uses the new map, because
+    a shard logs writes only for the slots that it currently owns. With the AOF off, the file just
+    records the latest assignment.
     """
 
     def __init__(

@@ -70,22 +70,25 @@ class SlotPauses:
 
     @property
     def awaits_shard(self) -> bool:
-        """Whether commands are paused while a shard restarts. PUBLISH is then paused too."""
+        """Whether commands are currently paused to wait for a shard to restart.
+
+        Such a pause includes PUBLISH.
+        """
         return self.held is not None and SHARD_AWAY in self.held
 
     def limit_pause(self, seconds: float) -> None:
-        """Set a deadline, `seconds` from now, for all remaining steps of the current pause.
+        """Make the work done while slots are paused time out `seconds` from now, at the latest.
 
-        `release` clears the deadline.
+        The deadline applies to all remaining steps together. `release` clears it.
         """
         self.deadline = asyncio.get_running_loop().time() + seconds
 
     @contextlib.contextmanager
     def budgeted(self, budget: PauseBudget | None) -> Iterator[None]:
-        """Give the client pause in the `with` block a time limit of `budget`, unless it is None.
+        """Limit how long the `with` block may pause clients to `budget`. None means no limit.
 
-        A step that exceeds the limit raises Again or Lost. Either error increases the budget for
-        the retry, and success lowers it.
+        A step that runs out of time raises Again (retry the step) or Lost (restart the migration).
+        Either error increases the budget for the next attempt, and success lowers it.
         """
         if budget is None:
             yield
@@ -102,10 +105,10 @@ class SlotPauses:
             self.deadline = math.inf
 
     def timeout(self, seconds_max: float) -> float:
-        """Return the timeout for one step of the pause, or 0 if the pause's deadline has passed.
+        """Return the timeout for an operation that runs while commands on some slots are paused.
 
         This is `seconds_max`, plus extra time if blocked clients (as in BLPOP) must move with the
-        slots. It never extends past the deadline.
+        slots. It is capped at the time left until `self.deadline`, and is 0 after that.
         """
         left = self.deadline - asyncio.get_running_loop().time()
         return max(min(seconds_max + self._slack_seconds, left), 0.0)
@@ -117,11 +120,12 @@ class SlotPauses:
         await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
 
     async def hold_for_move(self, slots: list[int], giver: Child, taker: Child) -> None:
-        """Pause the commands on `slots`, and prepare the workers for moving these slots.
+        """Pause the commands on `slots`, before these slots move from shard `giver` to `taker`.
 
-        `giver` is the source shard, and `taker` the target. If a client is blocked on one of these
-        slots, the slots of its other keys are paused too, so that it keeps its place in those keys'
-        wait queues. Raises Again or Lost on a temporary failure.
+        The workers also register their clients' WATCHes on these slots with `taker`. A client that
+        is blocked on one of the slots may wait for keys in other slots too. Those slots are paused
+        as well, so that it keeps its place in all wait queues. Raises Again or Lost on a temporary
+        failure.
         """
         mask = mask_of(slots)
         await self._ask_workers({"op": "handover", "step": "idle"}, PREPARE_SECONDS_MAX)
@@ -204,9 +208,9 @@ class SlotPauses:
     async def settle(self, message: ToChild, idle: Sequence[Child] = ()) -> None:
         """Send `message` to every process that serves clients, and wait briefly for all to reply.
 
-        Each replies once its commands in flight have finished. The shards in `idle` are also sent a
-        heartbeat, to check that they are not busy. Raises Again, meaning retry later, on a timeout
-        or if a process has exited.
+        Each replies once its commands in flight have finished. `idle` lists shards that must not be
+        busy: each of them must answer a heartbeat in the same time. Raises Again (retry later) on a
+        timeout or if a process has exited.
         """
         links = [process.link for process in self._supervisor.client_holders]
         asked = [link.start_request(message) for link in links if link is not None]

@@ -32,10 +32,11 @@ def count_down(runs: OrderedDict[int, int], name: bytes) -> bool:
 
 
 class Hints:
-    """Remembers how recent cross-shard requests fared, to decide how to batch similar ones.
+    """Remembers the outcomes of recent cross-shard requests, to decide how to batch similar ones.
 
-    For example, after a request could not be batched, the next few with its name skip batching. A
-    request's name is its script, or its first key. Only the name's hash is stored.
+    Requests are similar if they have the same `name`: their script, or else their first key. For
+    example, if a request could not be batched, the next few similar ones skip batching. Only a hash
+    of the name is stored.
     """
 
     def __init__(self) -> None:
@@ -74,10 +75,10 @@ class Hints:
         return count_down(self.backoff, name)
 
     def found_costly(self, script: bytes) -> None:
-        """Record that `script` was alone in a batch, and copied too much data between shards.
+        """Record that a batch copied too much data between shards for a single call of `script`.
 
-        The next BACKOFF_RUNS times that the script would be alone in a batch, it may run in the
-        worker instead. Concurrent calls are still batched, because they share the copies.
+        The next BACKOFF_RUNS calls that would have a batch to themselves may run in the worker
+        instead of in a shard. Concurrent calls are still batched, because they share the copies.
         """
         remember(self.costly, script, BACKOFF_RUNS)
 
@@ -95,10 +96,11 @@ class Hints:
             remember(self.contended, script, (keys, CONTENDED_BATCHES))
 
     def take_contended(self, script: bytes) -> set[bytes]:
-        """Return the extra keys that a batch should lock up front for this script.
+        """Return the undeclared keys that should be locked before `script` runs in a batch.
 
-        The script uses these keys without declaring them in KEYS, and earlier batches kept finding
-        them locked. They are forgotten after CONTENDED_BATCHES calls of this method.
+        A batch runs several clients' requests as one transaction. The script uses these keys
+        without listing them in KEYS, and earlier batches kept finding them locked. The keys are
+        forgotten after CONTENDED_BATCHES calls for this script.
         """
         keys, left = self.contended.pop(hash(script), (set(), 0))
         if left > 1:

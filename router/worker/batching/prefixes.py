@@ -101,10 +101,10 @@ class PrefixCounts:
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
         """Count the prefix that a sampled script's keys share, to help suggest key groups.
 
-        `requests` is the sample's weight. `declared` has the script's KEYS. `undeclared` has the
-        other keys used by any script in the same batch, so some may be unrelated. Only the one that
-        shares the longest prefix with `declared[0]` is therefore included, or all of them if
-        `declared` is empty.
+        `declared` has the script's KEYS, and `requests` is the sample's weight. `undeclared` has
+        the other keys that any script in the same batch used, so some may be unrelated. Just one of
+        them is counted: the one that shares the longest prefix with `declared[0]`. If `declared` is
+        empty, all of them are counted.
         """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]

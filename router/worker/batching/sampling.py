@@ -28,8 +28,9 @@ KEY_BYTES_MAX: Final = 256
 class Sampler:
     """Counts the keys of sampled requests, approximately and in bounded memory.
 
-    When too many keys are tracked, the less frequent half is dropped. `report` is called with the
-    keys of each sample, so that auto-unite can move keys that are used together to one shard.
+    When too many keys are tracked, the less frequent half is dropped. The callback `report`
+    receives the keys of each sampled request. The `auto-unite` feature uses them to find keys that
+    are used together, and moves those keys to one shard.
     """
 
     def __init__(

@@ -67,9 +67,9 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 class RoundTrips:
     """Resumes a fiber (a greenlet) as soon as the shards reply, bypassing the event loop.
 
-    It does so each time that the fiber waits for `transaction`. Once the fiber waits for something
-    else, the future `done` resolves to that. If the fiber returns instead, `done` resolves to its
-    return value.
+    This repeats for as long as the fiber waits only on `transaction`. Then the future `done` is
+    resolved. Its result is the next object that the fiber waits on or, if the fiber has finished,
+    the fiber's return value.
     """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:

@@ -123,7 +123,8 @@ class Block:
         """Reject the EXEC if the server is now over maxmemory and a queued command is `denyoom`.
 
         This repeats an earlier check, because other writes may have committed while the EXEC waited
-        for its locks. If there is still room, make the EXEC restart should memory fill up later.
+        for its locks. Memory may also fill up while the EXEC runs. So if it is admitted and may
+        need memory, arrange for it to be retried in that case, instead of failing halfway.
         """
         needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:

@@ -206,10 +206,10 @@ async def run_at(
 
 
 def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
-    """Give keys the LRU or LFU data that their temporary copies got on another shard.
+    """Update keys' LRU or LFU data after a command has used copies of them on another shard.
 
-    A command accessed the copies, and that must count as an access to the originals. `usage` is a
-    RESP array that alternates key names and LRU or LFU values. The key `but` is skipped.
+    An access to a copy must count as an access to the original. `usage` is a RESP array that
+    alternates key names and the copies' LRU or LFU values. The key `but` is skipped.
     """
     words = [bulk(word) for word in items(usage)]
     pairs = [(key, used) for key, used in zip(words[::2], words[1::2], strict=True) if key != but]
@@ -225,9 +225,9 @@ def reduction_of(
 ) -> Reduction | None:
     """Return how each shard can combine its source keys into one partial result, or None.
 
-    `sizes` has each key's type and size, and `target` is the destination key, if any. None means
-    that the command cannot be split this way, or that it may fail: only its ordinary handler checks
-    for errors in the right order.
+    `sizes` has each key's type and size, and `target` is the destination key, if any. Return None
+    if the command cannot be split this way. Also return None if a key has an unexpected type,
+    because only the command's ordinary handler checks for errors in the right order.
     """
     reduction = strategy.reduce(args, command.keys[-1].first) if strategy.reduce else None
     if reduction is None:

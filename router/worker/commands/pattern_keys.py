@@ -46,13 +46,14 @@ class PatternKeys:
         ]
 
     async def copy(self, replies: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Copy the keys that SORT's BY and GET patterns read to the shard that runs the SORT.
+        """Fetch the keys named by SORT's BY and GET patterns, for the shard that runs the SORT.
 
         Each round trip fetches one page (a batch of keys) from each shard. The caller makes the
         first round trip, by sending `requests()`, and passes in its `replies`.
 
-        Return (the last round trip's pages, the keys too large for a page). Those pages have not
-        been delivered yet: the caller sends them together with the SORT.
+        Pages are forwarded to the sorting shard, except those of the last round trip, which the
+        caller must send together with the SORT. Return (those last pages, the keys too large for a
+        page).
         """
         transaction = self._transaction
         large: list[bytes] = []

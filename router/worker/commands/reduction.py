@@ -82,9 +82,10 @@ def request(scratch: bytes, partials: Partials) -> Args:
 
 
 def results_of(answer: bytes) -> list[bytes]:
-    """Extract the partial results from a shard's reply to a command built by `request`.
+    """Return the values that a shard computed for its share of a command like SINTER.
 
-    Each result is a serialized value, in the format that SHARDIS.LEND returns.
+    `answer` is the shard's reply to the command that `request` built. Each value, such as the
+    intersection of that shard's sets, is serialized as in a SHARDIS.LEND reply.
     """
     return items(bulk(items(items(answer)[1])[0]))
 
@@ -92,9 +93,9 @@ def results_of(answer: bytes) -> list[bytes]:
 class Sources:
     """The source keys of one command such as SINTER or ZUNION, to be gathered on one shard.
 
-    `reduction` says how each shard can first combine the sources that it owns. It is None if they
-    cannot be combined, or if the command may fail: only the command's ordinary handler checks for
-    errors in the right order.
+    `reduction` says how each shard can first combine the sources that it owns, or is None if they
+    cannot be combined. It is also None if the command may fail, because combining them early could
+    produce a different error than the command's ordinary handler.
     """
 
     def __init__(
@@ -169,11 +170,11 @@ class Sources:
         return self.reduction.final(kept, self.folded) if self.reduction and self.dropped else args
 
     def settle(self, home: int, misses: int) -> None:
-        """Apply the side effects of reading the source keys, after the command has run.
+        """Correct the keyspace hit and miss counts, and delete expired source keys.
 
-        The command read partial results instead of some keys. So this corrects the keyspace hit and
-        miss counts, and deletes the source keys that have expired. `home` is the shard that ran the
-        command, and `misses` is the number of keyspace misses that it counted there.
+        Call this after the command has run. Some of its source keys were replaced by partial
+        results, so it never looked them up. `home` is the shard that ran the command, and `misses`
+        is the number of keyspace misses that the command caused there.
         """
         spared = [self.keys[at] for at in sorted(self.dropped)]
         kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]
@@ -185,14 +186,14 @@ class Sources:
         self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
 
     def _trims(self, indexes: list[int], scratch: bytes) -> Partials:
-        """Return {key: commands} that shrink one shard's input keys before they are copied.
+        """Return {key: commands that shrink it}, for the input keys to be copied from one shard.
 
-        In an intersection or difference, the result is a subset of one input, the key `self.bound`.
-        So the other inputs need only the members that `self.bound` has too. The commands store
-        those members in the key `scratch`.
+        The result of an intersection or difference is a subset of one input, the key `self.bound`.
+        So the other inputs can drop every member that is not in `self.bound`. The commands store
+        the remaining members in the temporary key `scratch`.
 
-        `indexes` gives the positions of the shard's keys in `self.keys`. Return {} if they cannot
-        be shrunk, or if the saving is not worth copying `self.bound` to the shard.
+        `indexes` gives the positions of the shard's keys in `self.keys`. Return {} if those keys
+        cannot be shrunk, or if the saving is not worth copying `self.bound` to the shard.
         """
         strategy, operands, bound = self.strategy, self.operands, self.bound
         kinds = KINDS.get(strategy.type)
@@ -229,14 +230,15 @@ class Sources:
         return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
 
     async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
-        """Copy the *bound*, a source key that contains the whole result, to other shards.
+        """Copy the *bound* to other shards. That is the source key of which the result is a subset.
 
-        An example is the first key of SDIFF. The other shards can then leave out the members that
-        are not in the bound when they send their own source keys.
+        An example is the first key of SDIFF. When the other shards send their own source keys, they
+        can then leave out the members that are not in the bound.
 
-        `targets` maps each receiving shard to one of its keys, whose name is borrowed for temporary
-        results. `beside` lists the source keys on the bound's shard. For a difference with a large
-        bound, the other keys in `beside` are subtracted first, so that less is copied.
+        `targets` maps each receiving shard to a key name that may be used for temporary results.
+        `beside` lists the source keys on the bound's shard. If the command is a difference and the
+        bound is large, the other keys in `beside` are subtracted from it first, so that less is
+        copied.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]

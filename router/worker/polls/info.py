@@ -64,9 +64,9 @@ class InfoView:
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
         """Return whether `text()` can answer a client's INFO from cached data, with no `refresh`.
 
-        `may_lag` allows slightly outdated stats, but none from before `active_at`. The client's own
-        commands had all finished by then, so it always sees them counted. Times are monotonic
-        nanoseconds.
+        `active_at` is a time by which all of the client's own commands had finished. `may_lag`
+        allows slightly outdated stats, but none older than `active_at`, so that the client always
+        sees its own commands counted. Times are monotonic nanoseconds.
         """
         if not self._are_stats_ready(now, active_at, may_lag):
             return False
@@ -111,9 +111,9 @@ class InfoView:
     async def refresh(self, active_at: int, may_lag: bool) -> None:
         """Fetch the stats and key counts that `text()` needs for the INFO calls received so far.
 
-        The stats always include the client's own commands, which finished before `active_at`
-        (monotonic ns). With `may_lag`, they may miss other clients' most recent commands. Raises
-        ControlClosed, ControlFailure.
+        The stats always count the earlier commands of the clients that called INFO. `active_at` is
+        a time (monotonic ns) by which those commands had finished. With `may_lag`, the stats may
+        miss other clients' most recent commands. Raises ControlClosed, ControlFailure.
         """
         await self._refresh_stats(active_at, may_lag)
         if self._has_keyspace:

@@ -47,7 +47,7 @@ class Poll(NamedTuple):
 
 @dataclass(slots=True)
 class Topic:
-    """A group of identical INFO or ROLE calls that wait for one fetch of up-to-date data."""
+    """Identical INFO or ROLE calls that wait for fresh data. One fetch answers them all."""
 
     view: InfoView | None  # None for ROLE
     waiting: list[Poll] = field(default_factory=list)
@@ -157,11 +157,11 @@ class Polls:
         return topic
 
     def _note(self, session: Session, now: int) -> int:
-        """Count an INFO call, and return a time by which the client's other commands had finished.
+        """Count an INFO call, and return the time after which its stats must have been collected.
 
-        Stats collected after that time include those commands. It is the time of the client's first
-        INFO after its last command to a shard or the router, or 0 if it has sent no such command.
-        Times are monotonic nanoseconds.
+        Such stats include the client's earlier commands. The time is that of the client's first
+        INFO since it last sent a command to a shard or the router, or 0 if it never sent one. Times
+        are monotonic nanoseconds.
         """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0

@@ -1,8 +1,8 @@
-"""Detects the loss of a replica that relays clients to this server.
+"""Detects the loss of a replica that proxies client connections to this server (`primary-port`).
 
-A machine that fails does not close its connections. Blocked clients that were relayed through it
-would keep popping list elements that no one receives. The loss of that replica's replication
-link reveals the failure within seconds.
+A machine that fails does not close its connections. Blocked clients that were proxied through it
+would keep popping list elements that no one receives. The loss of that replica's replication link
+reveals the failure within seconds.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ class RelayingMembers:
     def take_lost(self, present: Collection[str], now: float) -> set[str]:
         """Forget the replicas that have been disconnected for ABSENT_SECONDS; return their IDs.
 
-        Only replicas that relay clients to this server are tracked. `present` holds the IDs of the
-        replicas that are connected now. O(replicas)
+        Only replicas that have proxied a client's connection to this server are tracked. `present`
+        holds the IDs of the replicas that are connected now. O(replicas)
         """
         self._seen_at.update((one, now) for one in present if one in self._seen_at)
         lost = {one for one, seen_at in self._seen_at.items() if now - seen_at > ABSENT_SECONDS}

@@ -103,10 +103,11 @@ class PrimaryPort:
         return bool(self._pump or self._waiting)
 
     def disconnect(self) -> None:
-        """Close the connections that are relayed to the primary or are waiting for one.
+        """Close the connections that are relayed to the primary, and those not yet served.
 
-        Waiting connections close now, and relayed ones once their pending replies are delivered. No
-        error is sent, because clients would raise it instead of reconnecting elsewhere.
+        The latter are waiting for a primary to become available, and close now. Relayed ones close
+        once their pending replies are delivered. No error is sent, because clients would raise it
+        instead of reconnecting elsewhere.
         """
         for task in self._waiting:
             task.cancel()
@@ -302,7 +303,9 @@ class PrimaryPort:
         deadline: float,
         is_present: Callable[[], bool],
     ) -> bytes:
-        """Connect to the server at `route`, and proxy the client's traffic to it if it agrees.
+        """Ask the server at `route` to take `client`, and proxy the client's traffic if it accepts.
+
+        `origin` has the client's address and the number of relays that it has passed through.
 
         Return that server's handshake reply. Return b"" if none arrives by `deadline`, if the route
         to the primary changes, or if `is_present` reports that the client has left.

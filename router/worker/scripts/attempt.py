@@ -35,9 +35,11 @@ FUNCTION: Final = 4
 def begin_script(shards: Shards, declared: int) -> CallLog:
     """Prepare the transaction for a script outside EXEC, and return an empty `CallLog`.
 
-    The log will record the commands that the script calls. `declared` is the number of keys that
-    the script is expected to use. If it exceeds that by more than UNDECLARED_KEYS_MAX, it has to
-    lock the whole server. No locks are taken yet: they are requested along with its first commands.
+    The log will record the commands that the script calls. No locks are taken yet: they are
+    requested along with the script's first commands.
+
+    `declared` is the number of keys that the script is expected to use. A script that uses more
+    than `declared` + UNDECLARED_KEYS_MAX keys has to lock the whole server.
     """
     transaction = shards.transaction
     transaction.begin_block()
@@ -132,9 +134,9 @@ class Attempt:
         return replies
 
     def _admit(self, command: Command, args: list[bytes]) -> LockedRoute | None:
-        """Do the locking and the cluster checks that must come before the script starts.
+        """Prepare to run a script: take its locks if that cannot wait, and do cluster checks.
 
-        Usually no locks are taken yet, because they can be requested along with the script's first
+        Locking can usually wait, because the locks can be requested along with the script's first
         calls. On a cluster node, check that the script may run here, and return a LockedRoute that
         checks its calls against the slot map. Outside a cluster, return None.
         """

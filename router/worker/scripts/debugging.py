@@ -51,7 +51,7 @@ class Conversation:
         self.session.reader = self
 
     def wake(self) -> None:
-        """Signal that input has arrived."""
+        """Wake the Lua debugger, because the client has sent more input."""
         self.heard.set()
 
     def leave(self) -> None:

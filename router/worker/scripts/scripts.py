@@ -115,11 +115,11 @@ class ScriptHost:
         return self._profile(name_of(command, args)).beats_copies
 
     def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
-        """Record the cost of running a script on one shard. Return whether to run it here.
+        """Record a script's key-copying cost. Return whether it should run in the worker instead.
 
-        To run on one shard, the script needs copies of its keys from the other shards. `cost` is
-        the cost of that copying, in units of a round trip to a shard. Return True if running the
-        script in this worker is probably cheaper.
+        To run on one shard, the script needed copies of its keys from the other shards. `cost` is
+        what that copying cost, in units of a round trip to a shard. Return True if later runs would
+        probably be cheaper in this worker.
         """
         profile = self._profile(name_of(command, args))
         profile.copy_cost = cost
@@ -279,9 +279,9 @@ class ScriptHost:
             self.idle.append(scripts)
 
     async def find(self, digest: bytes) -> tuple[bytes | None, set[int]]:
-        """Return the source of the script with this SHA1, or None, and the shards that have it.
+        """Look up a script by SHA1, and return (its source, the shards that have it cached).
 
-        Only available shards are asked.
+        Only available shards are asked. The source is None if none of them has it.
         """
         client, ask = self.shard_client, [b"SHARDIS.SCRIPT", b"EVALSHA", digest]
         absence_of = client.dispatcher.absence_of

@@ -23,11 +23,12 @@ POLL_SECONDS: Final = 0.001
 def needs_announcement(needs: Needs) -> bool:
     """Return whether a transaction must call `announce` before it takes its locks.
 
-    Announcing a time series makes all workers run appends to it as transactions. That is needed if
-    this transaction will change the series' compaction state; `needs.announced` names such series.
+    Appends to a time series normally bypass transactions, which is unsafe while a transaction
+    changes its compaction rules or starts a new bucket. `announce` makes all workers run those
+    appends as transactions. `needs.announced` lists the affected series.
 
-    A transaction that locks the whole server cannot be retried to announce one more key. So it
-    announces all keys up front, if any time series has a compaction rule.
+    A transaction that locks the whole server cannot be retried if it finds another such series. So
+    it announces all keys up front, if any time series has a compaction rule.
     """
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 

@@ -70,10 +70,9 @@ class ClientGone(Unanswerable):
 class Transaction:
     """A cross-shard transaction whose requests can be awaited.
 
-    If a shard is unavailable, a request raises one of two errors. ShardAbsent means that nothing
-    has taken effect yet. ShardLost means that something may have. That is the case during the
-    commit, and in an EXEC or a script (`begin_block`), whose commands may have had effects outside
-    the shards.
+    If a shard is unavailable, a request raises ShardAbsent if nothing has taken effect yet, or
+    ShardLost if something may have. ShardLost is raised during the commit. It is also raised in an
+    EXEC or a script (`begin_block`), whose commands may have had effects outside the shards.
     """
 
     def __init__(
@@ -170,9 +169,10 @@ class Transaction:
     # Requests
 
     async def look(self, steps: Sequence[Step] = ()) -> list[bytes]:
-        """Run read commands without side effects, and return their raw replies in order.
+        """Run (shard, read command) steps, and return their raw replies in order.
 
-        Each step is (shard, command). They update no stats or LRU data, and delete no expired keys.
+        The commands run without their usual side effects: they update no stats or LRU data, and
+        delete no expired keys.
         """
         flags = QUIET | NO_TOUCH | self.flags & MULTI
         return in_order(steps, await self._request(by_shard(steps), flags))
@@ -180,7 +180,8 @@ class Transaction:
     async def look_once(self, command: Command) -> list[bytes]:
         """Run a read on every shard of the transaction, and return the raw replies.
 
-        Each shard holds the transaction's locks only while it executes the command.
+        Each shard takes the transaction's locks, runs the command and releases them, all in one
+        round trip.
         """
         with self._asking(self.locks):
             parts = {shard: [*lock, command] for shard, lock in self._lock_requests().items()}
@@ -247,9 +248,10 @@ class Transaction:
     async def reserve(self, size: int, *, is_large: bool) -> None:
         """Wait until transit-memory-budget allows copying `size` more bytes between shards.
 
-        The budget applies only if `is_large` is set, or if the copy may grow a dataset that is
-        close to maxmemory. A transaction that may grow the dataset has `self.oom_error` set. If
-        memory is then above maxmemory, raise `self.oom_error()`.
+        The budget applies only if `is_large` is set, or if this transaction may grow a dataset that
+        is close to maxmemory. If it may grow the dataset, and memory is above maxmemory after the
+        wait, raise an OOM error. Only such transactions have `self.oom_error`, which builds that
+        error.
         """
         budget, grows = self.context.copy_budget, self.oom_error is not None
         if is_large and not self._has_large_copy:
@@ -262,10 +264,10 @@ class Transaction:
             raise self.oom_error()  # other writes have committed since it was admitted
 
     def give(self, shard: int, command: Command) -> None:
-        """Send `shard` copies of other shards' keys, without waiting for a reply.
+        """Send copies of other shards' keys to `shard`, without waiting for a reply.
 
-        `command` carries the copies; an example is SHARDIS.BORROW. If it fails, the transaction's
-        next request reports the error.
+        `command`, such as SHARDIS.BORROW, carries the copies. If that command fails, the
+        transaction's next request reports the error.
         """
         self._borrowers.add(shard)
         self._send({shard: [command]}, NO_TOUCH | REPLY_OFF)
@@ -352,10 +354,10 @@ class Transaction:
 
     @property
     def waited_ms(self) -> int:
-        """The milliseconds between the first and the last shard granting their locks.
+        """The milliseconds from when the first shard granted its locks until the last one did.
 
-        The start is read from the clock that expires keys, and the end from the wall clock. The
-        former can lag, and any such lag counts as waiting.
+        The start is measured on the key expiry clock, and the end on the wall clock. If the expiry
+        clock is behind the wall clock, the difference is included in the result.
         """
         first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
         return wall_time(self.time_ms) - first_ms
@@ -363,8 +365,10 @@ class Transaction:
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
         """Whether `shard` granted its locks in the same millisecond as the last shard to do so.
 
-        That millisecond, `time_ms`, is the time that all commands must see. A shard may run
-        commands as soon as it grants its locks, so they must be repeated if the result is False.
+        All commands of the transaction must see that millisecond, `time_ms`, as the current time.
+        But a shard may run its commands as soon as it grants its locks. If the result is False,
+        those commands saw an earlier time and must be run again.
+
         `is_timeless` means that the commands do not depend on the exact time, so the same tick of
         the LRU clock is enough.
         """
@@ -472,9 +476,9 @@ class Transaction:
 
         After `begin_undo`, this does not commit: the caller calls `commit` later.
 
-        The first step's shard is the *leader*, which commits before the others, in two cases. One
-        is that no other shard writes. The other is that its writes use values copied from other
-        shards, because it could not redo such writes after a crash.
+        The first step's shard commits before the others (it is the *leader*) if its writes use
+        values copied from other shards, because such writes cannot be redone after a crash. It is
+        also the leader if no other shard writes. Otherwise there is no leader.
         """
         parts = by_shard(steps)
         first = next(iter(parts), -1)

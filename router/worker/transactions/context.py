@@ -52,7 +52,8 @@ class TransactionContext:
     def committing(self) -> Iterator[None]:
         """Mark a commit as in flight during the `with` block, so that `end_commits` waits for it.
 
-        If a shard crashes during the commit, its outcome must be recorded before the block ends.
+        If a shard crashes meanwhile, the caller must record the transaction's outcome (for example,
+        that it is in doubt) inside the block, so that `end_commits` sees it.
         """
         ended = self.host.loop.create_future()
         self.commits.add(ended)

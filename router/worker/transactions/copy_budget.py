@@ -9,12 +9,12 @@ from collections.abc import Callable, Hashable
 class CopyBudget:
     """A FIFO semaphore that limits the bytes being copied between shards at one time.
 
-    The callback `limit(grows)` returns the limit in bytes, or 0 for none. `grows` is true for a
-    copy that may be stored, and so grow the dataset. A value larger than the limit is copied once
-    no other copy is in flight.
+    A transaction reserves a value's size before copying it. A value larger than the limit waits
+    until no other copy is in flight. The callback `limit(grows)` returns the limit in bytes, or 0
+    for none. `grows` is true if the copy may be stored, which would grow the dataset.
 
-    This cannot deadlock: a transaction waits only while it has no reservation, and only for
-    transactions that already hold all their locks.
+    This cannot deadlock. A transaction that has already reserved bytes never waits here, and it
+    holds all its locks by then.
     """
 
     def __init__(self, limit: Callable[[bool], int]) -> None:
@@ -25,7 +25,7 @@ class CopyBudget:
 
     @property
     def is_near_oom(self) -> bool:
-        """Whether memory use is so close to maxmemory that it lowers the limit on copies."""
+        """Whether maxmemory is so close that fewer bytes may be copied between shards at once."""
         return self._limit(True) < self._limit(False)
 
     async def reserve(self, owner: Hashable, size: int, *, grows: bool) -> None:

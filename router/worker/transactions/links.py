@@ -55,8 +55,8 @@ async def run_linked(
 ) -> bytes:
     """Run a command on time series that have compaction rules, and return its raw reply.
 
-    The rules link a series to other keys, which the command may also need. `run_plain` runs the
-    command as if there were no rules; it is called only for a rename.
+    The rules link a series to other keys, which the command may also need. `run_plain` is used only
+    if the command is a rename. It must rename the key without regard to the rules.
     """
     if F.WRITE not in command.flags:
         return await _run(shards, READ, args)
@@ -73,8 +73,8 @@ async def run_linked(
 def single_key_calls(command: Command, args: Args) -> list[Args]:
     """Split a per-key command such as TS.MADD into one call for each key.
 
-    Return [] if the last key lacks some of its arguments. Any other command is returned as a single
-    call.
+    Return [] if its last key lacks some of its arguments. For a command that is not per-key, return
+    `[args]`.
     """
     if not isinstance(command.cross, PerKey):
         return [args]
@@ -88,8 +88,8 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
     """Run commands that append to time series, such as TS.ADD, and return their raw replies.
 
     Normally the appends take one round trip. A second one writes the resulting samples to the
-    destinations of compaction rules. Unlike other time series commands, an append never makes its
-    shard ask for another key's compaction rules.
+    destinations of compaction rules. Other time series commands may need further round trips to
+    fetch the rules of linked keys, but appends never do.
     """
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]
@@ -116,12 +116,12 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
     """Return which of `keys` hold a time series, or None if appends to them cannot be batched.
 
-    They cannot if one key is a compaction destination of another, because the order of the appends
+    They cannot be batched if one key is a compaction destination of another, because their order
     then matters.
 
-    If the transaction may change a key's compaction rules or start a new bucket (announcements.py),
-    that key's destinations must be locked too. If they are not, raise NeedsMore to retry with more
-    locks.
+    The transaction may have announced that it will change a key's compaction rules, or start a new
+    compaction bucket in it (see announcements.py). That key's destinations must then be locked too.
+    If they are not, raise NeedsMore to retry with more locks.
     """
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
@@ -169,8 +169,9 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
 class _Steps:
     """Builds a list of (shard, command) steps. Each command's first argument is its routing key.
 
-    `merge` saves a step by appending arguments to a shard's latest command. If keyspace events must
-    be published in order, it does so only when that command is the last step in the list.
+    To keep the list short, `merge` appends arguments to a shard's latest command instead of adding
+    a step. If keyspace events must be published in order, only the last step in the list can be
+    extended.
     """
 
     def __init__(self, shards: Shards) -> None:
@@ -189,11 +190,11 @@ class _Steps:
         return len(self.all) - 1
 
     def merge(self, head: Args, arguments: Args) -> int:
-        """Append `arguments` to the last command for their shard, and return that step's index.
+        """Append `arguments` to the last command for their shard, and return its index in `all`.
 
-        `arguments[0]` is the key that selects the shard. Add the new command `head + arguments`
-        instead if the shard's last step did not come from `merge`, or if extending it would break
-        the required order.
+        `arguments[0]` is the key that selects the shard. If the shard has no command that can be
+        extended, add `head + arguments` as a new one. A command can be extended only if `merge`
+        created it, and if that keeps keyspace events in order where their order matters.
         """
         shard = self._shard_of(arguments[0])
         if (place := self._open.get(shard)) is None:
@@ -237,12 +238,13 @@ def _marks(homes: Iterable[int], sequence: int) -> list[Step]:
 async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
     """Run a time series command on its key's shard, and return its raw reply.
 
-    `wrapper` is the internal command that runs it there: READ or WRITE. If the shard asks for the
-    compaction rules of other keys, fetch them and try again. Then apply any writes that the command
-    makes to other keys.
+    The command is wrapped in the internal command `wrapper`, which is SHARDIS.LINKED for a write
+    and SHARDIS.LINKED_RO for a read. If the shard asks for the compaction rules of other keys,
+    fetch them and retry. Finally, apply any writes that the command makes to other keys.
 
-    Replicas get the command itself, not those writes. Each shard involved is sent SHARDIS.PART,
-    which marks the command's position among that shard's other writes in the replication stream.
+    Replicas get only the original command, and derive the writes to other keys themselves. Each
+    shard involved is sent SHARDIS.PART, which marks the command's position among that shard's other
+    writes in the replication stream.
     """
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])

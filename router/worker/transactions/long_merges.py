@@ -38,10 +38,11 @@ class LongMerges:
         return reply_bytes > INLINE_BYTES_MAX
 
     async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
-        """Run `merge` in time slices, and return its result.
+        """Call `merge`, which combines the shards' replies, in time slices, and return its result.
 
-        `merge` can be paused only where it calls a checkpoint (protocol/checkpoints). If `client`
-        has disconnected, the checkpoint raises CommandError instead.
+        `merge` must call a checkpoint function (protocol/checkpoints) regularly, as that is the
+        only place where it can pause for other clients. Once `client` has disconnected, the next
+        checkpoint aborts the merge with CommandError.
         """
         async with self._turn:
             fiber = greenlet(_in_slices)

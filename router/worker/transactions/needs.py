@@ -24,8 +24,8 @@ class NeedsMore(Exception):
 class LockConflict(NeedsMore):
     """A lock requested mid-transaction was refused, so the transaction must be retried.
 
-    The inherited `keys`, which lists extra locks for the retry, is empty. The refused keys are
-    already among those that the retry will lock.
+    Unlike other NeedsMore errors, it has no `keys` to add: the retry will lock the refused keys
+    anyway.
     """
 
     def __init__(self) -> None:
@@ -86,9 +86,10 @@ class Needs:
         self.mode = EXCLUSIVE if exclusive or self.mode == EXCLUSIVE else SHARED
 
     def require(self, keys: Mapping[bytes, bool] | None) -> None:
-        """Raise NeedsMore unless the transaction already locks `keys` ({key: is exclusive}).
+        """Check that the transaction already holds locks on `keys`, given as {key: is exclusive}.
 
-        None requires an exclusive lock on the whole server.
+        None stands for an exclusive lock on the whole server. If a lock is missing, raise
+        NeedsMore, which rolls the transaction back and retries it with that lock.
         """
         if self.mode != EXCLUSIVE and (
             keys is None or any(self.keys.get(key, -1) < how for key, how in keys.items())
@@ -96,11 +97,11 @@ class Needs:
             raise NeedsMore(keys)
 
     def require_announced(self, keys: set[bytes]) -> None:
-        """Record that the transaction changes the compaction rules or buckets of series `keys`.
+        """Add time series `keys` to those that the transaction announces to the other workers.
 
-        Before it locks such keys, it must announce them to the other workers, so that their appends
-        do not race with it (announcements.py). If a key was not announced, raise NeedsMore to
-        restart the transaction.
+        A transaction that changes a series' compaction rules or buckets must announce the key
+        before locking it, so that no TS.ADD on another worker races with it (announcements.py). If
+        a key has not been announced yet, raise NeedsMore to restart the transaction.
         """
         is_missing = not keys <= self.announced
         self.announced |= keys

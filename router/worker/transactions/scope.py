@@ -129,12 +129,14 @@ class Shards(Caller):
         raise AssertionError("a command needs more than the whole server")
 
     def _publish_windows(self) -> None:
-        """Make the shards write each time series' current compaction bucket range to shared memory.
+        """Make the shards publish each time series' append window in shared memory.
 
-        An append within that time range touches no other key, so workers can send it without a
-        transaction (protocol/link_windows.pxd). This covers the series whose compaction rules or
-        buckets this transaction may have changed (`needs.announced`). Call it after the commit,
-        while the keys are still locked.
+        The window is the time range of the series' current compaction buckets. An append within it
+        touches no other key, so workers can send it without a transaction
+        (protocol/link_windows.pxd).
+
+        This covers only the series whose compaction rules or buckets this transaction may have
+        changed (`needs.announced`). Call it after the commit, while the keys are still locked.
         """
         needs = self.needs
         keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
@@ -175,21 +177,24 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def retry_on_oom(self) -> None:
-        """Make this EXEC or script restart, rather than fail halfway, if memory fills up.
+        """Make this EXEC or script restart if memory use goes above maxmemory while it runs.
 
-        As in Redis, maxmemory may reject it only at its start. But here other clients can write
-        while it runs. The limit is checked whenever it copies keys between shards.
+        As in Redis, an OOM error is allowed only at the start, never halfway. But here other
+        clients can fill up memory in the meantime. So memory is checked whenever keys are copied
+        between shards, and a restart repeats the initial OOM check.
         """
         if self.needs.mode != EXCLUSIVE:  # otherwise no other client can write
             self.transaction.oom_error = partial(NeedsMore, {})
 
     def note_command(self, command: Command) -> None:
-        """Prepare to run `command` inside an EXEC or a script.
+        """Before an EXEC or script runs `command`, rule out retries if it cannot be rolled back.
 
-        This matters only if the command cannot be rolled back. The transaction then must not be
-        retried, so later maxmemory checks and the guessing of replies are turned off. A script must
-        also hold the lock on the whole server, since it could not restart to lock more keys. If it
-        does not, raise NeedsMore, which restarts it with that lock.
+        For such a command, turn off two things that can force a retry: further maxmemory checks,
+        and running a script ahead on predicted `redis.call` replies. A script must also hold the
+        lock on the whole server, since it could not restart later to lock more keys. If it lacks
+        that lock, raise NeedsMore, which restarts the script with it.
+
+        Do nothing for a command that can be rolled back.
         """
         if not is_reversible(command):
             if self.in_script:

@@ -96,9 +96,9 @@ class ShardClient:
     def unwatch(self, session: Session, shard: int) -> None:
         """Drop a client's watches on a shard, in the next iteration of the event loop.
 
-        If the client sends another WATCH before then, they are dropped first. This cannot be done
-        right away, because the session may be in the middle of using the worker's shared RESP
-        parser.
+        The delay is needed because the session may be in the middle of using the worker's shared
+        RESP parser. If the client sends a new WATCH meanwhile, the old watches are dropped before
+        it runs.
         """
         if shard >= 0:  # negative for LOST_WATCH
             self.dispatcher.unwatches.add((session.id, shard))

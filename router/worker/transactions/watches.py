@@ -24,10 +24,10 @@ An entry for (COPY - shard, key) means that `shard` watches the key in addition 
 
 
 async def watch_in_target(shards: ShardClient, slots: bytes, target: int) -> None:
-    """Repeat each client's WATCH on the shard `target`, for the keys that are migrating there.
+    """Copy clients' WATCHes to the shard `target`, for the keys that are migrating there.
 
-    `slots` marks the migrating slots, with one byte per slot. Those slots must be paused, with
-    nothing in flight. Raises CommandError, ShardLost.
+    `slots` marks the migrating slots, with one byte per slot. Those slots must be paused, with no
+    commands in flight. Raises CommandError, ShardLost.
     """
     calls = []
     for session in sessions_of(shards.dispatcher):

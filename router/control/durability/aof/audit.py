@@ -21,10 +21,11 @@ from router.control.supervisor.plan import Plan
 class AofAudit:
     """Detects data lost from the AOF of a shard that exits and restarts.
 
-    It reports a loss by calling `on_loss(reason, index)`. `index` is None if the loss is permanent.
-    If restoring the shard's files would repair the loss, `index` is that shard's index, and
-    `on_reload(index, is_complete)` is called once the shard has restarted. `is_complete` says
-    whether it loaded all its writes.
+    A permanent loss is reported as `on_loss(reason, None)`.
+
+    A loss that restoring the shard's files would repair is reported as `on_loss(reason,
+    shard_index)`. Once that shard has restarted, `on_reload(shard_index, is_complete)` says whether
+    it has loaded all its writes after all.
     """
 
     _config: Config
@@ -63,9 +64,9 @@ class AofAudit:
     def _check_reload(self, child: Child) -> None:
         """Check whether a restarted shard has loaded all its writes, and report the result.
 
-        If a loss was reported when the shard exited, pass the result to `on_reload`. Otherwise call
-        `on_loss` if writes are missing. The AOF may have changed since the exit: loading or a
-        manual repair may have cut off a corrupt part, or a missing file may be back.
+        If a loss was already reported when the shard exited, tell `on_reload` whether the data is
+        complete after all: a missing file may have been put back. Otherwise, call `on_loss` if
+        writes are missing: loading or a manual repair may have cut off a corrupt part of the AOF.
         """
         if (shard := child.index) not in self._written:
             return

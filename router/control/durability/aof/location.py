@@ -1,15 +1,15 @@
 """Tracks the directory that holds the AOF, which can differ from `dir` after CONFIG SET dir.
 
 As in Redis, CONFIG SET dir leaves the AOF where it is, and the next rewrite creates the new files
-in `dir`. Unlike Redis, the server still finds its AOF if it stops before the rewrite, or starts
-with the old `dir` after it: a pointer file leads from one directory to the other
+in `dir`. Unlike Redis, the server finds its AOF whether it restarts with the old `dir` or the new
+one, before or after that rewrite. A pointer file leads from one directory to the other
 (persistence/aof/log_layout.place_of). The server locks both directories
 (persistence/files/ownership).
 
-`AofLocation.find` also decides whether startup loads the AOF. If the server stopped during the
-first rewrite after `appendonly` was turned on, that AOF is unusable. The server then loads the last
-snapshot or, if it is newer, the AOF from when `appendonly` was last on, and starts a new AOF. An
-old AOF is loaded with the slot-to-shard map that it was written under.
+`AofLocation.find` also decides whether startup loads the AOF. Turning `appendonly` on starts a
+rewrite, and the new AOF is unusable if the server stops before that finishes. The server then loads
+whichever is newer: the last snapshot, or the old AOF from when `appendonly` was last on. Either way
+it starts a new AOF. An old AOF is loaded with the slot-to-shard map that it was written under.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ class AofLocation:
     def path(self) -> Path:
         """The directory under which the AOF files are stored.
 
-        This is normally the data directory, `base`. After `nest` has moved all shards' files inside
-        appenddirname, it is a subdirectory of appenddirname.
+        This is normally the data directory, `self.base`. In the nested layout, which keeps all
+        shards' files inside appenddirname (see `nest`), it is a subdirectory of appenddirname.
         """
         base = self.base
         return log_layout.nested_root(base, self._name.folder) if base in self._nested else base
@@ -107,8 +107,9 @@ class AofLocation:
     def nest(self) -> None:
         """Move the AOF to the nested layout, if needed, before the server gets more shards.
 
-        That layout keeps the files of all shards inside appenddirname. Run this on the data disk's
-        queue, and then send the new `path` to the shards. Raises OSError.
+        That layout keeps the files of all shards inside appenddirname. This blocks on disk I/O, so
+        call it through `DATA_DISK.run`. Then send the new `self.path` to the shards. Raises
+        OSError.
         """
         base = self.base
         if self.awaits_nesting and nesting.can_nest(base, self._name):
@@ -155,9 +156,10 @@ class AofLocation:
             logger.warning(SHARED, directory)
 
     def claim_for(self, changes: Mapping[str, Any]) -> None:
-        """Lock the directory that a CONFIG SET with `changes` will use. Raises DirectoryInUse.
+        """Lock the data directory that will be used once the CONFIG SET `changes` take effect.
 
-        The caller must call `hold` afterwards, which unlocks any directory that is not needed.
+        Afterwards, the caller must call `hold` to unlock the directories that are not in use.
+        Raises DirectoryInUse.
         """
         directory = Path(changes.get("dir", self._config["dir"]))
         if "dir" in changes or changes.get("appendonly") or changes.get("save"):
@@ -174,7 +176,7 @@ class AofLocation:
         return Patterns.exactly(*(changes.get(name, self._config[name]) for name in names))
 
     def hold(self) -> bool:
-        """Lock `dir` and the AOF's directory, and unlock all other directories.
+        """Lock `dir` and the AOF's directory, and release our locks on any previous ones.
 
         Return False if another process has locked either of the two.
         """
@@ -359,7 +361,10 @@ class AofLocation:
             DATA_DISK.post(_note_place, directory, place)
 
     def _forget_note(self) -> None:
-        """Remove the file in `dir` that points to the AOF's location, unless a restart needs it."""
+        """Remove the pointer file in `dir`, which names the directory that holds the AOF.
+
+        The file is kept if `dir` has AOF files of its own, or if the server may restart there.
+        """
 
         def forget() -> None:
             if not self._has_logs(directory):
@@ -372,11 +377,11 @@ class AofLocation:
             DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
-        """Store what a later start needs to know about the AOF, as `appendonly` is turned off.
+        """Handle `appendonly` being turned off: save what is needed to load the AOF later.
 
-        That includes the slot map that the AOF was written with. If `is_whole`, the AOF has every
-        write so far, and is also marked as newer than the snapshot. The files are written in the
-        background.
+        That includes the slot map that the AOF was written with. `is_whole` means that the AOF has
+        every write so far; it is then also marked as newer than the snapshot. The files are written
+        in the background.
         """
         self._forget_note()
         DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
@@ -410,8 +415,7 @@ class AofLocation:
     def move(self, root: Path) -> None:
         """Switch to the AOF that a finished rewrite has written to `root`. Raises OSError.
 
-        `root` is the rewrite's target directory: the `home` property at the time that the rewrite
-        began.
+        `root` is the directory that `self.home` returned when the rewrite began.
         """
         before, directory = self.base, root
         if root.parts[-2:] == (self._name.folder, log_layout.NESTED):

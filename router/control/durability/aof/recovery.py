@@ -58,7 +58,10 @@ class Recovery:
         self._serving = False
 
     def begin_serving(self) -> None:
-        """Mark the joint recovery as finished. A shard that restarts after this recovers alone."""
+        """Record that the shards have finished recovering their AOFs together, as at startup.
+
+        A shard that restarts after this recovers on its own.
+        """
         self._serving = True
         self._recovered.set()
 

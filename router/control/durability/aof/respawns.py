@@ -9,10 +9,10 @@ from router.control.supervisor.child import Child
 
 
 class Respawns:
-    """Records exceptions to how shards that are down will load their data when they restart.
+    """Tracks the shards that are down and must not load their data in the usual way on restart.
 
-    A shard may have to load an AOF that has since been turned off (`pin`), or may be allowed to
-    start empty (`abandon`). Its entries are removed once it is ready again.
+    Such a shard either must load its AOF although `appendonly` has since been turned off (`pin`),
+    or may start empty if loading fails (`abandon`). A shard is forgotten once it is ready again.
     """
 
     def __init__(self) -> None:
@@ -23,17 +23,17 @@ class Respawns:
     def pin(self, shards: Iterable[Child], place: Path) -> None:
         """Make the shards that are down load the AOF in the directory `place` when they restart.
 
-        Call this when `appendonly` is turned off, unless the AOF has no base file yet. The AOF then
-        holds the latest data of those shards.
+        Call this when `appendonly` is turned off, because the AOF still has the latest data of
+        those shards. Do not call it if the AOF has no base file yet.
         """
         for shard in shards:
             if shard.joined and not shard.ready:
                 self.pinned.setdefault(shard.index, place)
 
     def abandon(self, shards: Iterable[Child]) -> bool:
-        """Let those of `shards` that cannot load their data start empty.
+        """Allow any of `shards` that is failing to load its data to start empty instead.
 
-        Return whether there were any.
+        Such a shard starts empty if its next load fails too. Return whether any shard was failing.
         """
         failing = {shard.index for shard in shards if shard.unloadable and not shard.ready}
         self.abandoned |= failing

@@ -206,10 +206,11 @@ class Rewriter:
     async def _prepare_cut(
         self, directory: Path, *, base: bool
     ) -> Callable[[], Awaitable[list[int]]]:
-        """Create incr files in `directory`, and return a function that switches to them.
+        """Create new incr files in `directory`, and return a function that switches to them.
 
-        Only that function pauses the shards. With `base`, it also makes them start writing new base
-        files. It returns each shard's epoch, which shows later whether the shard has restarted.
+        The shards are paused only while the returned function runs. With `base`, they also start
+        writing new base files at the switch. The function returns each shard's epoch (restart
+        counter), so that the caller can detect a later restart.
         """
         epochs, switched = self.barrier.epochs, self._switched
         log, target = self._config["appendonly"], str(directory)
@@ -291,10 +292,11 @@ class Rewriter:
 
     @contextlib.asynccontextmanager
     async def when_complete(self, operation: Operation) -> AsyncIterator[None]:
-        """Wait until the AOF has all writes or is off, then run the `with` block as `operation`.
+        """Wait until the AOF has all writes or is off, then run the `with` block.
 
-        The operation's locks are held during the block. Raises SaveError if the AOF is incomplete
-        and the rewrite that would complete it fails or does not start.
+        The block runs under the scheduler's locks for the maintenance operation `operation`. Raises
+        SaveError if the AOF is incomplete and the rewrite that would complete it fails or does not
+        start.
         """
         while True:
             async with self._scheduler.run(operation):
@@ -424,9 +426,11 @@ class Rewriter:
     async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
         """Finish a rewrite into a new `directory` by making the files there the current AOF.
 
-        The old files are not deleted. `switched` and `epochs` are `_switched` and `barrier.epochs`
-        from the start of the rewrite. Raises SaveError on failure, if `appendonly` was toggled
-        since, or if a shard has restarted, because its new process writes to the old files.
+        The old files are not deleted. Raises SaveError on failure.
+
+        `switched` and `epochs` are the values of `_switched` and `barrier.epochs` when the rewrite
+        began. The move fails if either has changed, as when `appendonly` was toggled or a shard
+        restarted. A restarted shard would still be writing to the old files.
         """
 
         def move() -> None:
@@ -463,7 +467,10 @@ class Rewriter:
         self._scheduler.end(Operation.REWRITE)
 
     def _schedule_if_split(self) -> None:
-        """Schedule another rewrite if the last one left AOF files in two directories."""
+        """Schedule another rewrite if an AOF's files are split between two directories.
+
+        That happens when a rewrite fails while it is moving the AOF after CONFIG SET dir.
+        """
         if not (self.is_on and self.has_base):
             return
         name = str(self._config["appendfilename"])

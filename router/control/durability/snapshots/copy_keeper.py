@@ -73,9 +73,10 @@ class CopyKeeper:
         self.held_at: float | None = None  # what LASTSAVE reports while the copy is outdated
 
     def found(self, directory: Path, name: str) -> None:
-        """Record that the snapshot from before this start is at directory/name.
+        """Record the directory and file name of the snapshot that was found at startup.
 
-        Later calls of `tick` check its merged single-file copy, and bring that up to date.
+        Later calls of `tick` check directory/name, the single RDB file merged from the shards'
+        files, and bring it up to date.
         """
         self.forget()
         self._place = directory, name
@@ -97,7 +98,10 @@ class CopyKeeper:
         self._settled()
 
     def cancel(self) -> None:
-        """Cancel the running merge, if any. `tick` merges again if dir/dbfilename is outdated."""
+        """Cancel any running merge of the shards' RDB files into dir/dbfilename.
+
+        A later `tick` starts another merge if that file is still outdated.
+        """
         if self._task is not None:
             self._task.cancel()
         if self._job is not None:
@@ -135,7 +139,7 @@ class CopyKeeper:
         """Merge the shards' files of a newly committed snapshot into directory/name, and wait.
 
         Return the error, or "" on success. Until the merge succeeds, LASTSAVE keeps reporting
-        `last_save`. With `rdb-merged-copy no`, remove that file instead.
+        `last_save`. With `rdb-merged-copy no`, nothing is merged, and directory/name is removed.
         """
         if self._task is not None:
             self._task.cancel()
@@ -150,7 +154,11 @@ class CopyKeeper:
         return (self.error or INTERRUPTED) if self._is_due else ""
 
     async def tick(self, *, may_merge: bool) -> None:
-        """Apply a change of `rdb-merged-copy`, or else retry a pending merge if `may_merge`."""
+        """Do the periodic upkeep of the RDB file that is merged from the shards' snapshots.
+
+        If `rdb-merged-copy` has been turned on, check whether the file needs a merge. If it has
+        been turned off, remove the file. Otherwise, if `may_merge`, start any merge that is due.
+        """
         has_waited = self._ticking.locked()  # a save may have begun meanwhile
         async with self._ticking:
             await self._tick(may_merge=may_merge and not has_waited)
@@ -236,10 +244,10 @@ class CopyKeeper:
 
 
 def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
-    """Check directory/name, the single RDB file merged from the shards' snapshot files.
+    """Check whether directory/name, the merge of the shards' RDB files, is out of date.
 
-    Return whether it must be merged again, and when it was created. The time is given only if the
-    file was merged from an older snapshot, and is otherwise None. Raises LayoutError, OSError.
+    Return (whether to merge again, the outdated file's creation time). The time is None unless the
+    file exists and was merged from an older snapshot. Raises LayoutError, OSError.
     """
     if (manifest := _snapshot_to_copy(directory, name)) is None:
         return False, None
@@ -251,7 +259,8 @@ def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
 def _remove_copy(directory: Path, name: str) -> None:
     """Delete directory/name, the RDB file that this server merged from the shards' files.
 
-    If the file there is outdated but was not written by this server, move it aside instead.
+    A file that is not known to be such a merged copy is moved aside instead. A file that the next
+    startup would load, such as one that an operator has restored, is left alone.
     """
     path = directory / name
     if (manifest := _snapshot_to_copy(directory, name)) is None:

@@ -61,9 +61,10 @@ class SnapshotFiles:
         """Tidy up the snapshot files after the shards have loaded their data.
 
         If they loaded a backup that an operator put at dir/dbfilename, move the old per-shard files
-        aside (restoring.py). Also check whether dir/dbfilename is an up-to-date merge of the
-        shards' files. `skipped` means that the snapshot on disk was not loaded, and must be left as
-        it is.
+        aside (restoring.py). With `rdb-merged-copy`, dir/dbfilename should be a merge of the
+        shards' files; if it is out of date, schedule a new merge.
+
+        `skipped` means that the snapshot on disk was not loaded, and must be left as it is.
         """
         if not skipped:
             self.copy.found(*self.saved_in)
@@ -104,8 +105,8 @@ class SnapshotFiles:
     async def prepare(self, pid: int) -> int:
         """Choose the temporary file paths for a new save, and return the save's sequence number.
 
-        With a single shard, the file is named temp-`pid`.rdb, as in Redis. A `pid` of 0 stands for
-        the shard's own PID. Raises SaveError.
+        `pid` matters only with a single shard, whose file is named temp-<pid>.rdb, as in Redis. If
+        it is 0, the shard's own PID is used. Raises SaveError.
         """
         await self._finish_restore()
         self.target = directory, _ = self.place()

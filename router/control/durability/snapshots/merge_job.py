@@ -75,10 +75,11 @@ class MergeJob:
     def _open(
         self, paths: Sequence[Path], growing: bool, replaced: Sequence[Path]
     ) -> tuple[Sequence[BinaryIO], BinaryIO, list[int]] | None:
-        """Open the files for `start`, and return (source files, output file, descriptors).
+        """Open the RDB files to merge and the output, and return (sources, output, descriptors).
 
-        The descriptors are those that must stay open in the merge process. If the sources are small
-        and no longer `growing`, merge them in this process instead, and return None.
+        The descriptors must stay open in the merge process. They include those of the `replaced`
+        files (see `start`). `growing` means that the shards are still writing `paths`. If they are
+        not, and the files are small, merge them in this process instead and return None.
         """
         sources = [self._files.enter_context(path.open("rb")) for path in paths]
         output = self._files.enter_context(self.path.open("wb"))
@@ -93,7 +94,10 @@ class MergeJob:
         return sources, output, kept
 
     async def wait(self) -> None:
-        """Wait for the merge to end. The sources must be complete. Raises MergeError, OSError."""
+        """Wait until the shards' RDB files have been merged. Raises MergeError, OSError.
+
+        Call this only after the shards have finished writing those files.
+        """
         if (process := self._process) is None:
             return
         stall = StallTimer(STALL_SECONDS_MAX)

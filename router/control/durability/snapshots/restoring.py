@@ -17,10 +17,11 @@ from router.control.durability.snapshots.merge_job import TEMPORARY
 
 
 def settle_copy(directory: Path, name: str) -> None:
-    """At startup, move dir/dbfilename aside if it is a stray file beside the shards' snapshot.
+    """At startup, move dir/dbfilename aside if the per-shard snapshot files take precedence.
 
-    The file stays if this server merged it from the shards' files, or if it is known to be newer
-    than they are. Afterwards, record in the snapshot's manifest which file is there.
+    The file stays if this server created it by merging shard files, or if it is to be loaded
+    instead of them, like a backup that an operator has restored. Except in that last case, the
+    snapshot's manifest is then updated with the file's fingerprint or its absence.
     """
     path = directory / name
     try:
@@ -55,8 +56,9 @@ def settle_copy(directory: Path, name: str) -> None:
 def begin_restore(directory: Path, name: str) -> bool:
     """Return whether an operator has replaced dir/dbfilename, for example with a backup.
 
-    Such a file is loaded instead of the shards' files. Log a message whenever dir/dbfilename is the
-    file to load. Raises LayoutError, OSError.
+    `directory` and `name` are dir and dbfilename. A replaced file is loaded instead of the shards'
+    files, so log a warning. If the file will be loaded because there is no shard manifest, just log
+    that. Raises LayoutError, OSError.
     """
     if is_restored := snapshot_set.is_restored(directory, name):
         logger.warning(

@@ -131,7 +131,11 @@ class Saver:
             return await self._save(keep=keep)
 
     async def _save(self, *, keep: bool = False) -> str:
-        """Like `save`, with the same `keep` and result, but the caller holds Resource.DATASET."""
+        """Save the dataset as `save` does, for a caller that already holds Resource.DATASET.
+
+        Return "", or an error message if the shards' files could not be merged into one RDB file.
+        With `keep`, the shards stay paused until the caller calls `barrier.release`.
+        """
         number = await self._cut(keep=keep, pid=os.getpid())
         self.saves += 1
         try:
@@ -274,8 +278,8 @@ class Saver:
     def flushed(self, shard: Child, changes: int) -> None:
         """Handle a FLUSHALL on `shard`: abort any background save of the old data.
 
-        If save points are configured, an empty snapshot will replace the old one. The shard's
-        unsaved changes are then counted from `changes`, the current value of its change counter.
+        If save points are configured, an empty snapshot will replace the old one, so the shard's
+        changes so far count as saved. `changes` is the current value of the shard's change counter.
         """
         self.abandon()
         if self._config["save"]:
@@ -288,9 +292,10 @@ class Saver:
         This does nothing without save points. It also does nothing with the AOF on, which already
         records the FLUSHALL; a background save follows later. A failed save is retried later too.
 
-        If another operation holds Resource.DATASET, `patiently` says whether to wait for it or to
-        leave the snapshot to a background save. Pass False if the process that ran FLUSHALL may be
-        blocking all clients while it waits.
+        Another operation, such as a full sync, may have the dataset locked (Resource.DATASET). With
+        `patiently`, wait for it to finish. Otherwise return, and leave the snapshot to a background
+        save. Pass False if the process that ran FLUSHALL may be blocking all clients while it waits
+        for this call.
         """
         if not self._config["save"] or self._config["appendonly"]:
             return
@@ -319,10 +324,10 @@ class Saver:
         """Make all shards start their snapshots at one point in time. Raises SaveError.
 
         Return the save's sequence number. Writes are paused while the snapshots start. With
-        `alone`, reads are paused too, and with `keep`, the shards stay paused afterwards.
+        `alone`, reads are paused too. With `keep`, the shards stay paused afterwards.
 
-        A single shard writes to temp-PID.rdb, where PID is `pid`, or the shard's own PID if `pid`
-        is 0.
+        If the server has only one shard, the file is named temp-`pid`.rdb, as in Redis. A `pid` of
+        0 stands for the shard's own PID.
         """
         shards = self._supervisor.shards
         self._supervisor.plan.locate_files()

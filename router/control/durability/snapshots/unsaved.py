@@ -34,20 +34,20 @@ class UnsavedChanges:
         return self._total([shard.get("changes", 0) if shard else 0 for shard in stats])
 
     def reset(self, saved: dict[int, tuple[int, int]]) -> None:
-        """Restart the count after a snapshot.
+        """Restart the count of unsaved changes after a snapshot.
 
-        `saved` maps each shard's index to its (epoch, change counter) at the snapshot point. The
-        epoch shows later whether the shard has restarted.
+        `saved` maps each shard's index to its (epoch, change counter) at the snapshot point. A
+        shard's epoch changes when it restarts, so it shows whether the counter is still comparable.
         """
         self._saved = saved
         self._of_removed = 0
 
     def reset_shard(self, shard: Child, counter: int) -> None:
-        """Treat `shard`'s changes as saved, up to the value `counter` of its change counter."""
+        """Count `shard`'s unsaved changes from the point when its change counter was `counter`."""
         self._saved[shard.index] = shard.epoch, counter
 
     def take_over(self, shard: Child, unsaved: int) -> None:
-        """Start a restarted shard's count at `unsaved`, the count of its previous process."""
+        """Carry a shard's number of unsaved changes, `unsaved`, over to its new process."""
         self.reset_shard(shard, -unsaved)
 
     def forget(self, shard: Child) -> None:

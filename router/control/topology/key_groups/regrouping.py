@@ -162,10 +162,11 @@ class Regrouping:
                 raise RegroupError(f"can't store the key groups: {error}") from None
 
     def _update_copies(self, groups: KeyGroups) -> None:
-        """Write `groups` to any existing key group files in the data and AOF directories.
+        """Update any existing copies of the key group rules in the data and AOF directories.
 
-        A later start may use these files, for example after the configuration is edited or the data
-        directory is copied. If they were outdated, that start would have to redistribute the keys.
+        The rules, `groups`, put keys with a common prefix in one slot. A later start may read these
+        copies, for example after the configuration is edited or the data directory is copied. If
+        they were outdated, that start would have to redistribute the keys.
         """
         for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
             with contextlib.suppress(OSError, LayoutError):

@@ -23,7 +23,11 @@ from router.control.durability.aof.location import AofLocation
 
 
 def choose_key_groups(config: Config, place: AofLocation) -> None:
-    """Choose and activate the key groups, before any fork. Raises LayoutError, OSError."""
+    """Choose and activate the key groups, the rules that give keys an implied hash tag.
+
+    Configured groups come first, then those stored with the data, then the built-in ones. Cluster
+    mode defaults to none. Call this before any fork. Raises LayoutError, OSError.
+    """
     directory = Path(config["dir"])
     log_layout.settle(place.path)  # finish an interrupted conversion before reading any manifest
     stored = group_file.read_groups(directory)
@@ -62,7 +66,7 @@ def _default_groups(config: Config, stored: KeyGroups | None) -> KeyGroups:
 def _groups_of_data(config: Config, place: AofLocation) -> KeyGroups | None:
     """Return the key groups that the data on disk was written with, or None if it records none.
 
-    If both the AOF and the snapshot record key groups, use whichever of the two startup will load.
+    If both the AOF and the snapshot record key groups, prefer the one that is loaded at startup.
     """
     sources = (_from_aof, _from_snapshot) if place.is_loaded else (_from_snapshot, _from_aof)
     for source in sources:

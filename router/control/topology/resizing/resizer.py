@@ -259,9 +259,10 @@ class Resizer:
     async def _prepare(self, shard: Child) -> Step:
         """Have a new shard create its AOF files, and return a function that finishes adding it.
 
-        Call that function while cross-shard commands are paused. It starts a new AOF generation: a
-        common header in all shards' AOFs, from which recovery starts. Both it and this method can
-        raise Again or StartError.
+        Call that function while cross-shard commands are paused. It starts a new AOF generation, by
+        writing the same header to all shards' AOFs. Recovery starts from that header.
+
+        This method and the function both raise StartError, or Again for a temporary failure.
         """
 
         async def start_log() -> Step:

@@ -97,7 +97,11 @@ class OpenSlots:
 
     @property
     def state(self) -> list[list[int]]:
-        """The migrating and importing slots, as [node, slot, peer, 1 if migrating else 0] lists."""
+        """The migrating and importing slots, each as [node, slot, peer, flag].
+
+        The flag is 1 if `node` is migrating the slot to `peer`, and 0 if it is importing the slot
+        from `peer`. Both nodes are shards of this server.
+        """
         return [
             [node, slot, peer, int(gives)]
             for (node, slot), (peer, gives) in sorted(self._states.items())
@@ -105,7 +109,7 @@ class OpenSlots:
 
     @property
     def owners(self) -> list[int]:
-        """The owner of each slot. O(slots)"""
+        """The index of the shard that owns each slot. O(slots)"""
         return self._moves.owners
 
     def is_open(self, slot: int) -> bool:
@@ -241,7 +245,8 @@ class OpenSlots:
     async def _end(self, node: int, slot: int) -> None:
         """Clear the migrating or importing state of `slot` on `node`. Raises CommandError.
 
-        If that ends a migration, first move the migrated keys back to the slot's owner.
+        If `node` is the source or target of a migration in progress, this aborts it. The keys
+        migrated so far are first moved back to the source, which still owns the slot.
         """
         taker, owner = self._taker(slot), self.owners[slot]
         if taker is None or node not in (taker, owner):

@@ -66,7 +66,11 @@ class ShardNodes:
         self._name(identities)
 
     async def add(self, config: Config, plan: Plan) -> None:
-        """Add the node and listeners for a new shard. Raises ListenError (logged), OSError."""
+        """Give a new shard its cluster node ID and its listening sockets, if shards are nodes.
+
+        The node is saved in the nodes file. The sockets are put in `plan`, which describes how to
+        start the server's processes. Raises ListenError (already logged), OSError.
+        """
         if self.file is None:
             return
         index = len(self.listeners)
@@ -93,12 +97,13 @@ class ShardNodes:
             await DATA_DISK.run(self.file.let_go, place, plan.slots)
 
     async def remove(self, plan: Plan) -> None:
-        """Remove a node and close its listeners, after the last shard stopped or failed to start.
+        """Remove a node and close its listeners. Call this once the highest-numbered shard is gone.
 
-        The node to remove is the one that `let_go` marked, or by default the last one. If node 1 of
-        0..3 is marked, shard 3 still stops, and shard 1 takes over node 3's ID and listeners. The
-        caller must pass those to shard 1. If the nodes file cannot be updated, the next start
-        removes the marked node.
+        That shard has either been stopped or failed to start. By default its own node is removed,
+        but `let_go` may have marked another. For example, if node 1 of 0..3 is marked, shard 3 is
+        still the one that stops, and shard 1 takes over node 3's ID and listeners. The caller must
+        pass those to shard 1. If the nodes file cannot be updated, the marked node is removed at
+        the next start.
         """
         if self.file is None:
             return

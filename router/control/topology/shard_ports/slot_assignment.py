@@ -1,9 +1,9 @@
 """Implements CLUSTER ADDSLOTS, DELSLOTS and related commands for shards that act as nodes.
 
 The server has one slot map (../ownership.py), through which the main port finds every key. DELSLOTS
-does not change that map. A node that *drops* a slot this way only stops serving it on its own port,
-and lists it as unassigned. The drop is undone when the slot changes owner. If the slot is another
-node's, it is undone after a short delay, as if by gossip.
+does not change that map. It only makes a node *drop* the slot: the node stops serving it on its own
+port, and lists it as unassigned. The drop ends when the slot changes owner. A node can also drop a
+slot that another node owns, but it relearns the owner after a short delay, as if by gossip.
 
 With ADDSLOTS, a node can *claim* a slot that it has dropped. If it owns the slot, it serves it
 again. Otherwise the slot migrates to it, with its keys.
@@ -44,14 +44,15 @@ class SlotAssignment:
         self._dropped: dict[int, dict[int, int]] = {}  # node -> slot -> its owner when dropped
 
     def keep_in(self, file: NodesFile) -> None:
-        """Restore the slots unassigned by DELSLOTS from `file`, and save later changes there."""
+        """Read from `file` which slots DELSLOTS has unassigned, and save later changes there."""
         for slot, node in file.dropped.items():
             self._dropped.setdefault(node, {})[slot] = node
         self._open_slots.keep_in(file)
 
     def _own(self) -> dict[int, int]:
-        """Return {slot: owner} for the slots that their owner has unassigned, as DELSLOTS does.
+        """Return {slot: owner} for the slots whose own node has dropped them, as with DELSLOTS.
 
+        Such a slot keeps its owner in the server's slot map, but that node lists it as unassigned.
         O(slots)
         """
         return {
@@ -63,7 +64,11 @@ class SlotAssignment:
 
     @property
     def state(self) -> dict[int, bytes | None]:
-        """The dropped slots of each node, as {node: one byte per slot, or None}; see `mask`."""
+        """The slots that each node has unassigned with CLUSTER DELSLOTS, as {node: mask}.
+
+        A mask has one byte per slot, which is nonzero if the slot is unassigned (see `mask`). It is
+        None if the node has no such slots left.
+        """
         return {node: self.mask(node) for node in list(self._dropped)}
 
     def slots_of(self, node: int) -> list[int]:
@@ -76,10 +81,11 @@ class SlotAssignment:
         return [slot for slot in range(SLOTS) if owners[slot] == node and slot not in unknown]
 
     def mask(self, node: int) -> bytes | None:
-        """Return a mask of the slots that DELSLOTS has unassigned on `node`, or None if none.
+        """Return a mask of the slots that `node` has dropped with DELSLOTS, or None if none.
 
-        The mask has one byte per slot. It is 0 for an assigned slot, DROPPED for an unassigned slot
-        that `node` owns, and DROPPED_ANOTHERS for one that another node owns.
+        The mask has one byte per slot, which is 0 unless the slot was dropped. A dropped slot keeps
+        its owner in the server's slot map. Its byte is DROPPED if that owner is `node`, and
+        DROPPED_ANOTHERS otherwise.
         """
         dropped = self._unknown(node)
         if not dropped:
@@ -127,7 +133,10 @@ class SlotAssignment:
         return list(found)
 
     async def drop(self, node: int, slots: Iterable[int]) -> None:
-        """Make a node stop serving these slots and list them as unassigned. Raises CommandError."""
+        """Run DELSLOTS on shard `node`: it stops serving `slots` and reports them as unassigned.
+
+        Raises CommandError if the nodes file cannot be saved.
+        """
         owners = self._open_slots.owners
         dropped = {slot: owners[slot] for slot in slots}
         before = self._unknown(node)
@@ -184,8 +193,9 @@ class SlotAssignment:
     def _hear_later(self, node: int, slots: Sequence[int]) -> None:
         """Make `node` relearn who owns `slots`, as it would by gossip in a real cluster.
 
-        A timer calls this after `node` has run DELSLOTS on other nodes' slots. A slot is skipped if
-        `node` has since become its owner and dropped it again.
+        A timer calls this after `node` has run DELSLOTS on other nodes' slots. In the meantime,
+        `node` may have acquired one of them and run DELSLOTS on it as its owner. Such a slot stays
+        unassigned.
         """
         dropped = self._dropped.get(node, {})
         others = [slot for slot in slots if dropped.get(slot, node) != node]

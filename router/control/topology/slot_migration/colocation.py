@@ -49,11 +49,12 @@ class Colocator:
             self._hot.note(slots)
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
-        """Start moving `slots` to `shard`, if `auto-unite` is on and the move is advisable now.
+        """Start moving hot `slots` that are used together to `shard`, if `auto-unite` is on.
 
-        A slot stays on its shard for STAYS_SECONDS after an earlier co-location. If `slots`
-        includes such a slot, the others move to its shard instead. Nothing moves during another
-        migration, soon after a failed one, or if the target would own too many slots.
+        A slot that was recently co-located like this is pinned to its shard for STAYS_SECONDS. If
+        `slots` includes a pinned slot, the others move to that slot's shard instead. Nothing moves
+        during another migration, soon after a failed one, or if the target would own too many
+        slots.
 
         `now` is the monotonic time, or None for the current time.
         """

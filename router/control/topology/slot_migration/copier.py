@@ -50,11 +50,11 @@ class Copier:
     async def copy(
         self, job: Job, giver: Child, taker: Child, seconds: float, *, rests: bool = True
     ) -> int:
-        """Copy the migrating keys from shard `giver` to `taker`. Return the bytes left to copy.
+        """Copy the migrating keys from shard `giver` to `taker`. Return the estimated bytes left.
 
         All keys are copied once. Changed keys are then copied again until few remain or `seconds`
-        have passed. The result is an estimate. With `rests`, copying is throttled while the source
-        is busy. Raises MoveError, or Lost if the migration must start over.
+        have passed. If `rests` is true, copying slows down while `giver` is busy with clients.
+        Raises Lost if the migration must start over, and MoveError if it has failed.
         """
         deadline = time.monotonic() + seconds
         left = 0

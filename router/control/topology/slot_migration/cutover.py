@@ -137,9 +137,12 @@ class Cutover:
     async def _seal_after_writes(
         self, job: Job, giver: Child, taker: Child, slots: list[int]
     ) -> None:
-        """Pause writes to copy frequently changed keys, then pause all commands to copy the rest.
+        """Copy the last keys of `slots` from shard `giver` to shard `taker`, in two steps.
 
-        The second step (`_seal`) is retried if it times out on commands in flight. Writes stay
+        First, with only writes paused, copy the frequently changed keys. Then, with all commands on
+        the slots paused, copy the rest (`_seal`).
+
+        The second step is retried if it times out waiting for commands in flight. Writes stay
         paused between attempts, so that the keys need not be copied again. Raises MoveError, Again,
         Lost.
         """

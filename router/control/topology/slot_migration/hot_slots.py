@@ -82,8 +82,9 @@ class HotSlots:
     def _unite(self, slots: Collection[int]) -> None:
         """Ask for all of `slots` to be moved to one shard, unless they already share one.
 
-        The target is the shard whose share of `slots` appears most often in the traffic samples. A
-        hot slot thus stays with the slots that were moved to its shard earlier.
+        Each slot's count in the traffic samples is credited to the shard that owns it, and the
+        shard with the highest total is the target. Slots that were brought together earlier count
+        together, so they tend to stay where they are.
         """
         shards: Counter[int] = Counter()
         for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):

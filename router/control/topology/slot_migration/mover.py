@@ -13,14 +13,14 @@ After a crash before the commit, the source owns the slots and the target's copi
 After the commit, the target owns them. No save or AOF rewrite runs during a move, because it would
 contain the keys twice or not at all.
 
-If a command in flight takes too long, commands resume and the cutover is retried later. The router
-then waits only for the shards that have already cut over, and so must roll back. A flag in shared
-memory (actors/ipc/passage) shows which ones have. A busy shard that has not cut over cannot do so
-later, because it ignores a request whose deadline has passed.
+If a command in flight takes too long, commands resume and the cutover is retried later. Shards that
+have already cut over must then roll back, and the router waits only for those. A flag in shared
+memory (actors/ipc/passage) shows which ones they are. A busy shard that has not cut over cannot do
+so later, because it ignores a request whose deadline has passed.
 
 This module queues the jobs and splits them into batches. The steps are in copier.py,
-../slot_pauses.py, cutover.py and ../ownership.py. The shards' side is shards/migration/moving.
-The code calls the source shard `giver`, and the target shard `taker`.
+../slot_pauses.py, cutover.py and ../ownership.py. The shards' side is shards/migration/moving. The
+code calls the source shard `giver`, and the target shard `taker`.
 """
 
 from __future__ import annotations
@@ -307,8 +307,9 @@ class SlotMover:
     async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
         """Return the longest prefix of `slots` whose keys can be copied within the memory limit.
 
-        The limit comes from `_room` and `job.bytes_max`. `giver` is the source shard. An
-        `auto-unite` job is cancelled unless all its slots fit. Raises Lost if the shard is down.
+        The limit is the memory available for copies (`_room`), capped by `job.bytes_max`. `giver`
+        is the source shard. An optional job (one that `auto-unite` started) is cancelled unless all
+        of `slots` fit. Raises Lost if the shard is down.
         """
         room = min(filter(None, (self._room(), job.bytes_max)), default=0)
         if not room:

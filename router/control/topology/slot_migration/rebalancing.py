@@ -49,8 +49,8 @@ class Hysteresis:
         """Record the current imbalance, `skew`, and return whether to rebalance now.
 
         `skew` is the fraction by which the most loaded shard exceeds its share. The result turns
-        True once `skew` has exceeded `threshold` for `delay` seconds, and stays True until `skew`
-        falls to `threshold * LEFT`.
+        True once `skew` has exceeded `threshold` for `delay` seconds. It stays True until `skew`
+        falls to a fixed fraction (LEFT) of `threshold`.
         """
         if self.is_active:
             self.is_active = skew > threshold * LEFT
