@@ -294,7 +294,8 @@ def page_of(command: Command) -> str:
 def inside(text: str, page: Path) -> str:
     """Return the `text` of a docs page, with the links that point outside docs/ rewritten.
 
-    A link to deploy/README.md points to the site's copy of it. Any other becomes plain text.
+    A link to deploy/README.md is redirected to the site's copy of that file. Any other such link
+    becomes plain text.
     """
     up = "../" * (len(page.relative_to(DOCS).parts) - 1)
 
