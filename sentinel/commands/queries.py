@@ -71,9 +71,10 @@ async def primary_address(
 async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Reply with this sentinel's election state for a primary: [epoch, sentinels, error].
 
-    The epoch is that of this sentinel's latest vote, or the config epoch if that is higher. The
-    count of sentinels includes this one. The error is empty unless a monitored server denies
-    SHARDIS ELECT to this sentinel. Failovers with min-sync-replicas need that command.
+    `epoch` is that of this sentinel's latest vote, or the config epoch if that is higher.
+    `sentinels` counts the known sentinels, including this one. `error` is normally empty. It is set
+    if a monitored server refuses this sentinel's SHARDIS ELECT command, which failovers need when
+    min-sync-replicas is set.
     """
     group = group_named(service.state, args[2])
     reply.array(3)

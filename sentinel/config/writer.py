@@ -25,8 +25,8 @@ class ConfigWriter:
 
     Some other directives, such as `user`, can also change at run time. The `directives` callback
     returns their current lines, by directive name. Such a directive is written only if it has
-    changed since startup or the last save. Writing it always would add a `user default` line, which
-    would override a `requirepass` that is added or edited later.
+    changed since startup or the last save. Otherwise every save would write a `user default` line,
+    which would override a `requirepass` that is added or edited later.
     """
 
     def __init__(self, path: str, directives: Callable[[], Directives]) -> None:

@@ -47,9 +47,9 @@ def start(state: State, group: Group, *, forced: bool, coordinated: bool = False
     Return False if the vote cannot be saved. A `forced` failover needs no votes from other
     sentinels. A `coordinated` failover hands over the primary role without losing writes.
 
-    With min-sync-replicas, a forced failover becomes a coordinated one, which needs votes. This is
-    because a restarted server relies on the sentinels' votes to learn which elections it may have
-    taken part in.
+    With min-sync-replicas, a forced failover becomes a coordinated one, so that a majority of
+    sentinels votes in it. A server forgets its elections when it restarts, and asks a majority for
+    the latest epoch. It could miss an election that only one sentinel knew of.
     """
     if fenced := fencing.applies(state, group):
         forced, coordinated = False, coordinated or forced
@@ -112,8 +112,8 @@ def _has_resumed(state: State, group: Group) -> bool:
     """Return whether the primary has restarted and taken its role back, so no failover is needed.
 
     A restarted server with `sentinel-group` set becomes the primary again if none of its replicas
-    is eligible for promotion. The replicas then sync with it and become eligible. That can happen
-    before it has answered our next PING, while it still seems to be down.
+    is eligible for promotion. The replicas then sync with it and become eligible. All this can
+    happen before the primary answers our next PING, so it may still seem to be down.
     """
     primary = group.primary
     if not primary.asks_sentinels:

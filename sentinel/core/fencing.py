@@ -179,11 +179,11 @@ def _is_unasked(failover: Failover, server: Server) -> bool:
 
 
 def _answering(state: State, group: Group) -> list[Server]:
-    """Return the servers that use the sentinel-group directive and have answered INFO recently.
+    """Return the servers that have `sentinel-group` configured and have answered INFO recently.
 
-    Only replies on the current connection count, because older ones may predate a restart. A server
-    counts even if it is marked SDOWN, because one that is waiting to learn its role answers PING
-    with an error.
+    Only replies on the current connection count, because older ones may predate a restart. Servers
+    marked SDOWN are included, because a server that is waiting to learn its role answers PING with
+    an error.
     """
     return [
         one

@@ -53,9 +53,10 @@ def log_error(state: State, group: Group, node: Node, command: str, reply: Value
 def _is_unfit_primary(state: State, group: Group) -> bool:
     """Return whether the primary should count as down although it responds.
 
-    That is the case if one of these has lasted too long: it reports itself as a replica, it is
-    loading after a restart, or (with min-sync-replicas) the group needs a new election, for example
-    because the primary has stepped down.
+    That is the case if one of these conditions has lasted too long:
+    - The primary reports itself as a replica.
+    - It is loading after a restart.
+    - With min-sync-replicas, the group needs a new election, e.g. because the primary stepped down.
     """
     primary, policy = group.primary, group.policy
     if primary.ballot is not None and fencing.is_stuck(state, group):

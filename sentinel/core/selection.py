@@ -23,8 +23,9 @@ def best_replica(state: State, group: Group) -> Server | None:
 
     The lowest priority number wins, then the highest offset, then the lowest run ID.
 
-    A primary that restarts may get a new replication ID and a lower offset. So among replicas of
-    equal priority, those still on one of its older IDs rank last, however high their offset.
+    Offsets can mislead, because a primary that restarts may get a new replication ID and a lower
+    offset. So among replicas of equal priority, one that still has an older replication ID of the
+    primary ranks last, however high its offset.
     """
     candidates = [replica for replica in group.replicas if _is_eligible(state, group, replica)]
     # If a coordinated failover lost its leader, its target may already be taking writes. Keep it.

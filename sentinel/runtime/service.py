@@ -41,9 +41,10 @@ class LocalDispatcher(Dispatcher):
 
 
 class Service(Barriers):
-    """Hosts the sentinel's client sessions, and is the first argument of admin command handlers.
+    """Hosts the sentinel's client sessions, and runs their commands.
 
-    The ACL and CLIENT handlers are shared with shardis-server. This object stands in for the router
+    The handlers of the sentinel's admin commands receive this object as their first argument. The
+    ACL and CLIENT handlers are shared with shardis-server, so it also stands in for the router
     components that they use.
     """
 
