@@ -49,8 +49,8 @@ def renames_of(lines: Sequence[Sequence[str]], table: CommandTable) -> Renames:
 def use_renames(table: NativeTable, renames: Mapping[bytes, bytes]) -> Renames | None:
     """Mark in `table` the commands that rename-command has renamed or disabled.
 
-    `renames` maps the names that clients use to the original names. Return a copy of `renames`, or
-    None if there are no renames.
+    `renames` maps each new name to the command's original name, and each name that no longer works
+    to b"". Return a copy of `renames`, or None if it is empty.
     """
     names = {name.decode() for pair in renames.items() for name in pair}
     table.set_renamed(name for name in names if name in table.table)

@@ -97,9 +97,9 @@ class Cluster:
     def set_open(self, states: Iterable[Sequence[int]]) -> None:
         """Record which slots this node is migrating or importing.
 
-        Each of `states` is (node, slot, other node, flag). The flag is true for migrating, and
-        false for importing. Entries whose `node` is not this node are ignored. They come from
-        router/control/topology/shard_ports.
+        `states` is built in router/control/topology/shard_ports. Each entry is (node, slot, other
+        node, flag), where the flag is true for migrating and false for importing. Entries whose
+        `node` is not this node are ignored.
         """
         self.open = sorted(
             (slot, peer, bool(gives)) for node, slot, peer, gives in states if node == self.myself

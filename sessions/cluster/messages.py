@@ -1,4 +1,4 @@
-"""Defines constants for the messages between a cluster node's processes.
+"""Defines size limits and a startup key for messages between a cluster node's processes.
 
 The messages themselves are in actors/ipc/messages.py.
 """

@@ -8,10 +8,10 @@ Contract
 2. There is one writer at a time. Normally that is the cluster bus process. The router writes
    instead while it applies an assignment: a change of this node's role or slots, sent by the bus.
    If a writer dies halfway, the previous view stays in force.
-3. When a slot changes owner, subscriptions to its shard channels must end. For a slot that moves
-   between two other nodes, there are none unless a client has subscribed after ASKING. Such a
-   client sets the flag `asked_for_channel[0]`, and until then these moves wake no worker. A
-   subscription that races with a move counts as made after the move.
+3. When a slot changes owner, subscriptions to its shard channels must end. A client can subscribe
+   in another node's slot only after ASKING, which sets the flag `asked_for_channel[0]`. While that
+   flag is clear, a slot that moves between two other nodes has no subscribers here, so no worker
+   is woken. A subscription that races with a move counts as made after the move.
 4. `deletions[0]` counts the running tasks that delete the keys of slots this node has lost. While
    there are any, a worker may be about to send an UNLINK based on an older view. So every new view
    must then go through the router, which waits for the workers.

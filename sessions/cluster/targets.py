@@ -280,7 +280,10 @@ class Target:
         return line.removesuffix(b"\r")
 
     async def identify(self, migration: Migration) -> bytes:
-        """Return the target's cluster node ID, or b"" if CLUSTER MYID fails. Raises Broken."""
+        """Return the cluster node ID of MIGRATE's target server, or b"" if it refuses CLUSTER MYID.
+
+        `migration` supplies the credentials and the timeout. Raises Broken if the connection fails.
+        """
         if self.node is None:
             timeout_ms = migration.timeout_ms
             await self.send([*migration.greetings(), encode([b"CLUSTER", b"MYID"])], timeout_ms)

@@ -43,8 +43,8 @@ async def isolated(
     """Pause other clients while an EXEC runs, if its transaction contains admin commands.
 
     Run the EXEC inside the `with` block. Raises CommandError if the router refuses. Raises Readmit
-    if the EXEC must start over, and pass the checks that precede every command again, such as the
-    one for CLIENT PAUSE.
+    if the EXEC must start over. It then goes through the usual pre-command checks again, such as
+    the one for CLIENT PAUSE.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:

@@ -310,8 +310,9 @@ class Barriers:
     ) -> bytes:
         """Run CLIENT TRACKING and return its raw reply.
 
-        If the command changes which invalidations this process's clients need, inform the shards
-        before returning. To do so, await `tell()`, which defaults to `self.tell_wanted()`.
+        The shards must know which invalidation messages this process's clients need. If the command
+        changes that, await `tell()` to inform the shards before returning. `tell` defaults to
+        `self.tell_wanted`.
         """
         trackers = self.dispatcher.trackers
         routes = {client: await self.route_to(client, session.id) for client in redirections(args)}

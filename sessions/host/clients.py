@@ -50,9 +50,10 @@ class Readmit(Exception):
 
 
 def holds_only_writes(slots: bytes | None) -> bool:
-    """Whether a pause of slots applies only to writes, so that reads may continue.
+    """Whether the paused slots are paused only for writes, so that reads may continue.
 
-    `slots` has each slot's pause state in one byte, or is None if nothing is paused.
+    `slots` has one byte per slot, which says how that slot is paused. Return False if `slots` is
+    None, which means that nothing is paused.
     """
     return slots is not None and WRITES_HELD in slots
 
@@ -281,8 +282,9 @@ class ClientControl:
         """Return the sessions that must stay paused when an EXCLUSIVE pause ends.
 
         An EXCLUSIVE pause stops other clients while an EXEC with admin commands runs. The returned
-        sessions were already waiting because of an earlier pause that is still in force. As in
-        Redis, a waiting command is not retried, or even refused, until its pause is relaxed.
+        sessions were already waiting because of an earlier pause, such as CLIENT PAUSE, that is
+        still in force. As in Redis, their commands are not looked at again until that pause ends or
+        becomes less strict.
         """
         mode, queue, sessions = self._before_block
         self._before_block = "", [], frozenset()
@@ -291,11 +293,11 @@ class ClientControl:
 
     @property
     def stats(self) -> dict[str, int]:
-        """A corrected `paused_clients` stat for INFO during an EXCLUSIVE pause, or else {}.
+        """Return an override for INFO's `paused_clients`, or {} if none is needed.
 
-        An EXEC that contains admin commands uses an EXCLUSIVE pause to hold back all other clients.
-        They should not show up as paused, so only the clients that were already paused before it
-        began are counted.
+        An EXEC that contains admin commands pauses all other clients (an EXCLUSIVE pause). INFO
+        should not show that pause, so the override counts only the clients that were already paused
+        before the EXEC.
         """
         if self.mode != EXCLUSIVE:
             return {}
@@ -335,11 +337,11 @@ class ClientControl:
         return slots is None or holds_only_writes(slots) or await self.settle(shard)
 
     async def admit(self) -> None:
-        """Delay the start of a multi-shard command while a migration has paused any slots (`hold`).
+        """Wait, before starting a multi-shard command, until no slots are paused for a migration.
 
-        A client pause, such as CLIENT PAUSE, does not wait for the commands delayed here (see
-        `settle`). So if one was in effect during the delay, raise Readmit: the caller must check
-        again whether the command may run.
+        A client pause, such as CLIENT PAUSE, can begin without waiting for a command that is
+        delayed here. So raise Readmit if clients were paused at any time during the delay. The
+        caller must then check again whether the command may run.
         """
         pauses_ended = self._pauses_ended
         if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):
@@ -366,8 +368,9 @@ class ClientControl:
     async def settle(self, shard: int = -1, ignored: Container[Any] = ()) -> bool:
         """Wait until all running commands have finished, except those blocked on keys.
 
-        Tasks in `ignored` are exempt too. If `shard` is given, so are commands that run only on
-        other shards. Always return True, as the acknowledgement to the router.
+        Do not wait for the asyncio tasks in `ignored`. If `shard` is given, do not wait for
+        commands that run only on other shards either. Always return True, as the acknowledgement to
+        the router.
         """
         # A shard may hand a script or an EXEC back to this process, which continues it as a task.
         # So wait for the shards first, unless slots are paused: such a task then waits in `admit`.

@@ -1,8 +1,8 @@
-"""Makes a process refuse commands when the router says so, or when the server is unhealthy.
+"""Makes a process refuse commands on the router's orders, or while the server is unhealthy.
 
-The router says so while the data is loading, for example. A period in which the server is
-unhealthy, such as when a shard is down, is called a fault. Faults are detected without the router;
-see actors/ipc/health.
+For example, the router orders commands to be refused while the data is loading. A *fault* is a
+period in which the server is unhealthy, such as when a shard is down. Faults are detected without
+the router; see actors/ipc/health.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ def _needs_primary(session: Session) -> bool:
     """Whether a client is using the dataset, and so should reconnect to the new primary.
 
     The client must be recently active or awaiting a reply, and its last command must be a write, a
-    read, EXEC, WAIT or WAITAOF. Checking only for writes would miss a client that sent one of the
-    others right after its write was refused.
+    read, EXEC, WAIT or WAITAOF. Checking only for writes would miss a client that followed a
+    refused write with, say, a read or WAIT.
     """
     name = session.last_command_name.upper()
     is_active = session.idle_seconds <= DISMISS_SECONDS or session.blocked or session.unanswered
@@ -73,9 +73,11 @@ def _has_just_read(session: Session) -> bool:
 class Guard:
     """Makes a process refuse commands when the router says so, or when the server is unhealthy.
 
-    It covers the calls of Lua scripts, and the commands of clients. `reactor` serves those clients,
-    and is None if the process has none. `holding`, if given, holds back replies for
-    min-sync-replicas, and can also cause refusals. `settings` is the live configuration.
+    This applies both to clients' commands and to the commands that Lua scripts call.
+
+    `reactor` serves the process's clients, and is None if it has none. `holding`, if given, delays
+    replies until min-sync-replicas is met, and can also ask for reads or writes to be refused.
+    `settings` is the live configuration.
     """
 
     def __init__(

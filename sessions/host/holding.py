@@ -1,7 +1,7 @@
 """Decides when a worker delays replies until a replica confirms the writes (min-sync-replicas).
 
-It also decides how long the replies may be held back, and which commands the worker refuses.
-sessions/net/held holds them back, and actors/ipc/confirmations describes the protocol.
+It also decides how long a reply may be delayed, and which commands the worker refuses. The delayed
+replies are kept in sessions/net/held, and actors/ipc/confirmations describes the protocol.
 """
 
 from __future__ import annotations

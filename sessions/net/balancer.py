@@ -58,9 +58,10 @@ class Watched:
     def queue_length(self, workers: int) -> int:
         """Return the number of connections waiting to be accepted.
 
-        Unix sockets do not report that number, so it is estimated. The estimate starts at 1, and
-        rises in steps of `workers` while the queue stays non-empty. With a constant 1, a burst
-        would be accepted one connection at a time, at the pace of the slowest worker.
+        Unix sockets only report whether there are any, so the number is estimated. The estimate
+        starts at 1. While the queue stays non-empty, it grows by `workers` (the worker count) for
+        every STREAK_PER_EXTRA_ACCEPT connections accepted. If it stayed at 1, a burst would be
+        accepted one connection at a time, at the pace of the slowest worker.
         """
         if not self.poll.poll(0):
             return 0
@@ -75,11 +76,11 @@ class Watched:
 
 @dataclass(slots=True)
 class Churn:
-    """Lets a worker with short-lived connections accept a few more than the other workers.
+    """Lets a worker hold a few more connections than the others, if they are short-lived.
 
-    Balancing such connections exactly gains nothing, and would wake another worker for each one.
-    `credit` limits the excess: each accepted connection takes one unit, and each closed connection
-    gives one back.
+    Balancing short-lived connections exactly gains nothing, and would wake another worker for each
+    one. `credit` limits the excess: each accepted connection takes one unit, and each closed
+    connection gives one back.
     """
 
     load: int = 0  # the worker's connection count after the last accept

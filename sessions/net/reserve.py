@@ -69,10 +69,10 @@ class Reserve:
         """Return the sessions that must be closed because they occupy a reserved connection.
 
         A few connections beyond maxclients are reserved for replicas and sentinels. Any other
-        client on one must go once its grace period ends or it runs a data command.
+        client that uses one is closed once its grace period ends or it runs a data command.
 
-        `has_room` means that the server is within maxclients again. Those sessions then become
-        ordinary clients, and the result is empty.
+        `has_room` means that the server is within maxclients again. All sessions on reserved
+        connections then become ordinary clients, and the result is empty.
         """
         if has_room:
             self._held.clear()

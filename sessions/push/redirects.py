@@ -54,7 +54,10 @@ class RedirectListener:
         self._links: WeakSet[ControlLink[Redirection]] = WeakSet()
 
     async def listen(self, directory: str) -> str:
-        """Listen on a Unix socket in `directory`, and return its path. Recreate it if deleted."""
+        """Listen on a Unix socket in `directory`, and return the socket's path.
+
+        A repeated call reuses the socket, or recreates it if its file has been deleted.
+        """
         path = f"{directory}/r.{os.getpid()}"
         async with self._opening:
             if self._server is None or not os.access(path, os.F_OK):
@@ -190,9 +193,10 @@ class RedirectLinks:
             return self._links[path]
 
     async def _drain(self, message: Redirection) -> None:
-        """Send all pending invalidations, at the request of `RedirectListener.drain`.
+        """Handle a request from `RedirectListener.drain` by sending all pending invalidations.
 
-        The reply uses the same connection as the invalidations, so it arrives after them.
+        The reply to that request goes over the same connection as the invalidations, so it arrives
+        after them.
         """
         await self._hear_shards()
         for link in self._links.values():
