@@ -31,7 +31,7 @@ def group_object(group: str) -> str:
 
 
 def default_group(client: Client, target: Target) -> str:
-    """Return the default name under which a backup records which server it belongs to.
+    """Return the default name by which a backup identifies the server that it belongs to.
 
     For a member of a Sentinel group, this is the group's name and the sentinels' addresses. For any
     other server, it is the server's address.
@@ -72,9 +72,9 @@ def _has_replicated(client: Client) -> bool:
 def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> bool:
     """Return whether the old primary kept running after the promotion recorded in `branch`.
 
-    If so, the promoted server is a separate copy of the data, not a successor. To find out, this
-    waits WATCH_SECONDS to see whether the old primary's backup in `store` is still growing. It also
-    checks whether that backup extends more than OVERLAP_SECONDS_MAX past the promotion.
+    If so, the promoted server is a separate copy of the data, not a successor. Either of two signs
+    in `store` is enough: the old primary's backup grows while this function waits for
+    WATCH_SECONDS, or it extends more than OVERLAP_SECONDS_MAX past the promotion.
     """
     try:
         before = Archive(store).catalog.tip(branch.parent)

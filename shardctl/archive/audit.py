@@ -57,11 +57,11 @@ class AuditedStore:
         return found
 
     def usable(self, listing: dict[str, str], replid: str) -> list[Entry]:
-        """Return the catalog entries of all stored objects, except those known to be corrupt.
+        """Return the catalog entries of the objects in `listing`, except known corrupt ones.
 
-        `listing` is a result of the `listing` method. The objects needed to restore the latest
-        state of the replication ID `replid` have their checksums verified first, unless they are
-        unchanged since their last check.
+        `listing` comes from `self.listing()`. First, verify the checksums of the objects needed to
+        restore the latest state of replication ID `replid`. An object that is unchanged since its
+        last check is not verified again.
         """
         while True:
             entries = list(

@@ -49,10 +49,11 @@ class Catalog:
             merge_range(self._ranges[entry.replid], entry.start, entry.end)
 
     def summary(self) -> list[Segment]:
-        """Return one unnamed `Segment` for each contiguous range of the stored stream. O(gaps)
+        """Return one `Segment` for each contiguous range of the stored stream. O(gaps)
 
-        The first segment of each replication ID also carries that ID's last mark (a time with its
-        offset). A catalog built from the result therefore has the same ranges and last marks.
+        These segments are synthetic, and name no stored object. The first one of each replication
+        ID carries that ID's last mark (a time with its offset). So a catalog built from them has
+        the same ranges and last marks as this one.
         """
         tips = {replid: (tip,) for replid, tip in self._tips.items()}
         return [
@@ -67,11 +68,11 @@ class Catalog:
         return Catalog(chain(self.snapshots, records, self.summary(), added))
 
     def overtaken(self, now: Mark) -> list[Ended]:
-        """Find old replication IDs that look newer than the current one after a clock step.
+        """Find old replication IDs that look like the newest because the clock went back.
 
-        `now` is the server's current time, replication ID and offset. If the clock has stepped
-        back, an old ID's last timestamp can be later than `now`. Return an `Ended` record for each
-        such ID, unless it already has one or `now` includes all its writes. O(replication IDs)
+        `now` is the server's current time, replication ID and offset. Return an `Ended` record for
+        each other ID whose last timestamp is later than that time. Skip an ID that already has such
+        a record, or whose writes are all part of the current ID's history. O(replication IDs)
         """
         return [
             Ended(tip.offset, tip.replid)
@@ -86,9 +87,9 @@ class Catalog:
     def tip(self, replid: str) -> Mark | None:
         """Return the last mark (a timestamped stream position) of a replication ID, or None.
 
-        If the ID has no marks yet, try the IDs that it descends from through failovers, nearest
-        first. Skip any whose last mark is past the offset at which the streams diverged.
-        O(ancestors)
+        If the ID has no marks yet, use the last mark of its nearest ancestor: an ID that it
+        descends from through failovers. An ancestor is skipped if that mark lies past the offset at
+        which the two streams diverged. O(ancestors)
         """
         tips = ((self._tips.get(one), limit) for one, limit in self.lineage(replid).items())
         return next((tip for tip, limit in tips if tip and tip.offset <= limit), None)
@@ -101,9 +102,10 @@ class Catalog:
     def last_of(self, marks: Iterable[Mark]) -> Mark | None:
         """Return the latest of `marks` (timestamped stream positions), or None if it is empty.
 
-        They are compared by stream position, since a clock can step back. If their replication IDs
-        have diverged or are unrelated, their times are compared instead. The exception is an ID
-        that the backup records as superseded (`Ended`), which counts as older whatever its time.
+        Marks are compared by stream position, since a clock can step back. Timestamps decide only
+        between replication IDs that have diverged or are unrelated. Even then, an ID that the
+        backup records as superseded (`Ended`) counts as older.
+
         O(marks + replication IDs * ancestors per ID)
         """
         tips: dict[str, Mark] = {}
@@ -139,9 +141,9 @@ class Catalog:
         return earlier.offset <= self.lineage(later.replid, later.offset).get(earlier.replid, -1)
 
     def knows(self, replid: str) -> bool:
-        """Return whether the backup has a snapshot, stream data or a parent ID for `replid`.
+        """Return whether the backup has any record of the replication ID `replid`. O(snapshots)
 
-        O(snapshots)
+        That can be a snapshot, stream data, or a record of which ID it branched from.
         """
         is_named = replid in self._ranges or replid in self.branches
         return is_named or any(one.replid == replid for one in self.snapshots)
@@ -195,12 +197,12 @@ class Catalog:
     ) -> int | None:
         """Return the offset from which to resume with PSYNC, or None if a full sync is needed.
 
-        After each snapshot, the stored stream continues without a gap up to some offset. Return the
-        lowest of those offsets that is still in the server's backlog, which begins at
-        `backlog_start`.
+        For each snapshot, find where the stored replication stream that follows it first has a gap
+        or ends. Return the lowest such offset that is still in the server's backlog, which begins
+        at `backlog_start`.
 
-        `partial` means that older objects are missing from the catalog. Each stored range of the
-        stream is then assumed to start at a snapshot. O(snapshots * gaps)
+        Set `partial` if this catalog does not list the backup's older objects. Every stored range
+        of the stream is then treated as if a snapshot preceded it. O(snapshots * gaps)
         """
         starts = [base.offset for base in self.bases(replid)]
         for history, limit in self.lineage(replid).items() if partial else ():

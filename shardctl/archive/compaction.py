@@ -167,8 +167,11 @@ def _split_at_gaps(segment: Segment) -> list[Segment]:
     """Split a segment of the replication stream into one part per mark, if it spans a time gap.
 
     A mark is a recorded (time, offset) pair. There is a gap if the first and last marks are over
-    MARK_SECONDS_MAX apart. The first part keeps all the stream bytes. A pack (merged segments), or
-    a segment without a gap, is returned whole.
+    MARK_SECONDS_MAX apart. The first part keeps all the stream bytes, and the others hold only
+    their mark. They can then go into different packs (merged segments), as a pack must not span a
+    gap.
+
+    A pack, or a segment without a gap, is returned whole.
     """
     marks = sorted(segment.marks)
     if segment.is_pack or not marks or marks[-1].second - marks[0].second <= MARK_SECONDS_MAX:

@@ -125,11 +125,12 @@ class Destination:
             self._stopping.wait(self._audit())
 
     def load_catalog(self) -> set[str]:
-        """List the backup's objects in the store, and add them to both in-memory catalogs.
+        """List the backup's objects in the store, and add them to two in-memory catalogs.
 
-        `stored` has the uploaded objects, and `received` also those that await upload. Return the
-        names of the store's `group-*` objects, which record the Sentinel groups or servers that the
-        backup belongs to.
+        `self.stored` has the uploaded objects. `self.received` also has those that await upload.
+
+        Return the names of the store's `group-*` objects, which record the Sentinel groups or
+        servers that the backup belongs to.
         """
         names = list(self.store.names())
         groups, spool = {name for name in names if name.startswith(GROUP)}, self.spool
@@ -203,10 +204,10 @@ class Destination:
         return pause
 
     def upload(self, queue: deque[Entry]) -> None:
-        """Upload the spooled objects in `queue`, in order. This works while the server is down.
+        """Upload the spooled objects in `queue`, in order. This needs no connection to the server.
 
         Uploads are postponed while the store lacks its `group-*` object, which records the server
-        that the backup belongs to. Such a store may be an unmounted volume.
+        that the backup belongs to. Without that object, the store might be an unmounted volume.
         """
         while queue and self.groups and not (self._is_vanished or self._awaits_snapshot(queue[0])):
             path = self.spool.path / queue[0].name
@@ -237,9 +238,10 @@ class Destination:
             _log.info("Uploads have resumed")
 
     def _awaits_snapshot(self, entry: Entry) -> bool:
-        """Return whether `entry` is a stream segment whose snapshot has yet to be uploaded.
+        """Return whether `entry` must wait for a snapshot to be uploaded first.
 
-        Such a segment must wait, or a reader would conclude that the snapshot was lost.
+        A segment of the replication stream can be replayed only on top of an earlier snapshot. If
+        the segment were uploaded first, a reader would conclude that the snapshot was lost.
         """
         if not (isinstance(entry, Segment) and self.spool.snapshots):
             return False

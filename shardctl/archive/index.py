@@ -28,7 +28,8 @@ INDEX: Final = "index-"
 def list_all(store: Store) -> list[str]:
     """Return the names of all objects in a backup's store. Raises StoreError.
 
-    The packs/ folder is listed too, instead of taking its names from the backup's index.
+    This includes the packs (merged stream segments). Their names come from listing packs/, not from
+    the backup's index.
     """
     return [*store.names(), *store.names(PACKS)]
 
@@ -77,9 +78,10 @@ def write(
 
 
 def _read(store: Store) -> list[bytes]:
-    """Return the contents of each of the store's index objects, which list the backup's packs.
+    """Return the contents of each index object in `store`.
 
-    Return [] if one is corrupt, or has been replaced since it was listed.
+    An index lists the backup's packs, which are objects merged from pieces of the replication
+    stream. Return [] if any index is corrupt, or is replaced before it can be read.
     """
     try:
         return [b"".join(unpack(store, name)) for name in list(store.names(INDEX))]

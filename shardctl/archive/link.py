@@ -20,12 +20,13 @@ UNREACHABLE_REPLICAS: Final = "1000000"
 
 
 def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
-    """Return the server's current position and INFO replication, and prompt a backup upload.
+    """Like `read_position`, but also make the continuous backup upload what it has received.
 
-    The position is a time, a replication ID and an offset. Use this instead of `read_position`
-    before waiting for the backup to reach that position. It sends a WAIT that blocks briefly, which
-    puts a REPLCONF GETACK into the replication stream. An idle backup process then uploads, even if
-    it is connected to a replica.
+    Return the server's position (a time, a replication ID and an offset) and the fields of INFO
+    replication. Use this before waiting for the backup to reach that position.
+
+    It sends a brief WAIT, which puts a REPLCONF GETACK into the replication stream. That makes an
+    idle backup process upload, even one that is connected to a replica.
     """
     mark, info = read_position(client)
     with contextlib.suppress(ServerError):
@@ -68,9 +69,9 @@ class Link(ReplicationClient):
     def announce(self) -> None:
         """Register this continuous backup with the server, so that INFO reports the backup's age.
 
-        This sends a special PSYNC that starts no replication stream. A server of version 0.3.0
-        treats it as a sync request, so the request is limited to functions to keep that snapshot
-        tiny.
+        This sends a special PSYNC that starts no replication stream. shardis 0.3.0 mistakes it for
+        a request for a full sync. To keep that sync tiny, we ask for an RDB file that has only the
+        function libraries, and no keys.
         """
         self._introduce()
         self._call("REPLCONF", "capa", "eof", "rdb-only", 1, "rdb-filter-only", "functions")

@@ -49,7 +49,7 @@ class Mark(NamedTuple):
 
     @property
     def second(self) -> int:
-        """The mark's time in Unix seconds, rounded up."""
+        """This point in time (`time_ms`) in Unix seconds, rounded up."""
         return -(-self.time_ms // 1000)
 
 
@@ -70,11 +70,11 @@ class Segment(NamedTuple):
 
     @property
     def is_pack(self) -> bool:
-        """Whether this is a pack: a segment that covers an unbroken period of time.
+        """Whether this is a pack: a segment that covers a time range without gaps.
 
-        Packs are made by merging smaller segments, and for idle periods. A pack's first line lists
-        all its marks, which are times with the replication offset that the server had reached by
-        then.
+        A pack is made by merging smaller segments, or to cover a time when the server was idle. Its
+        first line lists all its marks. A mark is a time, with the replication offset that the
+        server had reached by then.
         """
         return not self.name.startswith("stream-")
 
@@ -82,8 +82,9 @@ class Segment(NamedTuple):
     def spans(self) -> list[tuple[Mark, Mark]]:
         """The time ranges that this segment is known to cover without gaps, as (first, last).
 
-        Both ends are marks: times with their replication offsets. A pack (see `is_pack`) covers one
-        range. Any other segment covers only the instant of each of its marks.
+        Both ends are marks: times with their replication offsets. A segment that was merged from
+        smaller ones or written for an idle period (`is_pack`) covers a single range, from its first
+        mark to its last. Any other segment covers only the instant of each mark.
         """
         if self.is_pack and self.marks:
             return [(self.marks[0], self.marks[-1])]
@@ -172,12 +173,14 @@ def stream_order(mark: Mark) -> tuple[int, int]:
 def pack_head(
     replid: str, start: int, end: int, time_ms: int, marks: Collection[Mark]
 ) -> tuple[str, bytes]:
-    """Return (object name prefix, header line) for a pack, a segment with many marks.
+    """Return the start of the object name, and the header line, for a pack of merged segments.
 
-    A mark is a time with its replication offset. The header lists all `marks`; the name has only
-    the first and last. The header also holds a random ID, which changes the checksum in the name,
-    so a deleted pack's name is never reused. Otherwise two backup processes could each delete the
-    other's copy of the same data.
+    The pack holds the replication stream from offset `start` to `end`. `marks` are its pairs of
+    time and offset. The header lists them all, and the name only the first and last.
+
+    The header also holds a random ID. The full name includes a checksum, so even packs of the same
+    data get different names. If a deleted pack's name could be reused, two backup processes could
+    each delete the other's copy of that data.
     """
     ordered = sorted(marks)
     ends = {*ordered[:1], *ordered[-1:]}

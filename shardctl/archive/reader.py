@@ -38,10 +38,10 @@ class Period:
 class Archive:
     """A read-only view of a continuous backup, as listed at one moment.
 
-    The backup stores the replication stream in segments, and later merges them into packs. Opening
-    the view downloads only an index of the packs. With `use_index=False`, it lists the packs in the
-    store instead. The view keeps working while a running backup merges segments. Every method
-    raises ArchiveError.
+    A backup stores the replication stream in small objects (segments), and later merges them into
+    larger ones (packs). The view keeps working during such merges. It finds the packs by
+    downloading their index or, with `use_index=False`, by listing the store. Any method may raise
+    ArchiveError.
     """
 
     def __init__(self, store: Store, *, use_index: bool = True) -> None:
@@ -81,8 +81,8 @@ class Archive:
     def first_mark_from(self, offset: int, until: Mark) -> Mark:
         """Return the first mark (recorded time and offset) at or after the stream offset `offset`.
 
-        Only marks in the replication history of `until`, up to its offset, are considered. Return
-        `until` itself if none qualifies.
+        Only marks on the way to `until` count: those with its replication ID or an ancestor ID, up
+        to its offset. Return `until` itself if there is no earlier one.
         """
         limits = self.catalog.lineage(until.replid, until.offset)
         later = [until, *self.outline]

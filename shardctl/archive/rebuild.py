@@ -169,5 +169,8 @@ def split_writes(
 
 
 def selected_in(snapshot: Path) -> int:
-    """Return the database that is selected when the replication stream after an RDB file begins."""
+    """Return the database number in an RDB file's `repl-stream-db` field, or 0 if it has none.
+
+    The replication stream that follows the snapshot starts with this database selected.
+    """
     return max(int((read_fields(snapshot) or {}).get(b"repl-stream-db", b"0")), 0)

@@ -278,9 +278,11 @@ def has_stalled(idle_seconds: float, unanswered_seconds: float, timeout_seconds:
     """Return whether the replication link has been idle for so long that it should be closed.
 
     `idle_seconds` is the time since the stream last advanced or was known to be up to date.
-    `unanswered_seconds` is the time since the server last replied to INFO. The limit is longer
-    while the server still replies: disconnecting from a server that is only slow can overrun its
-    backlog, and cost a new snapshot.
+    `unanswered_seconds` is the time since the server last replied to INFO.
+
+    The link may idle for about `timeout_seconds`, or for STALL_SECONDS_MAX if that is longer and
+    the server still replies. Disconnecting from a server that is only slow can overrun its backlog,
+    and cost a new snapshot.
     """
     is_gone = min(idle_seconds, unanswered_seconds) > timeout_seconds + MARK_SECONDS_MAX
     return is_gone or idle_seconds > max(STALL_SECONDS_MAX, timeout_seconds)

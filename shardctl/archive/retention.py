@@ -1,11 +1,10 @@
 """Deletes the backup objects that are not needed to restore any time in the retention period.
 
-The period is not measured from the current time. Instead, the newest segments of the replication
-stream are kept until their durations add up to it. So neither an outage nor a clock jump expires
-anything.
+The period counts recorded time, not wall-clock time: for 7 days, the newest 7 days' worth of
+replication stream is kept. So neither an outage nor a clock jump expires anything.
 
-The final state of each former replication ID is kept too, even if it is older. Use `shardctl backup
---forget-before` to let such states expire.
+The last restorable point of each former replication ID is kept too, however old it is. Use
+`shardctl backup --forget-before` to let such points expire.
 """
 
 from __future__ import annotations
@@ -79,8 +78,8 @@ def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> N
 class _Plan:
     """Decides which backup objects to delete, without I/O.
 
-    Nothing is deleted unless the backup can restore the latest position that it has recorded for
-    the server's current replication stream.
+    As a safeguard, nothing is deleted unless the newest recorded point of the server's current
+    replication stream can be restored.
     """
 
     def __init__(self, entries: set[Entry], now: Mark, seconds: float, forget_ms: int) -> None:

@@ -48,10 +48,10 @@ class Segmenter:
 
     @property
     def idle_until_ms(self) -> int | None:
-        """The Unix time in ms up to which the server is known to have had no new writes.
+        """The Unix time in ms up to which the server is known to have been idle, or None.
 
-        That is, no writes after the offset `self.start`. None unless the current segment is being
-        kept open because the server is idle.
+        Idle means that it has had no writes after the offset `self.start`. The value is None until
+        the server has been idle long enough to keep the current segment open longer than usual.
         """
         return self._marks[-1].time_ms if len(self._marks) >= MARKS_PER_SEGMENT else None
 
@@ -66,9 +66,9 @@ class Segmenter:
             self.seal()
 
     def flush(self) -> None:
-        """Finish and write the current segment, but only if it has been open longer than usual.
+        """Finish and write the current segment if it was kept open because the server was idle.
 
-        That happens while the server is idle: a segment stays open longer when no writes arrive.
+        Do nothing for a segment that has not yet been open for the usual length of time.
         """
         if len(self._marks) >= MARKS_PER_SEGMENT:
             self.seal()
@@ -76,10 +76,12 @@ class Segmenter:
     def take_marks(self, pending: deque[Mark], lineage: dict[str, int]) -> None:
         """Move marks from `pending` to the current segment, once the stream reaches their offsets.
 
-        A mark is a time, with the replication ID and offset that the server had reached by then.
-        `lineage` maps this stream's ID and its ancestors to their last valid offsets. A mark is
-        dropped if it has another ID, is past its ID's last offset, or is before the start of the
-        stream.
+        A mark records the replication ID and offset that the server had reached at some time.
+        `lineage` maps the stream's current and earlier replication IDs to the last valid offset of
+        each.
+
+        Marks that are not on this stream are dropped: those whose ID is not in `lineage`, and those
+        whose offset is before the stream's start or past the last valid one.
         """
         while pending:
             mark = pending[0]

@@ -75,12 +75,13 @@ class Source:
             return any(map(destination.received.knows, replids))
 
     def _admit(self, client: Client, info: dict[str, str]) -> str:
-        """Check that the server belongs to this backup, and return the name that identifies it.
+        """Check that this backup is of this server, and return the name that identifies it.
 
-        That name is the --group option, the server's Sentinel group or its address. If the backup
-        was made under a different name, the server's replication ID must be in the backup. For a
-        promoted replica, its previous ID also counts, unless the old primary kept running. Raises
-        ArchiveError if the check fails.
+        The name is the --group option if given, else the server's Sentinel group, else its address.
+
+        If the backup was made under another name, it must contain the server's replication ID. A
+        promoted replica may match by its previous ID instead, unless its old primary kept running.
+        Raises ArchiveError if the check fails.
         """
         destination = self._destination
         group = self._group_name or admission.default_group(client, self.target)
@@ -128,10 +129,11 @@ class Source:
                     return  # a load balancer may have left this connection on an old primary
 
     def announce(self) -> None:
-        """Tell the primary that this backup exists, if the backup could not start streaming.
+        """Tell the primary that this backup exists, if the backup's storage is unreachable.
 
-        This applies only while the backup's store has not been reached. The primary's INFO can then
-        show that the backup is not working.
+        The primary's INFO can then show that the backup is not working. This first waits for one
+        attempt to list the storage. It does nothing if that succeeded, or if the backup is already
+        streaming.
         """
         self._destination.listing_tried.wait()
         if self.streaming or self._destination.groups is not None:

@@ -40,12 +40,12 @@ class MissingError(StoreError):
 
 
 class Store(Protocol):
-    """The interface of a backup store.
+    """The interface of the storage that holds a backup's objects, such as an S3 bucket.
 
-    Every method raises StoreError. An object appears atomically and durably.
+    Every method raises StoreError on failure. Writing an object is atomic and durable.
 
-    An object's name may include one folder, as in `packs/NAME`. Its stamp is a string of metadata,
-    such as size and mtime, that changes when the object is modified.
+    An object's name may include one folder, as in `packs/NAME`. An object's *stamp* is a string of
+    metadata, such as size and mtime, that changes when the object is modified.
     """
 
     def names(self, prefix: str = "") -> Iterator[str]: ...

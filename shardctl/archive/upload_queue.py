@@ -100,8 +100,8 @@ class UploadQueue(Spool):
         The object's name starts with `stem`. It is queued for upload only when `commit` is called;
         a crash before that discards it.
 
-        `share` is the fraction of its size limit that the queue's directory may fill. Raises
-        SpoolFull if that would be exceeded or the disk is full, and OSError for other failures.
+        Raises SpoolFull if the disk is full, or if the queue's directory would grow beyond `share`
+        times its size limit. Raises OSError for other failures.
         """
         try:
             file = SpoolFile(self, f"{PARTIAL}{stem}", share)

@@ -32,7 +32,7 @@ class Monitor(Client):
     def statistics(self) -> Statistics:
         """Measure the server's load from two INFO replies, taken STATISTICS_SECONDS apart.
 
-        Managed services may withhold any part of INFO.
+        Managed services may withhold any part of INFO. The affected values are then None or 0.
         """
         before, began = self._info(), time.monotonic()
         time.sleep(STATISTICS_SECONDS)

@@ -80,7 +80,8 @@ class Verdict:
 def fixed_shards(cpus: int) -> int:
     """Return the shard count that the assessment assumes for a machine with `cpus` CPUs.
 
-    It is the maximum of `shards auto`, but at least two, so that requests can span shards.
+    This is the largest count that a server with `shards auto` would grow to. It is at least two, so
+    that requests can span shards.
     """
     return max(default_shards(cpus=cpus), 2)
 

@@ -192,8 +192,8 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
 class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
     """An option type that converts a point in time to Unix seconds.
 
-    It prints the local time that the value stands for to stderr, unless the value is a Unix
-    timestamp in the past.
+    To show how the value was understood, it prints the resulting local time to stderr. It prints
+    nothing for a Unix timestamp in the past.
     """
 
     name = "time"

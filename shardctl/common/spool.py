@@ -28,7 +28,7 @@ class Spool:
         self._lock = threading.Lock()
 
     def require_room(self, size: int, share: float) -> None:
-        """Raise the overflow exception if the spool has no room for `size` more bytes.
+        """Raise the exception made by `overflow` if the spool has no room for `size` more bytes.
 
         `share` is the fraction of the size limit that may be used. Files that are still being
         written do not count as used space.
@@ -46,11 +46,11 @@ class Spool:
 
 
 class SpoolFile:
-    """A new buffer file in the directory `spool`. Its methods may raise OSError.
+    """A new file in `spool`, a size-limited directory of buffers. Its methods may raise OSError.
 
-    Any thread may append, but only one may read. An append fails if this file plus the spool's
-    finished files would exceed the fraction `share` of the spool's size limit. Other files still
-    being written are not counted, so a growing snapshot cannot take the replication stream's space.
+    Any thread may append, but only one may read. An append fails if this file and the spool's
+    finished files together would exceed `share` times the size limit. Other unfinished files do not
+    count, so a growing snapshot cannot take the space that the replication stream needs.
     """
 
     def __init__(self, spool: Spool, name: str, share: float = 1.0) -> None:

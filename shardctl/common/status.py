@@ -179,7 +179,8 @@ def _require_main_port(info: dict[str, str], tls_port: int) -> None:
     """Raise ProtocolError if INFO came from a single shard's port instead of the main port.
 
     In cluster mode each shard has its own port. INFO there has a line for that shard only, and none
-    for the workers.
+    for the workers. `tls_port` is only for the error message: it is the port that was queried if
+    that uses TLS, and otherwise 0.
     """
     listed = [index for index in range(int(info["shards"])) if f"shard{index}" in info]
     if info.get("redis_mode") == "cluster" and len(listed) == 1 and "worker0" not in info:

@@ -24,10 +24,11 @@ CHECKSUM_VERSION: Final = 5
 class TypeFilter:
     """Removes keys of unsupported types from one server's snapshot and the commands after it.
 
-    The data must be passed in order. `report(database, key, description)` is called for each key
-    removed from the snapshot. It is also called when a command's write is dropped, unless that key
-    name has been left out before. `module_commands` are the lower-case names of the source server's
-    module commands.
+    The data must be passed in order. `module_commands` are the lower-case names of the source
+    server's module commands.
+
+    `report(database, key, description)` is called for each key removed from the snapshot. It is
+    also called for the key of a dropped command, unless a key with that name was already removed.
     """
 
     def __init__(

@@ -27,10 +27,10 @@ IDENTIFIER: Final = re.compile(
 
 
 def recommend(sample: Sample, groups: KeyGroups) -> tuple[KeyGroups, int]:
-    """Return (`groups` plus the key group rules learned from `sample`, rules omitted).
+    """Return (`groups` plus the key group rules learned from `sample`, number of rules left out).
 
-    The second item is a count. A rule is omitted if its text would have to contain an identifier
-    from a key name, such as a user's number or email address.
+    A rule is left out if its text would have to contain an identifier from a key name, such as a
+    user's number or email address.
     """
     learned = learn_groups(sample, groups)
     # `shards auto` rejects a rule that puts most keys in one slot. For a queue we suggest it
@@ -63,9 +63,10 @@ def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
     The prefix is cut before its first ID. Return None if nothing is left, or if the rule's tag
     contains an ID.
 
-    A prefix without an ID that gives all its keys the same hash tag is widened by one segment:
-    `bull:mail:`, hashed up to the second colon, becomes `bull:`. It is not widened if it would then
-    match any of `others`, the sampled keys that no rule covers.
+    A prefix without an ID loses its last segment if it names just one group of keys. For example,
+    the rule "hash `bull:mail:*` up to the second colon" covers only one queue, so its prefix
+    becomes `bull:`. This is skipped if the shorter prefix would match any of `others`, the sampled
+    keys that no rule covers.
     """
     prefix = _before_id(rule.prefix)
     names_one_group = rule.depth > 1 and prefix.count(rule.separator) == rule.depth

@@ -19,7 +19,7 @@ ADVICE: Final = (
 
 @dataclass(frozen=True, slots=True)
 class WorkerSkew:
-    """The workers with the most and with the fewest connections."""
+    """An imbalance in client connections: the worker with the most, and the one with the fewest."""
 
     most: Process
     fewest: Process

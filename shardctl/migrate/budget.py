@@ -81,9 +81,10 @@ class Budget:
     def read(
         self, commands: Mapping[str, Sequence[str]], sizes: Sizes
     ) -> Iterator[tuple[str, Any]]:
-        """Run each key's command from `commands` in batches, and yield (key, reply).
+        """Run one command per key, in batches that fit the budget, and yield (key, reply).
 
-        A key is skipped if its reply alone would make the server evict keys.
+        `commands` maps each key to its command, and `sizes` to its size in bytes. A key is skipped
+        if its reply alone would make the server evict keys.
         """
         for batch in self.batches({key: sizes[key] for key in commands if self.fits(sizes[key])}):
             replies = self._server.pipeline([commands[key] for key in batch])

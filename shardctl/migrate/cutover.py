@@ -49,9 +49,12 @@ def cut_over(
 ) -> Cutover:
     """Make the source reject writes, wait for the target to catch up, and promote the target.
 
-    If a step before the promotion fails, the source accepts writes again. `sources` are the
-    source's primaries, and `standbys` its other cluster nodes. `busy` has each primary's keys that
-    must still be compared. Keys that were skipped as unsupported are added to `left_out`.
+    If a step before the promotion fails, the source accepts writes again.
+
+    `sources` are the source's primaries, and `standbys` its other cluster nodes. `link` carries
+    their writes to the target. `busy` has, for each primary, the keys that differed from the
+    target's earlier; they are compared again while writes are paused. Keys that were skipped as
+    unsupported are added to `left_out`.
     """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     before = {node.address: node.settings(*FENCE) for node in nodes}

@@ -32,7 +32,7 @@ def libraries(servers: Sequence[Server]) -> dict[str, str] | None:
 def replacing_libraries(sources: Sequence[Server]) -> list[tuple[str, ...]]:
     """Return the commands that replace a server's function libraries with the source's.
 
-    Return [] if the source has disabled FUNCTION.
+    `sources` are the nodes of the migration's source. Return [] if FUNCTION is disabled there.
     """
     found = libraries(sources)
     if found is None:

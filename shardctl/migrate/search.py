@@ -105,7 +105,11 @@ def definitions(source: Server) -> Iterator[tuple[str, list[str] | None]]:
 
 
 def problem_with(command: list[str] | None) -> str:
-    """Return why shardis would refuse this FT.CREATE command, or "" if it would accept it."""
+    """Return why shardis would refuse this FT.CREATE command, or "" if it would accept it.
+
+    `command` is None if FT.INFO did not return the index's definition. That is reported as a
+    problem too.
+    """
     from protocol.errors import CommandError
     from shards.modules.search.schema.parser import parse_create
 

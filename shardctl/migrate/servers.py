@@ -136,7 +136,7 @@ class Server(Client):
         return counts
 
     def scan(self, database: int, pacer: Pacer | None = None) -> Iterator[list[str]]:
-        """Select a database and yield its keys in batches."""
+        """Select a database and yield its keys in batches. `pacer` limits the keys per second."""
         cursor = "0"
         while True:
             cursor, keys = self.scan_step(database, cursor, pacer or Pacer())

@@ -63,8 +63,8 @@ class Link:
 def follows(target: Server, source: Server) -> bool:
     """Return whether `target` is a replica of `source`, or of a `shardctl migrate` relay.
 
-    A relay merges several sources into one replication stream. The target may still be set to
-    replicate from the relay of an earlier run.
+    A relay merges several sources into one replication stream. Any relay counts, including one from
+    an earlier run that `target` is still configured to replicate from.
     """
     link = target.replication().link
     return link is not None and (
@@ -106,7 +106,7 @@ def change_settings(target: Server, wanted: dict[str, str]) -> None:
 
 
 def catch_up(source: Primary, target: Server) -> int:
-    """Wait until the target has reached the source's current replication offset, and return it."""
+    """Wait until the target reaches the source's current replication offset. Return that offset."""
     goal = source.replication()
     offset = goal.offset
     deadline = time.monotonic() + target.address.timeout_seconds

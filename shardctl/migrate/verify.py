@@ -86,10 +86,10 @@ class Verifier:
         self._has_field_ttls = any(map(FIELD_TTLS.search, lines))
 
     def sample(self, limit: int, progress: Progress) -> tuple[int, list[BusyKeys]]:
-        """Compare about `limit` keys per primary and database, or all keys if `limit` is 0.
+        """Compare about `limit` keys in each database of each source primary, or all keys if 0.
 
-        Return the number of keys compared, and for each primary the keys that still differ. Those
-        may just be written often ("busy"), so `finish` compares them again.
+        Return (number of keys compared, each primary's keys that differ). A key may differ only
+        because it is being written to, so `finish` compares those keys again.
         """
         counts = [source.key_counts() for source in self._sources]
         total = sum(min(count, limit or count) for node in counts for count in node.values())
@@ -117,10 +117,13 @@ class Verifier:
         return compared, busy
 
     def finish(self, busy: Sequence[BusyKeys], left_out: LeftOut) -> int:
-        """With writes paused, compare all key counts and the keys that differed earlier (`busy`).
+        """Run the final comparison of the sources and the target, while writes are paused.
 
-        Return the target's key count, and add the skipped unsupported keys to `left_out`. Raises
-        MigrationError on any difference.
+        Recheck the keys in `busy`, which differed earlier, and compare each database's key count.
+        Raises MigrationError on any difference.
+
+        Return the target's key count. Keys that were skipped as unsupported are added to
+        `left_out`.
         """
         theirs: Counter[int] = Counter()
         for source, databases in zip(self._sources, busy, strict=True):

@@ -101,7 +101,7 @@ def _planned_shards(status: Status, weights: Sequence[str]) -> int:
     """Return the number of shards to spread the slots over.
 
     This may exceed the current count: unless that count is fixed, the server starts a new shard
-    when slots are moved to it.
+    when slots are moved to it. `weights` are the SHARD=WEIGHT options, which may name such a shard.
     """
     count, shape = len(status.shards), status.shape
     if shape.get("mode", "fixed") == "fixed":
@@ -112,10 +112,11 @@ def _planned_shards(status: Status, weights: Sequence[str]) -> int:
 
 
 def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
-    """Clear the plan's moves if no shard or node is over `threshold` percent above its target.
+    """Clear the plan's moves if all shards or nodes are already balanced well enough.
 
-    `shares` has the weight of each shard or node. The moves are always kept if they take slots from
-    one whose weight is 0.
+    That is so if no load exceeds its target by more than `threshold` percent. `shares` has the
+    weight of each shard or node. The moves are always kept if they take slots from one whose weight
+    is 0.
     """
     drains = any(shares[source] == 0 for _, source, _ in plan.moves)
     if not drains and plan.skew(plan.before) <= 1 + threshold / 100:

@@ -1,4 +1,4 @@
-"""Recovers from a shardis server's AOFs the dataset before the last FLUSHALL or FLUSHDB.
+"""Rebuilds the dataset as it was before the last FLUSHALL or FLUSHDB, using a server's AOFs.
 
 Each shard's AOF is replayed up to where it logged that flush, so no timestamps are needed. An AOF
 may also hold keys of slots that have moved, so each shard keeps only the keys that it owned at the

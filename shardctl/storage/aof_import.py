@@ -93,9 +93,9 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
 def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Context]:
     """Replay AOF files into a new keyspace, and return it with its command context.
 
-    `is_import` matters only if Redis wrote the AOF's base file. It then selects Redis's rules for
-    JSON paths instead of shardis's (see shards/durability/aof_origin.py). Raises BackupError if any
-    command fails.
+    If `is_import` is true and Redis wrote the AOF's base file, JSON writes are replayed with
+    Redis's path semantics instead of shardis's (see shards/durability/aof_origin.py). Raises
+    BackupError if any command fails.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
@@ -142,9 +142,10 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
     """Load an AOF's RDB preamble into `keyspace`, and return (offset, definitions, JSON rules).
 
     The AOF's commands begin at `offset`. The definitions are the preamble's function libraries and
-    search indexes. The rules are the protocol/json_rules flags for replaying the commands; they can
-    follow Redis's JSON path semantics only with `is_import`. Return (0, [], 0) if there is no
-    preamble.
+    search indexes. Return (0, [], 0) if there is no preamble.
+
+    The JSON rules are protocol/json_rules flags that say how to interpret JSON paths in those
+    commands. They select Redis's behaviour only if Redis wrote the file and `is_import` is set.
     """
     with mapped(path) as data:
         if not has_signature(data):
@@ -162,11 +163,12 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
 def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: int) -> int:
     """Replay an AOF file's commands from the offset `start` up to the offset `written`.
 
+    `written` is the file's size without any trailing NUL bytes, such as a power failure leaves.
     `json_rules` are the initial flags for how JSON paths are read (protocol/json_rules). Return the
     flags in effect at the end.
 
-    Raise BackupError if the last command is truncated. The exception is a file that ends in a run
-    of zeros after `written`, which `zero_tail_warnings` reports instead.
+    Raise BackupError if a command fails, or if the last one is truncated. Truncation is tolerated
+    if NUL bytes follow, because `zero_tail_warnings` reports that case.
     """
     with mapped(path) as data, memoryview(data)[: max(start, written)] as commands:
         has_zero_tail = len(commands) < len(data)

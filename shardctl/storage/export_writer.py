@@ -84,10 +84,10 @@ def _joined(*warnings: str) -> str:
 
 
 def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
-    """Raise MergeError if the files hold module types that the target server cannot load.
+    """Check the RDB files for module types, and return a warning for the user, or "".
 
-    `wanted` describes that server. If it is None, nothing is raised, and the result is a warning
-    that names the module types found. Return "" if there is no warning.
+    `wanted` describes the server that will load the export. Raise MergeError if that server lacks
+    one of the types. If `wanted` is None, return a warning that names the types found instead.
     """
     if wanted is not None and set(MODULES) <= set(wanted.modules):
         return ""
@@ -198,9 +198,9 @@ class _Converter:
     def _timed_hash(self, view: HashView, database: int) -> bytes:
         """Encode a hash with field TTLs as an RDB type byte and value for the target server.
 
-        Return b"" if all its fields have expired. If the target has no field TTLs, raise
-        MergeError, or drop them with --drop-field-ttls. `database` is used only in the error
-        message.
+        Return b"" if all its fields have expired. If the target does not support field TTLs, raise
+        MergeError; with --drop-field-ttls, write the fields without their TTLs instead. `database`
+        is used only in the error message.
         """
         fields = []
         for name, value in view.items():

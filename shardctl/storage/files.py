@@ -311,9 +311,10 @@ def import_(
 
 
 def _default_name(directory: Path, sources: tuple[Path | str, ...]) -> str:
-    """Return the default dbfilename, and warn if the directory seems to use another.
+    """Return the default dbfilename for `shardctl import`; warn if `directory` uses another.
 
-    A server with another dbfilename would ignore the import, and load its old snapshot.
+    A server with another dbfilename would ignore the imported file, and load its old snapshot. The
+    files being imported (`sources`) do not trigger the warning.
     """
     given = {one.resolve() for one in sources if isinstance(one, Path)}
     paths = (*directory.glob("*.rdb"), *directory.glob("shard-*/*.rdb"))

@@ -297,9 +297,9 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
     """Wait until the continuous backup at `source` is recent enough, and return it.
 
     It must reach the Unix time `second` or, if that is None, the server's current replication
-    position `now`. A lagging backup could lack the last FLUSHALL or FLUSHDB, and an earlier one
-    would be undone instead. Exit after `wait` seconds without success. With a `wait` of 0, return
-    the backup as it is.
+    position `now`. Otherwise the backup could lack the latest FLUSHALL or FLUSHDB, and `undo` would
+    undo an earlier flush by mistake. Exit after `wait` seconds without success. With a `wait` of 0,
+    return the backup as it is.
     """
     from shardctl.storage.point_in_time import await_archive
 

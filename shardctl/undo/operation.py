@@ -48,14 +48,17 @@ def name_keys(keys: list[tuple[int, str]]) -> Iterator[str]:
 
 
 class Operation:
-    """Plans and runs one undo. Every method raises OSError, ServerError or UndoError."""
+    """Plans and runs one `shardctl undo`, which restores keys from a backup to a running server.
+
+    Every method may raise OSError, ServerError or UndoError.
+    """
 
     def __init__(self, targets: list[tuple[Values, int]], reserved: list[int], policy: Policy):
         """Prepare to restore each of the backup's databases into a database on the server.
 
-        `targets` has (backup database, server database number) pairs. `reserved` lists databases
-        that must not hold temporary keys, because the application may use them even if they are
-        empty.
+        `targets` has (backup database, server database number) pairs. Restored keys may first be
+        staged in the server's empty databases. `reserved` lists databases not to use for that,
+        because the application may need them.
         """
         self._targets, self._policy = targets, policy
         self._reserved = [*reserved, *(target for _, target in targets)]

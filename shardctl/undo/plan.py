@@ -1,6 +1,7 @@
 """Compares a backup with the server, and decides which keys `shardctl undo` must write.
 
-Planning only reads from the server, except that `read_counters` may increment ID counters.
+Planning only reads from the server, with one exception. For --renumber, `read_counters` may
+increment counter keys such as `jobs:id`, to reserve new IDs for the restored keys.
 """
 
 from __future__ import annotations
@@ -93,11 +94,13 @@ def scan(client: Client) -> Iterator[list[bytes]]:
 def read_counters(
     client: Client, values: Values, target: int, policy: Policy, *, advance: bool
 ) -> list[Renumbering]:
-    """Return a `Renumbering` for each key that --renumber names and the backup contains.
+    """Read the ID counters that --renumber names, and plan new IDs for the restored keys.
 
-    Each such key is a counter that generates IDs, such as `jobs:id`. With `advance`, also increase
-    each counter in the server's database `target`, to reserve new IDs for the backup's keys. Doing
-    that twice is harmless: it only leaves some IDs unused.
+    A counter is a key such as `jobs:id`, and `policy.counters` lists them. Return a `Renumbering`
+    (a mapping from old IDs to new ones) for each counter that is in `values`, the backup's data.
+
+    With `advance`, also increase each counter in the server's database `target`, to reserve the new
+    IDs. Doing that twice is harmless: it only leaves some IDs unused.
     """
     client.call("SELECT", str(target))
     found = []
@@ -116,7 +119,7 @@ def read_counters(
 def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
     """Compare one database of the backup with the server's, to decide which keys to restore.
 
-    `transfer` names the two databases, and receives the result. Call this only once for it.
+    `transfer` names the two databases, and receives the result. Call this only once per transfer.
     `policy` selects the keys, and says how to resolve conflicts. O(keys in the backup, plus the
     size of the values that exist on both sides)
     """

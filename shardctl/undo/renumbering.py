@@ -1,8 +1,8 @@
-"""Gives restored keys new IDs where their old IDs have been reused since a flush.
+"""Gives restored keys new IDs if the application has reused their old IDs since a flush.
 
-A flush resets a counter such as `jobs:id`, so the application issues the same IDs again. The keys
-of ID 7 are `jobs:7` and `jobs:7:*`. A list, set or sorted set under `jobs:` is updated to the new
-IDs too, if most of its members are such IDs.
+A flush resets a counter such as `jobs:id`, so the application issues the same IDs again. If ID 7
+was reused, the restored keys `jobs:7` and `jobs:7:*` are renamed. In a list, set or sorted set
+under `jobs:` whose members are mostly IDs, the members are renumbered too.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ def prefix_of(counter: bytes) -> bytes:
 class Renumbering:
     """Gives new IDs to restored keys, such as `jobs:7`, whose IDs the server has issued again.
 
-    `counter` is the key that generates the IDs, such as `jobs:id`. `issued` is its value on the
-    server, and `self.count` its value in the backup. IDs 1 to `self.last` were issued in both, so
-    `self.offset` is added to them. The caller must increase the server's counter by `self.count` to
-    reserve the new IDs.
+    `counter` is the key that generates the IDs, such as `jobs:id`. Its value is `issued` on the
+    server, and `self.count` in the backup. If those are 3 and 10, then IDs 1 to 3 were issued
+    twice, and the backup's become 11 to 13. The caller must increase the server's counter by
+    `self.count` to reserve the new IDs.
     """
 
     def __init__(self, values: Values, counter: bytes, issued: int) -> None:

@@ -1,10 +1,10 @@
-"""Stages the keys that `shardctl undo` restores in unused databases, and then commits them.
+"""Uses spare databases to stage the keys that `shardctl undo` restores, then commits them.
 
 The commit is a Lua script that moves the keys into their real databases. Each staging database
 holds a marker key, a hash with these fields:
 
     owner   the undo's client name. Once that client disconnects, another undo may clear the keys.
-    token   the same name. Deleting this field makes a commit that is still in flight fail.
+    token   a copy of `owner`. Deleting this field makes a commit that is still in flight fail.
     done    after the commit: identifies the undo request that was committed
     left    after the commit: how many keys of the backup were not restored
     keys:N  until the commit: hashes of the staged key names, in chunks numbered from 0
@@ -106,10 +106,10 @@ def _split_fingerprints(chunk: bytes) -> Iterator[bytes]:
 
 
 def read_fingerprints(client: Client, database: int) -> set[bytes]:
-    """Return hashes of the names of the keys that an interrupted undo put in `database`.
+    """Return the fingerprints of the keys that an interrupted undo left in `database`.
 
-    An undo first writes the restored keys to such a spare database, and records these hashes there
-    so that its keys can be told from an application's.
+    An undo first writes the restored keys to a spare database. It also stores a fingerprint (a
+    digest of the name) of each key there, to tell its own keys from an application's.
     """
     client.call("SELECT", str(database))
     chunks = (client.call("HGET", MARKER, f"keys:{at}") for at in itertools.count())
@@ -143,8 +143,9 @@ def _in_use(database: int) -> UndoError:
 def leftovers(client: Client) -> dict[int, dict[str, str]]:
     """Find the databases in which interrupted undos have left their staged keys.
 
-    Map each database number to the "owner", "done" and "left" fields of its MARKER key, a hash that
-    the module docstring describes. Raises UndoError if another undo is still running.
+    Map each database number to fields of its MARKER hash: "owner" (the undo's client name) and,
+    after a commit, "done" (the committed request) and "left" (how many keys were not restored).
+    Raises UndoError if another undo is still running.
     """
     markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
     found = {one: marker for one, marker in markers.items() if "owner" in marker}
@@ -159,11 +160,12 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
 
 
 def revoke(client: Client, database: int) -> dict[str, str]:
-    """Make sure that the keys staged in `database` can no longer be committed.
+    """Stop an undo from committing the temporary keys that it has restored into `database`.
 
-    This deletes the `token` field of the database's MARKER hash, so even a commit that is in flight
-    fails. Return the hash's `owner`, `done` and `left` fields (see the module docstring), which
-    show whether the commit had already run.
+    This deletes the `token` field of the hash key MARKER there, so even a commit that is in flight
+    fails. Return those of the hash's fields `owner` (the undo's client name), `done` (its request)
+    and `left` (the number of keys not restored) that exist. The last two exist only if the commit
+    had already run.
     """
     client.call("SELECT", str(database))
     client.call("HDEL", MARKER, "token")
@@ -171,9 +173,10 @@ def revoke(client: Client, database: int) -> dict[str, str]:
 
 
 def clear(client: Client, database: int, staged: set[bytes]) -> None:
-    """Delete an undo's temporary keys from `database`, and then the MARKER key.
+    """Delete the temporary keys that an undo has written to the staging `database`.
 
-    `staged` holds the fingerprints (hashes) of their names. Other keys are left alone.
+    `staged` holds hashes of the key names (see `fingerprint`). The MARKER key, which records which
+    undo is using the database, is deleted last. Other keys are left alone.
     """
     client.call("SELECT", str(database))
     for names in scan(client):
@@ -231,9 +234,10 @@ class Staging:
         raise _in_use(database)
 
     def check(self) -> None:
-        """Raise UndoError if the keys that this undo has staged for its commit were deleted.
+        """Raise UndoError if the restored keys were deleted before this undo could commit them.
 
-        The connection must have selected one of the spare databases that hold those keys.
+        Until the commit, those keys are staged in otherwise unused databases. The connection must
+        have selected one of those databases.
         """
         if self._client.call("HGET", MARKER, "token") != self._token:
             raise UndoError(f"{DELETED}, perhaps by another flush")
@@ -242,12 +246,12 @@ class Staging:
         """Move the staged keys into their target databases, and yield the result of each step.
 
         All keys move in one atomic step, unless that would block the server for too long. In that
-        case, sets, sorted sets, streams and lists move last, because they may be queues that refer
-        to other keys. The other keys move first, in batches. The rest then move in one step if
+        case, the keys move in batches, except for sets, sorted sets, streams and lists. Those move
+        last, because they may be queues that refer to other keys. They move in one atomic step if
         possible, and otherwise in batches too.
 
-        `request` identifies the undo, and `left` counts the keys already known not to be restored.
-        The atomic step records both in the MARKER hash.
+        The atomic step records two values in the MARKER hash: `request`, which identifies the undo,
+        and `left`, the number of the backup's keys that are known not to be restored.
         """
         for is_queue in (False, True):
             sizes = [self._checked_size(database) for database, _ in self._pairs]

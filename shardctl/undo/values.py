@@ -1,4 +1,4 @@
-"""Builds the commands that recreate a loaded backup's keys, and compares values with a server's."""
+"""Builds the commands that recreate a backup's keys, and compares their values with live ones."""
 
 from __future__ import annotations
 
