@@ -169,7 +169,7 @@ def idle_time(argument: bytes) -> int:
 
 
 def frequency(argument: bytes) -> int:
-    """Parse the argument of FREQ."""
+    """Parse the value of RESTORE's FREQ option, an LFU counter from 0 to 255."""
     counter = int64(argument)
     if not 0 <= counter <= 255:
         raise CommandError(b"ERR Invalid FREQ value, must be >= 0 and <= 255")

@@ -166,8 +166,8 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
 def copy_for_redis(ctx: Context, request: bytes) -> tuple[list[bytes], int] | None:
     """Return (RESTORE command, target database) to replicate in place of a cross-shard COPY.
 
-    This is needed for module types that a Redis replica cannot COPY; otherwise return None.
-    `request` is the COPY command in RESP.
+    A Redis replica cannot COPY some module types, so it gets a RESTORE for those. Return None if
+    the COPY itself can be replicated. `request` is the COPY command in RESP.
     """
     args = decode(request)
     database = copy_options(args, ctx.databases, ctx.database).database

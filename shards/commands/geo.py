@@ -86,7 +86,7 @@ def geosearchstore() -> None:
 def stored_at(index: int) -> tuple[Keys, ...]:
     """Return the key specs of a GEORADIUS variant: its source, STORE and STOREDIST keys.
 
-    The search for those two options starts at the argument `index`.
+    `index` is the first argument position at which the STORE or STOREDIST keyword may appear.
     """
     return (
         READ,

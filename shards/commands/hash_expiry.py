@@ -16,7 +16,7 @@ reading = partial(command, arity=-5, flags=F.READONLY | F.FAST, keys=READ, group
 @writing("HEXPIRE", arity=-6)
 @native_only
 def hexpire() -> None:
-    """Set the TTL of fields in seconds. O(log N) for each."""
+    """Set the TTL of hash fields in seconds. O(log N) per field."""
 
 
 @writing("HPEXPIRE", arity=-6)

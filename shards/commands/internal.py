@@ -57,15 +57,15 @@ GIVEN_BYTES_MAX = 192 << 10
 
 @command("SHARDIS.LOCK", arity=-3, flags=READS)
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Lock keys for a transaction, and reply with the current time (protocol/timestamps).
+    """Lock keys for a transaction, and reply with the shard's time (see protocol/timestamps).
 
     Arguments: `try` or `wait`; a mode; then each key with `w` (exclusive) or `r` (shared). The mode
     `keys` locks only the keys. The mode `reads` also locks the whole shard against writes, and the
     mode `alone` locks the whole shard exclusively.
 
-    The executor takes the locks before it calls this handler. With `try`, it does not wait for a
-    conflicting lock, but answers this command and those sent with it with -REFUSED. SHARDIS.RELEASE
-    frees the locks.
+    The shard's executor takes the locks before it calls this handler, and SHARDIS.RELEASE frees
+    them. With `try`, a conflicting lock causes no wait. Instead, this command and the commands that
+    were sent along with it all get the reply -REFUSED.
     """
     reply.integer(timestamp_of(ctx.keyspace.now_ms, ctx.now_ms))
 
@@ -141,8 +141,8 @@ def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Buffer copies of other shards' keys for this transaction's next SHARDIS.WITH. O(bytes)
 
-    Each argument is a batch of serialized keys from SHARDIS.GIVE. SHARDIS.WITH then runs a command
-    on these copies, as if they had been passed to it ahead of its own batches.
+    Each argument holds several keys, serialized by SHARDIS.GIVE on another shard. SHARDIS.WITH runs
+    a command with these copies, followed by the copies in its own arguments.
     """
     ctx.transaction.given.extend(args[1:])
     reply.ok()
@@ -285,14 +285,15 @@ def run_lent(
 
 @command("SHARDIS.COPIES", arity=-5, flags=WRITES, keys=Keys(4, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a flag byte per key (protocol/probes), then copies of the small keys. O(N)
+    """Reply with a status byte per key, then copies of the small keys. O(N)
 
-    The copies go to another shard, which runs a batch of cross-shard commands on them
-    (SHARDIS.SPECULATE). The arguments are:
+    The status bytes hold flags, such as "too large to copy" (protocol/probes). The copies go to
+    another shard, which runs a batch of cross-shard commands on them (SHARDIS.SPECULATE). The
+    arguments are:
 
     1. A size in bytes. Copying stops once that much has been copied.
-    2. The number of keys, at the start of the list, whose values those commands do not read.
-    3. "", or a byte per key that assigns keys to groups. The keys of a group are only used
+    2. A number K. The batch does not read the values of the first K keys.
+    3. "", or one byte per key that names its group. The keys of a group are only used
        together, as in a PFCOUNT, so this shard may combine them and send a single copy.
     4. The keys.
     """
@@ -303,9 +304,11 @@ def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with copies of the keys that a SORT's BY and GET patterns refer to. O(N)
 
-    Arguments: the number of keys, the keys, and the hash fields that the patterns name. The reply
-    has one string with the serialized small keys, then the names of the keys too large to include.
-    If copying stops at GIVEN_BYTES_MAX, the reply ends with the number of keys that are left.
+    Arguments: the number of keys, the keys, and the hash fields that the patterns name.
+
+    The reply is an array. Its first element packs all the copies into one string. The names of any
+    keys too large to copy follow. If copying stops early at GIVEN_BYTES_MAX, a final integer says
+    how many keys were not processed.
     """
     end = 2 + int(args[1])
     keys = args[2:end]
@@ -332,7 +335,7 @@ def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def put() -> None:
     """Store the value that a cross-shard command has computed for a key. O(N)
 
-    The command ran speculatively: it was rolled back, and this applies its result.
+    The command has already run once to compute its result, and was then rolled back.
 
     Arguments: the key, the serialized value (empty to delete the key), the amount to add to the
     dirty counter, and optionally OVERWRITE. With OVERWRITE the key does not count as new, so
@@ -342,11 +345,11 @@ def put() -> None:
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Treat a transaction's newly locked keys as if it had locked them at its start. O(keys)
+    """Treat keys that a transaction locked late as if it had locked them at its start. O(keys)
 
-    Arguments: the transaction's position in the global order of requests, then those keys. Reply 1
-    on success. Reply 0 if a later request has already used one of the keys; the transaction must
-    then restart.
+    Arguments: the transaction's sequence number, which orders requests across all shards, then the
+    keys. Reply 1 on success. Reply 0 if a request with a higher number has already used one of the
+    keys; the transaction must then restart.
     """
     reply.integer(ctx.scripts.lock_queries.backdate(int(args[1]), args[2:]))
 
@@ -355,16 +358,16 @@ def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Report which requests come just after and just before this transaction on this shard.
 
-    A worker uses this to check that a blocking command runs in the same order on all shards. A
-    request's *position* is its sequence number in the order that all shards share. The reply is:
+    A worker uses this to check that a blocking command runs in the same order on all shards. The
+    arguments are the shard count, then the keys. The reply has three numbers:
 
-    1. The position of the first request that is waiting for the transaction's locks. A
-       single-shard request counts only if the transaction is a woken blocking command.
-    2. The position of the last request that used any of the given keys.
-    3. The first waiting request's timestamp (Unix time in ms), if it is already fixed.
+    1. The position of the first request that is waiting for this transaction's locks.
+    2. The position of the last request that used any of the keys.
+    3. The first waiting request's timestamp (Unix time in ms), if it has been assigned one.
 
-    A number is 0 if there is no such request or time. Arguments: the number of shards, then the
-    keys. O(keys + waiting requests)
+    A position is a sequence number in the order that all shards share. 0 means that there is no
+    such request or time. Item 1 ignores single-shard requests, unless this transaction is serving a
+    blocked client that has been woken. O(keys + waiting requests)
     """
     reply.array(3)
     for position in ctx.scripts.lock_queries.order(int(args[1]), args[2:]):
@@ -395,7 +398,7 @@ def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.NOOP", arity=1, flags=READS)
 def noop(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply OK. A worker that gets this reply has all of this shard's earlier messages too."""
+    """Reply OK. A worker uses this to wait for this shard's earlier messages to arrive."""
     reply.ok()
 
 
@@ -534,13 +537,17 @@ def pop() -> None:
 def part_of_command() -> None:
     """Run this shard's part of a cross-shard command. O(the write)
 
-    Arguments: the command's sequence number in its transaction; the original command in RESP (one
-    shard gets it, and the others get ""); the write to run on this shard, if any.
+    Arguments:
+    1. The command's sequence number in its transaction.
+    2. The original command in RESP. Only one shard gets it, and the others get "".
+    3. The write to run on this shard, if any.
 
     The AOF gets this shard's write, but replicas must get the original command. So the shard puts a
     marker in its replication stream (protocol/marks.pxd). When the shards' streams are merged, the
-    markers are replaced by the original command. There is one exception: if the shard that got the
-    original command runs a write that changes nothing, the command is not replicated.
+    markers are replaced by the original command.
+
+    The command is not replicated if the shard that got argument 2 runs a write that changes
+    nothing.
     """
 
 

@@ -44,7 +44,10 @@ def integral() -> None:
 )
 @native_only
 def pfunion() -> None:
-    """Merge HyperLogLogs like PFMERGE, but always into the faster dense encoding. O(keys)"""
+    """Merge this shard's HyperLogLogs into a partial result for a cross-shard command. O(keys)
+
+    This works like PFMERGE, but the result always uses the dense encoding, which is faster.
+    """
 
 
 @command("SHARDIS.PFSUMMARY", arity=-2, flags=READS, keys=SOURCES)
@@ -60,14 +63,16 @@ def pfsummary() -> None:
 
 @command("SHARDIS.REDUCE", arity=-2, flags=READS)
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Combine this shard's inputs to a command like SUNION, and reply with the results.
+    """Compute this shard's partial results for a cross-shard command such as SUNION.
 
-    Arguments: a scratch key, then one or more steps of (source key, argument count, command). Each
-    step's command, such as SUNIONSTORE, writes to the scratch key. Consecutive steps with the same
-    source key build one result, which stands in for that key in the cross-shard command.
+    The arguments are a scratch key, then one or more steps of (source key, argument count,
+    command). Each step's command, such as SUNIONSTORE, writes to the scratch key. Consecutive steps
+    with the same source key build one result. The cross-shard command later uses that result in
+    place of the source key's value.
 
-    Each result is serialized as by SHARDIS.LEND. This command must be wrapped in a SHARDIS.INTO for
-    the scratch key, which makes the writes to that key temporary.
+    The reply has one item per result, in the format of SHARDIS.LEND (which exports a value to
+    another shard). The caller must wrap this command in SHARDIS.INTO, so that the writes to the
+    scratch key are temporary.
     """
     scratch, at = args[1], 2
     results: list[bytes | int] = []

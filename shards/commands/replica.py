@@ -86,10 +86,10 @@ def pack_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKSMALL", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Like SHARDIS.PACK, but reply with the integer 0 instead of serializing a large key.
+    """Reply with a key's serialized value, or with the integer 0 if the value is large. O(1)
 
-    Otherwise the reply is the key's serialized value, or an empty string if the key is missing.
-    O(1), because only small keys are serialized.
+    The reply is an empty string if the key is missing. SHARDIS.PACK does the same without the size
+    limit.
     """
     if ctx.replica.operands.is_large(args[1]):
         reply.integer(0)
@@ -104,8 +104,9 @@ def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
     If the key is large, leave out whatever the patterns cannot read, such as other hash fields. The
     result is passed to SHARDIS.USING, which runs the SORT. O(bytes returned)
 
-    Arguments: the key; a scratch key; the BY and GET patterns. A reduced copy of a hash is built
-    under the scratch key's name, which must therefore belong to another shard.
+    Arguments: the key; a scratch key name; the BY and GET patterns. The trimmed copy of a hash is
+    built temporarily under the scratch name. That name must belong to another shard, so that it
+    cannot clash with a key of this one.
     """
     _, key, scratch, *patterns = args
     if not ctx.replica.operands.is_large(key):
@@ -129,25 +130,26 @@ def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a replicated command with temporary copies of other shards' keys. O(N)
 
-    Arguments: destination argc command... copied-key... serialized-value...
+    Arguments: `destination`, the command's length, the command, the names of the copied keys, and
+    then their serialized values. If the command writes to another shard's key, `destination` is
+    that key's index in the command. Otherwise it is 0.
 
-    `destination` is the position in the command of the key that it writes, or 0 if this shard owns
-    that key. The reply is normally the command's own, with two exceptions:
+    The reply is normally the command's own, with two exceptions:
 
     - If the command needs more keys, the reply is an array of their names.
-    - If it succeeds and another shard owns the destination, the reply is the argument for a
-      SHARDIS.RESULT on that shard.
+    - If it succeeds and `destination` is not 0, the reply is the serialized result. The caller
+      stores it in the destination's shard with SHARDIS.RESULT.
     """
     ctx.replica.operands.run(args, reply)
 
 
 @command("SHARDIS.RESULT", arity=3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store the result of a replicated cross-shard command in its destination key. O(N)
+    """On a replica, store a result that another shard computed in its destination key. O(N)
 
-    Another shard has run the command, such as SUNIONSTORE, through SHARDIS.USING. Arguments: the
-    destination key, and that shard's reply. The reply holds the keyspace event, the number of
-    changes and the serialized value. An empty value deletes the key.
+    That shard ran a cross-shard command, such as SUNIONSTORE, on copies of the keys it lacks
+    (SHARDIS.USING). Arguments: the destination key, and that shard's reply, which has the form
+    "keyspace-event change-count serialized-value". An empty value deletes the key.
     """
     event, changes, parcel = args[2].split(b" ", 2)
     if parcel:

@@ -290,7 +290,7 @@ def memory_help(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 def samples(argument: bytes) -> int:
-    """Parse the argument of SAMPLES, where 0 means all items."""
+    """Parse the count after SAMPLES. Return INT32_MAX for 0, which means all items."""
     count = int64(argument)
     if count < 0:
         raise CommandError(SYNTAX)

@@ -332,7 +332,10 @@ def xack() -> None:
 )
 @native_only
 def xpending() -> None:
-    """Return a group's pending entries, or a summary of them. O(log(P) + N) for N out of P."""
+    """Return a consumer group's pending entries, or a summary of them.
+
+    O(log(P) + N) to return N of P pending entries.
+    """
 
 
 @dataclass(slots=True)

@@ -38,7 +38,7 @@ def wake_claimers(ctx: Context, now_ms: int) -> None:
     """Wake the clients blocked in XREADGROUP CLAIM if a pending entry has been idle long enough.
 
     Call this on every cron tick. A woken client retries its command. If it finds nothing to claim,
-    it calls `watch` again and stays blocked.
+    it stays blocked, and registers for the next wake-up with this module's `watch`.
     """
     waits = ctx.serving.claim_waits
     for (database, key, group), wait in list(waits.items()):

@@ -50,10 +50,10 @@ class References:
         The policy is DELREF or ACKED. If `below` is given, delete only entries with lower IDs.
         Return the number deleted, and the last deleted ID (LOWEST if there is none).
 
-        As in Redis, trimming goes one listpack node at a time. A nonzero `limit` caps the number
-        deleted: trimming stops before a node that could exceed it. Trimming also ends with the
-        first node that holds more entries than the stream has in excess. If the policy protects
-        some of that node's entries, the stream may stay longer than `length`.
+        As in Redis, trimming goes one listpack node at a time. If `limit` is nonzero, it stops
+        before a node that could take the number deleted above `limit`. It also stops after a node
+        that has more entries than were left to delete. So if the policy protects some entries of
+        that node, the stream may stay longer than `length`.
         """
         view = self.view
         max_deleted = view.max_deleted_id

@@ -35,9 +35,10 @@ def watch() -> None:
 @command("SHARDIS.WATCHNOW", arity=-3, flags=F.READONLY | F.INTERNAL)
 @native_only
 def watch_now() -> None:
-    """Like SHARDIS.WATCH, but don't wait for key locks, which a busy script may hold forever.
+    """Start watching keys for a client's WATCH, even if they are locked. O(keys)
 
-    O(keys)
+    SHARDIS.WATCH takes the same arguments, but waits for the locks, which a busy script may hold
+    forever.
     """
 
 
@@ -73,10 +74,10 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def anchor() -> None:
     """Reply with this transaction's position in the request order that all shards share. O(1)
 
-    Also fix the time that earlier requests will see, so that it is no later than now
-    (actors/ipc/timeline). Otherwise an earlier request that has yet to run on some shard could see
-    a later time than this transaction does. That matters if the transaction goes on to lock a key
-    that the request has used.
+    Also assign a timestamp, no later than now, to all earlier requests (actors/ipc/timeline). Some
+    of them may not have run on every shard yet, and could otherwise get a later timestamp than this
+    transaction. Time would then run backwards for a key that such a request uses and this
+    transaction locks afterwards.
     """
 
 
@@ -89,9 +90,9 @@ def calls() -> None:
 
     1. The encoded commands.
     2. A limit in bytes on the size of their replies plus their memory growth, or 0 for no limit.
-    3. The transaction's position in the request order that all shards share, as SHARDIS.ANCHOR
-       reports it. The constant CALLS_WITH_LOCKS (-1) means that it is not known yet.
-    4. Optional: the time in microseconds that the script got from TIME (or 0), and then extra keys
-       to lock before the commands run. Locking fails if a key is already locked, or was used after
-       that position or time.
+    3. The transaction's position: its sequence number in the request order that all shards share.
+       SHARDIS.ANCHOR reports it. Pass CALLS_WITH_LOCKS (-1) if it is not known yet.
+    4. Optional: the time in microseconds that the script got from TIME, or 0.
+    5. Optional, after the time: extra keys to lock before the commands run. Locking fails if a key
+       is already locked, or was used at a later position or time than arguments 3 and 4.
     """

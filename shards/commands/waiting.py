@@ -56,11 +56,12 @@ def xpeek() -> None:
 @command("SHARDIS.XBLOCK", arity=-9, flags=FLAGS, keys=STREAMS)
 @native_only
 def xblock() -> None:
-    """If a client's XREAD would block, add the client to each stream's wait queue. O(keys)
+    """Block a cross-shard XREAD on this shard's streams, unless they have data. O(keys)
 
     Arguments: the key count, a group and a consumer (empty except in SHARDIS.XBLOCKGROUP), the
     keys, then the XREAD command. If the XREAD would not block, reply 1 without running it.
-    Otherwise run it for its side effects, discard its reply, queue the client, and reply 0.
+    Otherwise add the client to each stream's wait queue, and reply 0. The XREAD is then run too,
+    but only for its side effects, such as counting key lookups.
     """
 
 
@@ -92,11 +93,11 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Remove a blocked client from all wait queues, unless it may be about to be served. O(keys)
+    """Remove a blocked client from this shard's wait queues, unless it may be served here. O(keys)
 
-    Reply 0 if it was removed. Reply 1 and leave it queued if one of the given keys exists, or if
-    this shard has already woken the client and reserved keys for it. The ID of the current
-    transaction identifies the client.
+    The client is identified by the current transaction's ID, and the arguments are keys that it
+    waits for. Reply 0 if it was removed. Reply 1 and leave it queued if one of those keys exists,
+    or if this shard has already woken it and reserved keys for it.
     """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])
@@ -163,9 +164,10 @@ def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Pause, resume or end a blocked client's wait. O(keys)
 
-    PAUSE keeps the client queued but stops waking it, RESUME undoes that, and END removes it from
-    the queues. A client is identified by the ID of the transaction that queued it, by default the
-    current one. PAUSE and RESUME may be followed by other IDs to use instead.
+    The arguments are `PAUSE [id ...]`, `RESUME [id ...]` or `END`. PAUSE keeps the client queued
+    but stops waking it, RESUME undoes that, and END removes it from the queues. Each `id`
+    identifies a client by the transaction that queued it. Without one, the current transaction's ID
+    is used.
     """
     if args[1] == b"END":
         ctx.serving.unregister(ctx.transaction.id)

@@ -136,7 +136,10 @@ def zlexcount() -> None:
 )
 @native_only
 def zrange() -> None:
-    """Return the members in a range of ranks, scores or names. O(log n + m)."""
+    """Return the members in a range by rank, by score or in lexicographic order.
+
+    O(log n + m) to return m of n members.
+    """
 
 
 @command(
@@ -191,7 +194,10 @@ def zrangebylex() -> None:
 )
 @native_only
 def zrevrangebylex() -> None:
-    """Return the members in a lexicographic range, in reverse. O(log n + m)."""
+    """Return the members in a lexicographic range, in reverse order.
+
+    O(log n + m) to return m of n members.
+    """
 
 
 @command(
@@ -294,7 +300,10 @@ def zpopmax() -> None:
 )
 @native_only
 def zmpop() -> None:
-    """Pop members from one end of the first non-empty sorted set. O(k + m log n)."""
+    """Pop members from one end of the first non-empty sorted set.
+
+    O(k + m log n) for k keys, m members popped, and n members in the set.
+    """
 
 
 @command(

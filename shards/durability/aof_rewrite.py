@@ -69,9 +69,10 @@ class AofRewrite:
     async def prepare(self, log: bool, root: Path) -> None:
         """Begin a rewrite. If the AOF is enabled (`log`), create the next incr file.
 
-        `root` is the shards' common AOF directory. If it differs from the current one, the AOF
-        moves there when the new base is committed. Until then, the old AOF refers to the new incr
-        file through a symlink. Raises OSError.
+        `root` is the directory for all shards' new AOF files. It can differ from the current one,
+        as after CONFIG SET dir. The new incr file is then created under `root`, and the old
+        directory gets a symlink to it. The old directory stays in use until the new base file is
+        committed. Raises OSError.
         """
         files = self._files
         if self._next is not None:  # left by a rewrite that was aborted before its snapshot point
@@ -131,9 +132,10 @@ class AofRewrite:
     def cut(self, generation: Generation | None, second: int) -> None:
         """Switch logging to the new incr file, at the moment when the rewrite takes its snapshot.
 
-        Do nothing if `prepare` did not create that file. The file starts with the timestamp
-        `second`, a Unix time later than everything logged so far. The header for `generation`
-        follows, which lets recovery align the shards' AOFs. All shards get the same two arguments.
+        Do nothing if `prepare` did not create that file. All shards get the same two arguments, and
+        write them at the start of the file. `second` is a Unix time later than everything logged so
+        far. `generation` marks a point common to all shards' AOFs, so that recovery can align them.
+        It is None if this AOF is independent of other shards.
         """
         if self._next is None:
             return

@@ -186,15 +186,20 @@ class AofWriter:
         return self.on
 
     async def sync_with_peers(self) -> None:
-        """Fsync this AOF, and then the AOFs of shards that have not fsynced their own."""
+        """Fsync this shard's AOF, then fsync every other shard's AOF that has unsynced writes.
+
+        This process fsyncs the other shards' files itself.
+        """
         await self.sync()
         await self._peers.sync_all(self.history.shards)
 
     async def drain(self) -> Position | None:
-        """Wait until everything logged so far is written, and fsynced if possible.
+        """Write and fsync everything logged so far, and return the fsynced AOF position.
+
+        Return None if the AOF is off. A failed write raises OSError, but a failed fsync does not.
 
         Call this before a rewrite, or buffered writes would end up in both the new base and the
-        next incr file. Return the fsynced position, or None if the AOF is off. Raises OSError.
+        next incr file.
         """
         await self.sync()
         if self.on and not self.log.flush():
@@ -236,8 +241,8 @@ class AofWriter:
     def report_error(self) -> None:
         """Call `on_error` with the current disk error's message, or with "" if there is none.
 
-        Reporting "" lets clients write again, even if the error was reported before this shard
-        restarted.
+        Reporting "" lets clients write again. It also clears an error that this shard reported
+        before it restarted.
         """
         self._runner.set_disk_full(bool(self.space_error))
         self.on_error(os.strerror(self.error) if self.error else "")

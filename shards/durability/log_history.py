@@ -63,9 +63,9 @@ class LogHistory:
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
         """Log the header of `generation`, which marks a point common to all shards' AOFs.
 
-        If `generation` is None, this AOF is independent of other shards from now on. An annotation
-        says so, but only if the AOF has an earlier header. `was_sharded` means that the files
-        loaded at startup had one.
+        Pass None if this AOF is independent of the other shards' from now on. If the AOF already
+        contains a header, an annotation then records that change. `was_sharded` says whether the
+        files loaded at startup contained a header.
         """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
@@ -82,20 +82,21 @@ class LogHistory:
         self._header_end = self._log.logged
 
     def guard_format(self) -> None:
-        """Append a line that makes shardis versions too old for this AOF's format refuse it.
+        """Append a line to the AOF that makes older shardis versions refuse to load it.
 
-        Does nothing if the AOF is off, if there is only one shard, if the line is already there, or
-        while a live upgrade may still roll back.
+        Those versions do not understand this AOF's format. Does nothing if the AOF is off, if there
+        is only one shard, if the line is already there, or while a live upgrade may still roll
+        back.
         """
         if self.generation and not self._is_guarded and not self._board.may_roll_back:
             self._is_guarded = True
             self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
-        """Log redo records for any shards that crashed before applying a committed transaction.
+        """Record in this shard's AOF the committed writes that crashed shards have missed.
 
-        Those shards apply the missed writes when they restart. `release` is the SHARDIS.RELEASE
-        command that carries the writes. Call this before the transaction's writes become visible.
+        Those shards redo the writes when they restart. `release` is the SHARDIS.RELEASE command
+        that carries them. Call this before the transaction's writes become visible.
         """
         for debt in debts_in(release) if self.generation else ():
             for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):

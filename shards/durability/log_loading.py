@@ -107,9 +107,10 @@ def replayable_sizes(paths: Sequence[Path]) -> list[int]:
 def _is_complete(first: Path) -> bool:
     """Whether an AOF's first file must be read in full, including any zeros at its end.
 
-    Trailing zeros are normally ignored, as a power failure can leave them. That cannot happen to a
-    base file, which is fsynced before it is used. Nor can it explain a single-file AOF that is all
-    zeros, because the start of such a file is fsynced too.
+    Trailing zeros are normally ignored, because a power failure can leave them. This returns True
+    for two kinds of file whose zeros cannot have that cause. One is a base file, which is fsynced
+    before it is used. The other is a single-file AOF that is all zeros, because its start is
+    fsynced too.
     """
     if first.name.endswith(".incr.aof"):
         return False
@@ -239,8 +240,8 @@ class LogLoading:
     def _step(self, replay: Replay) -> bool:
         """Replay the AOF for one time slice, and return True once the file is finished.
 
-        An old AOF can contain scripts. They may write during the slice even if clients may not, as
-        on a read-only replica.
+        An old AOF can contain scripts. These are allowed to write even when clients are not, for
+        example on a read-only replica.
         """
         self._serve_all_slots()
         scripts = self._runner.context.scripts

@@ -63,7 +63,8 @@ class PeerSync:
     async def sync_all(self, shards: int) -> None:
         """Fsync the AOF of every other shard that has unsynced writes. `shards` is the shard count.
 
-        This does not wait for a shard to be late with its own fsync.
+        A shard normally has its AOF fsynced by another only after missing its own fsync deadline.
+        This ignores those deadlines.
         """
         for shard in self._board.overdue(shards, NEVER_MS):
             if shard != self._index:

@@ -105,7 +105,10 @@ class Resharding:
         self._loading: LogLoading | None = None
 
     async def run(self) -> None:
-        """Reshard, and return once the new AOFs are in place. Raises LoadError."""
+        """Do this shard's part of redistributing the AOFs' keys among the shards at startup.
+
+        Return once all shards' new AOFs are in place. Raises LoadError.
+        """
         if self._before == self._shards:
             logger.info("Key groups changed: resharding the AOF")
         else:
@@ -148,7 +151,7 @@ class Resharding:
         return self._directory / BEING_MADE / "pieces"
 
     def _old(self, shard: int) -> tuple[Path, Manifest]:
-        """Return the directory and manifest of an old shard's AOF."""
+        """Return the directory and manifest of the AOF that `shard` had before resharding."""
         directory = log_directory(self._directory, self._folder, shard, self._before)
         return directory, read_manifest(directory, self._name)
 
@@ -228,8 +231,8 @@ class Resharding:
     def _join(self) -> None:
         """Create the base file of this shard's new AOF, and its manifest.
 
-        The base merges one RDB file per old shard, in which `_split` put the keys that now belong
-        here.
+        `_split` has divided each old AOF into one RDB file per new shard. The base file is the
+        merge of the RDB files meant for this shard.
         """
         made = self._directory / BEING_MADE / "new"
         directory = log_directory(made, self._folder, self._index, self._shards)

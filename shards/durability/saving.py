@@ -133,9 +133,10 @@ class Saving:
     def hold(self, alone: bool, position: int = 0) -> asyncio.Future[None]:
         """Pause the shard for a snapshot, and return a future that resolves once it is paused.
 
-        If `alone` is true, all commands are paused; otherwise only writes are. All shards run
-        cross-shard batches in the same order. A nonzero `position` delays the pause until that
-        point in the order, so that every shard pauses between the same two batches.
+        If `alone` is true, all commands are paused; otherwise only writes are.
+
+        All shards run cross-shard batches in the same order. If `position` is nonzero, the pause
+        begins at that position in the order, so all shards pause between the same two batches.
 
         This is not a coroutine, because the very next control message may call `release`, before a
         task would have started.

@@ -117,7 +117,7 @@ class Targets(Protocol):
         """
 
     def slots_of(self, shard: int) -> bytes:
-        """Return a shard's slot mask, one byte per slot, or b"" if it owns them all."""
+        """Return one byte per slot, nonzero if `shard` owns that slot. b"" means every slot."""
 
     async def ask_router(self, args: list[bytes]) -> bytes:
         """Run an admin command in the router and return its raw reply."""
@@ -148,7 +148,7 @@ async def debug(shards: Targets, args: list[bytes]) -> bytes:
 
 
 async def show_help(shards: Targets, args: list[bytes]) -> bytes:
-    """DEBUG HELP: list the subcommands of all processes in alphabetical order."""
+    """DEBUG HELP: list all subcommands alphabetically, whichever process implements them."""
     if len(args) != 2:
         raise bad_subcommand(args)
     entries: list[list[bytes]] = []

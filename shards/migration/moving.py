@@ -14,19 +14,20 @@ To seal slots is to stop serving them on the source, so that the target can take
                             split, and each part but the last is marked "cut". If "seals" is set,
                             write all remaining keys, then seal the slots: hide them and refuse
                             their commands. The message is ignored after the deadline "until"
-            slots-awaited   -> the slots of all keys awaited by the clients blocked on these slots
+            slots-awaited   -> every slot that clients blocked on these slots are waiting on
+                            (one BLPOP may name keys in several slots)
             slots-left      -> the slots with changed keys still to send; all migrating slots if
                             there are many such keys
-    target  slots-await     wait until old keys of these slots are deleted, then begin the import
-                            -> 0, or the number of keys that unexpectedly remain and prevent it
+            slots-credit    stop counting "bytes" of the sent keys towards maxmemory
+    target  slots-await     wait until leftover keys in these slots are deleted, then begin the
+                            import -> 0, or the number of keys that remain and prevent the import
             slots-put       store these keys, hidden from counts, scans and commands. If "sealed" is
                             set, they are the last ones, so start serving the slots. If "indexed" is
                             set, reply only once they are in the search indexes. The message is
                             ignored after the deadline "until"
                             -> how many bytes to send next time; 0 if the copy must start over
             slots-received  -> the memory of the imported keys, which maxmemory does not count yet
-            slots-charge    start counting that memory towards maxmemory. First, slots-credit tells
-                            the source to stop counting its own copies
+            slots-charge    start counting that memory towards maxmemory; sent after slots-credit
     both    slots-unseal    undo the seal: the source serves the slots again, the target hides them
             topology        assign the slots to the target; the source deletes their keys in the
                             background
@@ -39,11 +40,11 @@ To seal slots is to stop serving them on the source, so that the target can take
 
 Keys are sent in the format of persistence/migration/transfer. For a large value, a snapshot is sent
 in chunks, followed by the commands that have changed the value since (shards/migration/following).
-If it is overwritten meanwhile, it is sent again.
+If the value is overwritten meanwhile, it is sent again.
 
 The target logs imported keys to its AOF as ordinary writes, and the source logs their deletion.
-After a crash in between, an AOF has keys of other shards, which `forget_foreign` deletes. None of
-this is replicated.
+A crash between the two leaves keys in the AOF of a shard that does not own them; `forget_foreign`
+deletes those. Slot migration is not replicated.
 
 Only this module tells the shard's command runner which slots to serve: the owned slots minus the
 sealed ones, with open (migrating or importing) slots taking precedence.
@@ -120,7 +121,7 @@ class Kind(IntEnum):
 
 
 def without(slots: bytes, others: bytes) -> bytes:
-    """Return the slot mask `slots` minus the mask `others`. O(slots), but fast"""
+    """Return the slot mask `slots` minus the mask `others`. O(slots), with a small constant."""
     left = int.from_bytes(slots) & ~int.from_bytes(others)
     return left.to_bytes(SLOTS)
 
@@ -217,7 +218,7 @@ class Leaving:
         return left + sum(map(len, self.parts)) + self.following.waiting_bytes
 
     def left_slots(self) -> list[int]:
-        """Return the migrating slots with keys that were modified and still have to be sent. O(1)
+        """Return the migrating slots that still have modified keys to send. O(1)
 
         To bound the cost, return all the migrating slots if there are WEIGHED_MAX or more such
         keys.
@@ -359,9 +360,10 @@ class Moving:
 
     At the cutover, the source stops serving the slots and the target starts serving them. The
     topology changes only afterwards. The router gives the cutover a deadline, measured by `clock`.
-    Each shard sets its "sealed" flag in `passage` (shared memory) before it checks the deadline,
-    and clears the flag if the deadline has passed. So after the deadline, the router can tell from
-    the flags whether the cutover happened.
+
+    Each shard records that it has cut over by setting its "sealed" flag in `passage` (shared
+    memory). It sets the flag first, then checks the deadline, and clears the flag if it is too
+    late. So after the deadline, the router can tell from the flags whether the cutover happened.
     """
 
     def __init__(
@@ -412,10 +414,10 @@ class Moving:
 
     @property
     def kept(self) -> bytes | None:
-        """One byte per slot, nonzero if the slot may have keys here. None means all slots.
+        """A mask of the slots that may have keys on this shard, or None if all slots may.
 
-        While a slot is being migrated one key at a time, its byte is GIVES on the source shard and
-        TAKES on the target shard.
+        It has one byte per slot, nonzero for those slots. During a key-by-key migration, a slot's
+        byte is the constant GIVES on the source shard, and TAKES on the target shard.
         """
         if not self._open:
             return self.owned
@@ -567,9 +569,10 @@ class Moving:
         self._tell_search(slots)
 
     def _read(self, message: ReadSlots) -> dict[str, Any]:
-        """Write the next outgoing keys to the shared transfer buffer, and return the progress.
+        """Write the next migrating keys to the shared transfer buffer, and return progress stats.
 
-        The result is just {"void": True} if there is no valid migration to continue. O(keys)
+        Return just {"void": True} if no migration is running, or if a flush or SWAPDB has
+        invalidated the keys sent so far. O(keys)
         """
         place, seals = message["place"], message.get("seals", False)
         leaving = self._leaving
@@ -730,8 +733,9 @@ class Moving:
     async def _await_indexing(self, answer: int) -> int:
         """Wait until the search indexes have caught up with the imported keys.
 
-        Then return `answer` unchanged; it is the reply to the import request. Delaying that reply
-        is backpressure: after the cutover, queries would wait for keys that are not indexed.
+        Then return `answer`, the reply to the import request, unchanged. Delaying that reply slows
+        down the sender. Otherwise a backlog could build up, and queries would have to wait for it
+        once this shard owns the slots.
         """
         while self._context.search.follower.imported:  # noqa: ASYNC110 - the follower does no I/O
             await asyncio.sleep(STEP_SECONDS)

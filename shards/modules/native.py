@@ -34,6 +34,6 @@ LANES = (
 
 
 def register(lane: NativeLane) -> None:
-    """Register every native (Cython) command handler in `lane`, a shard's table of them."""
+    """Add every native (Cython) command handler to `lane`, a shard's table of native handlers."""
     for family in LANES:
         family.register(lane)

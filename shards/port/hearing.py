@@ -38,7 +38,10 @@ class Hearing:
     # For Subscriptions
 
     def hearing_shards(self) -> list[int]:
-        """Return the shards that this port is connected to, and must send its subscriptions to."""
+        """Return the shards that must be told the subscriptions of this shard's direct clients.
+
+        These are all the shards to which it has a pub/sub connection, including itself.
+        """
         return list(self.links)
 
     def send_subscriptions(

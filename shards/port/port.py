@@ -57,11 +57,10 @@ Replies are immediate here, so polling again is cheaper than a loop iteration.
 def without(
     ranges: Sequence[tuple[int, int, int]], dropped: bytes, node: int
 ) -> list[tuple[int, int, int]]:
-    """Return the (first, last, owner) slot `ranges`, minus the slots marked in `dropped`.
+    """Return the (first, last, owner) slot `ranges`, minus the slots marked in `dropped`. O(slots)
 
-    `dropped` has one byte per slot. It marks the slots that `node` treats as unassigned after
-    CLUSTER DELSLOTS or a related command; see
-    router/control/topology/shard_ports/slot_assignment.py. O(slots)
+    `dropped` has one byte per slot, and marks those that CLUSTER DELSLOTS or a similar command has
+    unassigned on `node`. See `SlotAssignment.mask` for its format.
     """
     found = []
     for first, last, owner in ranges:
@@ -312,7 +311,10 @@ class ShardPort(Barriers):
     # Maintenance and statistics
 
     def statistics(self) -> dict[str, Any]:
-        """Return the port's client statistics, as a ClientStats (router/control/stats/stats)."""
+        """Return the stats of the clients that are connected directly to this shard.
+
+        ClientStats in router/control/stats/stats.py defines the fields.
+        """
         stats = {**self.connections.statistics(), **self.clients.stats}
         return {**stats, "migrate_sockets": len(self.targets.idle)}
 
@@ -329,9 +331,10 @@ class ShardPort(Barriers):
 
 
 async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> bytes:
-    """Run an EXEC whose queued commands need other processes, and return its raw reply.
+    """Run an EXEC that the shard cannot handle alone, and return its raw reply.
 
-    The whole shard is locked meanwhile. Raises CommandError.
+    For example, a queued admin command has to be sent to the router. The whole shard stays locked
+    until the EXEC ends. Raises CommandError.
     """
     async with port.alone():
         refusal = port.dispatcher.refusal_of_exec(session)
@@ -422,9 +425,10 @@ class Node:
         return await self.run(0, args[0])
 
     def slots_of(self, shard: int) -> bytes:
-        """Return this node's slots as a mask with one byte per slot.
+        """Return this shard's slots as a mask with one byte per slot.
 
-        `shard` is ignored, because a DEBUG command on a shard's own port sees only that shard.
+        `shard` is ignored, because this class presents a single shard as if it were the whole
+        server.
         """
         return self.port.owned
 

@@ -76,7 +76,7 @@ class FlushGate:
                 self.scheduler.wake(number)
 
     def release(self) -> None:
-        """Stop holding replies back for the snapshot that a FLUSHALL saves, and send them.
+        """Send the replies that were delayed after a FLUSHALL, without waiting for its snapshot.
 
         This avoids a deadlock: a transaction that blocks the save may itself be waiting for one of
         those replies.

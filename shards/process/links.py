@@ -166,9 +166,9 @@ class ShardLinks:
         self.scheduler.add_links(main, bulk, number)
 
     def _epoch_of(self, worker: int) -> int:
-        """Return the epoch (start count) of the linked process of `worker`, or 0 if not linked.
+        """Return the epoch (start count) of `worker`, or 0 if this shard has no link to it.
 
-        A link counts even while it is waiting for the socket directory to be recreated.
+        A link that is postponed until the socket directory is recreated also counts.
         """
         return (self.links.get(worker) or self._deferred.get(worker, (0, 0)))[0]
 
@@ -214,10 +214,10 @@ class ShardLinks:
         """Disconnect a dead worker, and return the transactions that it left open.
 
         Each is (ID, commit number, time in ms), with a commit number of 0 if it has not committed.
-        `epoch` says which run of the worker died.
+        `epoch` identifies the worker's dead process among its restarts.
 
-        `parts` are commits and writes that the worker logged before sending, and that may never
-        have arrived. Before it disconnects the worker, this shard accepts them as if they had.
+        `parts` are the commits and writes in the worker's intent log. The worker may have died
+        before sending them, so this shard first takes over any that it has not received.
         """
         self.executor.catch_up()
         self.executor.adopt(parts)

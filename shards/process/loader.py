@@ -234,7 +234,7 @@ class Loader:
     def _drop_foreign_keys(self) -> None:
         """Delete the loaded keys whose slots have migrated to other shards.
 
-        Raises LoadError if there are such keys but no stored slot map accounts for them.
+        Raises LoadError instead if there are such keys and the slot map file is missing.
         """
         directory = self.files.root
         count = sum(

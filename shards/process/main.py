@@ -329,9 +329,9 @@ class ShardProcess:
     def _answer_outside(self, message: messages.ToChild) -> Any:
         """Handle a control message that arrives while no script is running, and return the reply.
 
-        A blocked command such as BLMOVE may have sent this shard a list element from another shard.
-        Such elements are pushed onto their lists first, because clients may already have seen those
-        commands complete.
+        First, finish any cross-shard BLMOVE or similar command whose element has been sent here but
+        not yet pushed. Its client may already have the reply, so the control message must see the
+        element in its new list.
         """
         self.executor.receive_deliveries()
         return self._on_control(message)
@@ -526,7 +526,7 @@ class ShardProcess:
 
         Each of `states` is (shard, slot, peer, is_migrating). If `is_migrating`, the shard is
         migrating the slot to the node `peer`; otherwise it is importing the slot from there.
-        `closing` is a slot whose keys are moving back to the slot's owner, or -1.
+        `closing` is a slot whose migration is being undone by moving its keys back, or -1 for none.
         """
         self.moving.open(
             {slot: bool(gives) for node, slot, _, gives in states if node == self.boot.index}

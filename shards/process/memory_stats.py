@@ -50,7 +50,10 @@ class MemoryStats:
         self._others = resident_bytes(os.getpid()) - figures["arena"] - figures["mapped"]
 
     def indexes(self) -> list[tuple[Index, Index]]:
-        """Return the memory use of each database's hash tables, as (key tables, expiry tables)."""
+        """Return the memory stats of each database's hash tables, as (key tables, expiry tables).
+
+        `Index` is a tuple of these stats, not a search index. A recent result may be reused.
+        """
         started = time.monotonic()
         if started >= self._indexes_until:
             measure = self._keyspace.index_figures

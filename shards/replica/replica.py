@@ -75,9 +75,11 @@ class ShardReplica:
     def apply_pieces(self, length: int, *, is_ordered: bool) -> Outcome:
         """Run the replicated commands that `add_piece` has buffered.
 
-        Return (replies, unpublished messages, failures), as `run_replicated` does. With
-        `is_ordered`, keyspace events and pub/sub messages are not published, but returned for the
-        caller to publish in order. Raises CommandError unless exactly `length` bytes are buffered.
+        Return (replies, messages to publish, errors of failed commands); see `run_replicated`.
+        Keyspace events and pub/sub messages are normally published at once. With `is_ordered`, they
+        are returned instead, for the caller to publish in order.
+
+        Raises CommandError unless exactly `length` bytes are buffered.
         """
         part, self._large_part = self._large_part, Assembly()
         if len(part) != length:
@@ -85,13 +87,14 @@ class ShardReplica:
         return run_replicated(self._runner, part, is_ordered)
 
     def stage(self, piece: bytes, *, is_last: bool) -> bool:
-        """Buffer a chunk of a full sync's RDB data. With `is_last`, load the buffered chunks.
+        """Buffer a chunk of a full sync's data, and load the buffer if `is_last` is set.
 
-        The keys go into the staging databases, which clients cannot see until the sync commits.
+        The data arrives as a series of small RDB files, and `is_last` marks a file's last chunk.
+        The keys go into staging databases, which clients cannot see until the sync commits.
 
-        Return True if loading has paused inside a large value; call again with an empty last chunk
-        to continue. Raises CommandError: LOADING if the sync was aborted, or an error for invalid
-        data.
+        Return True only if loading has paused inside a large value. To resume, call again with b""
+        and `is_last`. Raises CommandError if the data is invalid, or (LOADING) if the sync was
+        aborted.
         """
         if self._staging is None:
             raise CommandError(LOADING)

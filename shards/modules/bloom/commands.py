@@ -81,7 +81,7 @@ def bf_insert(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("BF.MEXISTS", arity=-3, **READS)
 @native_only
 def bf_exists() -> None:
-    """Return whether items may have been added. O(layers x hashes) for each."""
+    """Return whether items may be in a Bloom filter. O(sub-filters x hashes) per item."""
 
 
 @command("BF.CARD", arity=2, **READS)
@@ -160,7 +160,7 @@ def bf_scandump(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("BF.LOADCHUNK", arity=4, **WRITES)
 def bf_loadchunk(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Restore one reply of BF.SCANDUMP. O(chunk)"""
+    """Load one chunk of a Bloom filter, as returned by BF.SCANDUMP. O(chunk)"""
     cursor, chunk = parse_int64(args[2]), args[3]
     if cursor is None:
         raise CommandError(b"ERR Second argument must be numeric")

@@ -42,7 +42,10 @@ def _typed_array(tag: int, content: object) -> list[int] | list[float]:
 
 
 def load_cbor(data: bytes) -> Any:
-    """Decode CBOR into a value, which may not be valid JSON. Raises ValueError."""
+    """Decode CBOR into a Python value. Raises ValueError.
+
+    This does not check that the value can be represented in JSON.
+    """
     import cbor2
 
     stream = BytesIO(data)

@@ -4,8 +4,8 @@ This applies to writes from a primary or an AOF. Versions of Redis and shardis i
 differently; protocol/json_rules lists how.
 
 Our own AOFs do not say which version logged a command, so they are always loaded with the semantics
-of shardis 0.2.0. If that would change a write's effect, we log its result instead of the command,
-as a JSON.SET or JSON.DEL that means the same to every version.
+of shardis 0.2.0. A write that would have a different effect under those semantics is logged as its
+result instead: a JSON.SET or JSON.DEL that means the same to every version.
 """
 
 from __future__ import annotations
@@ -51,10 +51,12 @@ def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = Fal
     """Return a write's JSON `path`, as interpreted by the server that first ran the write.
 
     This matters for writes replayed from a primary or an AOF, because versions of Redis and shardis
-    interpret some paths differently. The returned path has `old_steps` set if the write's result
-    must be logged instead of the command (see `log_write`).
+    interpret some paths differently. If `old_steps` is set on the returned path, the write's result
+    must be propagated instead of its command (see `log_write`).
 
-    Pass `may_miss` for a command that Redis logs even if this path matches nothing (JSON.MSET).
+    If the Redis version is unknown, the path is assumed to have matched something, since Redis
+    propagated the write. `may_miss` drops that assumption. Pass it for JSON.MSET, which Redis
+    propagates even if one of its paths matches nothing.
     """
     if not path.source:
         return path
@@ -105,12 +107,15 @@ def keeps_empty_root(ctx: Context) -> bool:
 
 
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
-    """Return flags that say how the Redis that first ran a JSON write interpreted `path`.
+    """Work out how Redis interpreted `path` in a replayed JSON write, and return the flags.
 
-    Each flag (protocol/json_rules) is a difference between RedisJSON versions. `rules` holds the
-    flags that are known to apply, and those that might. Every possible combination is tried on the
-    document at `key`. Unless `may_miss` is set, a combination is ruled out if the path then matches
-    nothing. Raises CommandError if the remaining combinations match different values.
+    Each flag (protocol/json_rules) is a difference between RedisJSON versions. The exact version
+    may be unknown, so `rules` has the certain flags, plus uncertain ones shifted left by
+    UNCERTAIN_SHIFT.
+
+    Each combination of the uncertain flags is tried on the document at `key`. Combinations that
+    match nothing are ruled out, unless `may_miss` is set. Raises CommandError if the rest do not
+    all match the same values.
     """
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
@@ -130,9 +135,10 @@ def _unknown(reason: str) -> CommandError:
 
 
 def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
-    """Return `path` as Redis would interpret it, or None if that makes no difference for `key`.
+    """Return `path` as Redis would interpret it, or None if our interpretation will do.
 
-    `rules` has the compatibility flags (protocol/json_rules) of the Redis version to imitate.
+    Ours will do if both match the same values in the document at `key`. `rules` has the
+    compatibility flags (protocol/json_rules) of the Redis version to imitate.
     """
     steps = steps_under(path, rules)
     theirs = path._replace(steps=steps, old_steps=steps)
@@ -182,10 +188,11 @@ def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
 
 
 def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
-    """Raise CommandError if the path of a JSON.DEL from Redis matches an array element twice.
+    """Raise CommandError if a JSON.DEL replayed from Redis matches an array element twice.
 
-    This applies only to replayed commands that Redis ran first, as when it is the primary. Redis
-    may also have deleted elements that the path did not match, so its result is unknown.
+    `addresses` are the path's matches. Given such a path, Redis may also delete elements that were
+    not matched, so we cannot reproduce its result. Commands that did not come from a Redis primary
+    or AOF are never refused.
     """
     if not ctx.settings.old_json_rules & REDIS_RULES:
         return

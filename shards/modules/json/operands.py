@@ -93,7 +93,8 @@ class Update:
     ) -> None:
         """Open a key's document, and find the path's matches that have one of the JSON `types`.
 
-        If a legacy path has no such match and `error` is not empty, raise CommandError(error).
+        If there are none and the path has the legacy syntax (no leading `$`), raise
+        CommandError(error), unless `error` is empty.
         """
         document = open_document(ctx, key, write=True)
         if document is None:
@@ -122,11 +123,11 @@ class Update:
     def fold(
         self, read: Callable[[Match], Result], step: Callable[[Result], Result]
     ) -> tuple[dict[Address, Result], list[Result]]:
-        """Compute the result of updating each match, without changing the document.
+        """Compute the new value of each match of the JSON path, without changing the document.
 
         `read` gives a match's starting value, such as a number or an array's length. `step` updates
-        that value, once for each time that the path selects the match. Return the final values by
-        address, and the result of every step in order.
+        that value, once for each time that the path selects the match. Return ({location in the
+        document: final value}, the result of every step in order).
         """
         states = {address: read(match) for address, match in self.matches.items()}
         history = []
@@ -141,7 +142,10 @@ class Update:
             log_write(self._ctx, self._key, self.path, len(self.targets) > len(self.matches))
 
     def per_match(self, results: Sequence[Result]) -> list[Result | None]:
-        """Return `results` with None inserted for each match that was skipped for its JSON type."""
+        """Expand `results`, which has one item per updated value, to one item per path match.
+
+        A match that was skipped because of its JSON type gets None.
+        """
         rest = iter(results)
         return [next(rest) if is_target else None for is_target in self._is_target]
 

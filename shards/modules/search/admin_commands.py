@@ -163,8 +163,9 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     """Create an index from Redis's binary definition, unless the index exists. O(definition size)
 
-    The return value is the command to propagate. It is None when an index is created, because the
-    equivalent FT commands are propagated instead.
+    Normally return None, meaning that this command is not propagated: the equivalent FT commands
+    are propagated instead. A replayed SKIPPED form of the command only records that an index could
+    not be loaded; that form is returned for propagation.
     """
     from shards.modules.search.schema.serialized import restore_commands
 
@@ -220,7 +221,7 @@ def drop_index(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 def drop_with_documents(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     """Drop an index, and delete its documents unless KEEPDOCS is given. O(documents)
 
-    Return the command to propagate, or None if there is nothing to do.
+    Return the command to propagate, or None if FT._DROPIFX finds no such index.
     """
     return drop(ctx, args, b"KEEPDOCS")
 

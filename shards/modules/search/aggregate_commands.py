@@ -73,9 +73,10 @@ def on_shards(steps: Steps[bytes]) -> Exchange:
 
 
 def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
-    """Drive a generator from aggregate/rounds on this shard alone, and return the client's reply.
+    """Run a multi-step aggregation on a server with a single shard, and return the client's reply.
 
-    This is for a server with a single shard.
+    `steps` is a generator from aggregate/rounds.py. Each request that it yields is run on this
+    shard, and the result is sent back into the generator.
     """
     try:
         request = next(steps)

@@ -113,9 +113,9 @@ def shard_part(
 ) -> bytes:
     """Run an FT.SEARCH on this shard, and return its best matches, serialized for `merge_search`.
 
-    `surveys` holds every shard's reply to SHARDIS.FT.SURVEY: its scoring statistics, or the sort
-    values of its top matches. With them, this shard can return fewer matches. `is_only` means that
-    there is no other shard, so `surveys` is computed here.
+    `surveys` has each shard's reply to an earlier SHARDIS.FT.SURVEY: its scoring statistics, or the
+    sort values of its top matches. They let this shard omit matches that cannot be on the requested
+    page. `is_only` means that this is the only shard, so it runs the survey itself.
     """
     view = open_query(ctx, args)
     try:

@@ -29,7 +29,7 @@ def payload(bulk: bytes) -> bytes:
 
 
 def merge_tags(args: list[bytes], replies: list[bytes]) -> bytes:
-    """Merge the shards' FT.TAGVALS replies into one sorted set of tags."""
+    """Merge the shards' FT.TAGVALS replies into one, with the tags deduplicated and sorted."""
     tags = dict.fromkeys(tag for reply in replies for tag in elements(reply) or ())
     return b"%b%d\r\n%b" % (replies[0][:1], len(tags), b"".join(sorted(tags, key=payload)))
 

@@ -38,8 +38,9 @@ def open_query(ctx: Context, args: list[bytes]) -> View:
 def as_query(args: list[bytes]) -> list[bytes]:
     """Convert a search command to an FT.SEARCH or FT.AGGREGATE that reads the same fields.
 
-    For FT.PROFILE, return the profiled query. For FT.TAGVALS and FT.CURSOR READ, return a stand-in
-    query. Any other command is returned unchanged. Raises CommandError.
+    FT.PROFILE gives the query that it profiles. `FT.TAGVALS index field` gives `FT.SEARCH index *
+    SORTBY field`, and FT.CURSOR READ gives `FT.AGGREGATE index *`. Any other command is returned
+    unchanged. Raises CommandError.
     """
     if args[0] == b"FT.TAGVALS":
         return [b"FT.SEARCH", args[1], b"*", b"SORTBY", args[2]]

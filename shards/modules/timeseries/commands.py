@@ -72,7 +72,7 @@ def madd() -> None:
 @command("TS.INCRBY", arity=-3, flags=GROWS | F.LINKED, keys=CHANGED)
 @native_only
 def incrby() -> None:
-    """Add a sample whose value is the latest plus an amount. Costs as much as TS.ADD."""
+    """Add a sample: the latest sample's value plus an increment. Costs as much as TS.ADD."""
 
 
 @command("TS.DECRBY", arity=-3, flags=GROWS | F.LINKED, keys=CHANGED)

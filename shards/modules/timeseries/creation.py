@@ -116,7 +116,8 @@ def spelled_out(options: Options, labels: list[bytes]) -> list[bytes]:
 def create(ctx: Context, key: bytes, options: Options, labels: list[bytes]) -> SeriesView:
     """Create an empty series at `key`, and write a matching TS.CREATE to the AOF.
 
-    The TS.CREATE is not replicated, because replicas get the client's original command instead.
+    That TS.CREATE is not sent to replicas. They get the client's original command, such as TS.ADD,
+    and create the series themselves.
     """
     from shards.modules.timeseries.view import SeriesView
 

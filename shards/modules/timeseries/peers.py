@@ -54,10 +54,10 @@ _plans: list[Plan] = []  # holds the running command's Plan while inside SHARDIS
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
     """Handle SHARDIS.LINKED: run a TS.* command whose compaction rules may span shards.
 
-    The command may need to know the rules of the series' source or destinations, so the worker
-    passes those in `args`. If some are missing, the reply asks for them. Writes to those other
-    series are not run here. They are returned in the reply, and the worker sends them to their
-    shards.
+    The related series (the compaction source and destinations) may be on other shards, so the
+    worker passes their rules in `args`. If the command needs rules that were not passed, the reply
+    lists those series' keys instead of a result. Writes to related series are not run here. They
+    are returned in the reply, for the worker to send to the right shards.
     """
     end = 3 + 2 * int(args[2])
     command, inner = args[end:], Reply(reply.resp)
@@ -84,10 +84,11 @@ def is_here(ctx: Context, key: bytes) -> bool:
 
 
 def is_unplanned(ctx: Context) -> bool:
-    """Whether the running command was sent as a plain command, unprepared for compaction rules.
+    """Whether a worker sent the running command without locking any related series.
 
-    A worker does that if it knows of no rules on the series, so it has locked no related keys. The
-    command therefore must not access a compaction source or destination.
+    Related series are the source and destinations of a series' compaction rules. A worker sends a
+    command this way if it knows of no rules on the series. The command then must not access related
+    series.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return False
@@ -200,8 +201,8 @@ def run_output(ctx: Context, args: Args) -> None:
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
     """Propagate the write command `args`, and update the series' compaction destinations.
 
-    `outputs` has the internal commands that update the destinations, or is None if there are none
-    to update. Unless it is None, the AOF gets `args` wrapped in SHARDIS.LINKED, so that a replay
+    `outputs` lists the internal commands that update the destinations. If it is None, `args` is
+    simply propagated. Otherwise the AOF gets `args` wrapped in SHARDIS.LINKED, so that a replay
     does not update the destinations twice. Replicas always get plain `args`.
     """
     if outputs is None:

@@ -179,9 +179,10 @@ def detach(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.ATTACH", arity=4, flags=WRITES, keys=CHANGED)
 def attach(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Restore the compaction links that SHARDIS.DETACH removed before a rename. O(rules)
+    """Reconnect a renamed time series to its compaction source and destinations. O(rules)
 
-    The arguments are the key's new name, its old name, and the packed links.
+    SHARDIS.DETACH disconnected them before the rename. The arguments are the key's new name, its
+    old name, and the reply of SHARDIS.DETACH.
     """
     peers.deliver(ctx, peers.renaming_outputs(args[2], args[1], args[3]))
     reply.ok()
@@ -241,9 +242,9 @@ def derive(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.LINK", arity=4, flags=WRITES, keys=CHANGED)
 def link(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Replace a series' links: the record of its compaction source and rules. O(rules)
+    """Replace a series' stored links to its compaction source and destinations. O(rules)
 
-    The arguments are its key, the serialized links, and a keyspace event to publish (empty for
+    Arguments: the series' key, the serialized links, and a keyspace event to publish (empty for
     none).
     """
     if series := _find(ctx, args[1]):

@@ -45,8 +45,8 @@ class Reader(NamedTuple):
 class Page(NamedTuple):
     """The cursor state that a worker needs to build the next page, of up to `rows` rows.
 
-    `query` is the cursor's query, and `length` is the number of rows that it has stored. `mark`
-    says where to resume. It is either the key to resume after, or an offset into the stored rows.
+    `query` is the cursor's query, and `length` is the number of result rows stored in the cursor.
+    `mark` says where to resume: after a key name, or at an offset into the stored rows.
     """
 
     query: bytes
@@ -231,9 +231,9 @@ class Cursors:
 
         `is_reading` skips the idle timeout, for a read that is already in progress.
 
-        The reader needs the same key permissions as the cursor's owner had when opening it. The
-        owner may also keep reading after their permissions change. That does not apply to GROUPBY
-        results, which cannot be filtered by key.
+        Any reader may use the cursor if its key permissions equal those that the cursor was opened
+        with. The user who opened it may use it even with different permissions, unless it holds
+        GROUPBY results, which cannot be filtered by key.
         """
         cursor = self._open.get(cursor_id)
         if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):

@@ -81,7 +81,7 @@ def _fuse(plan: HybridPlan, text: Table, vector: Table) -> Table:
 
 
 def _add_loads(plan: HybridPlan, table: Table) -> None:
-    """Apply LOAD for `__key` and `__score`: add those columns to `table` under their aliases."""
+    """If the query LOADs `__key` or `__score`, add them to `table` under the requested names."""
     known = {KEY: table[KEYS], SCORE: table[SCORE]}
     for name, source in plan.loads.items():
         if source in known:

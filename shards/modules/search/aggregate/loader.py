@@ -110,7 +110,8 @@ class Loader:
     def _json(self, keys: list[bytes], source: bytes, as_text: bool) -> list[Any]:
         """Return the value of `source`, an attribute or JSON path, in each key's document.
 
-        The value is the first match or, with `as_text`, the JSON text of an array of all matches.
+        Each value is normally the path's first match. With `as_text`, it is a JSON array of all the
+        matches, serialized as text.
         """
         field, keyspace = self.view.index.definition.field(source), self.view.ctx.keyspace
         if not (keys and (field or source.startswith(b"$"))):

@@ -166,9 +166,11 @@ def fetch(
 ) -> tuple[Any, Page | None]:
     """Return (version, Page) for a cursor on the index `name`, without advancing the cursor.
 
-    The version changes whenever this shard's rows may have changed. The Page holds the cursor state
-    that a worker needs to fetch the next rows. It is None if this shard does not have the cursor. A
-    nonzero `count` sets the page size, and `resp` is the client's RESP version.
+    The version is a value that changes whenever this shard's query results may have changed. The
+    Page is the cursor state that a worker needs to fetch the next rows, or None if this shard does
+    not have the cursor.
+
+    A nonzero `count` sets the page size. `resp` is the client's RESP version.
     """
     index, reader, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:
@@ -181,9 +183,10 @@ def take(
 ) -> bytes | None:
     """Return the reply for a cursor's next page from its prefetched rows, and advance the cursor.
 
-    Return None if the cursor is gone, or has no valid prefetched page. `name` is the index, and
-    `resp` is the RESP version. `stamps` holds each shard's current version of the index, to detect
-    stale rows. It may be omitted on a server with one shard.
+    Return None if the cursor is gone, or its prefetched rows are missing or stale. `name` is the
+    index, a nonzero `count` sets the page size, and `resp` is the RESP version. `stamps` has each
+    shard's current index version, to detect stale rows. It may be omitted if there is only one
+    shard.
     """
     index, reader, cursor = _find(ctx, name, cursor_id, is_reading=bool(stamps))
     if cursor is None or cursor.ahead is None:
@@ -207,8 +210,8 @@ def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: An
     `outcome` describes the page that was just read. Its six values are:
     1. The cursor's new position, or None after the last page.
     2. The number of rows returned.
-    3. Each shard's index version, which shows later whether prefetched rows are stale.
-    4. False to reset prefetching, for example because the index has changed.
+    3. The index's version on each shard. If one changes later, the prefetched rows are stale.
+    4. Whether to keep prefetching as before. False resets it, as after a change to the index.
     5. The average row size in bytes.
     6. The rows prefetched for later pages (`Batch.rest`).
     """

@@ -78,9 +78,10 @@ def is_deep(plan: Plan) -> bool:
 
 
 def needs_rounds(plan: Plan) -> bool:
-    """Whether a query needs several round trips to the shards, and so must run in `aggregate`.
+    """Whether an FT.AGGREGATE needs several round trips to the shards.
 
-    It does if it has a cursor, gathers scoring statistics first, or has a large offset.
+    It does if it has a cursor, gathers scoring statistics first, or has a large offset. Such a
+    query must be run with this module's `aggregate` function.
     """
     return plan.cursor is not None or needs_survey(plan) or is_deep(plan)
 
@@ -113,8 +114,9 @@ def keep(
     """Open a cursor for the query in `args`, and return its ID.
 
     If `after` is None, the cursor stores the rows of `result` from index `start` on. Otherwise
-    `after` is a key name, and no rows are stored: each read reruns the query to get the next keys.
-    Those reads use the shard count, `shards`, to estimate how many rows to request from each shard.
+    `after` is the key name to resume after, and no rows are stored: each read reruns the query from
+    where the previous one stopped. `shards` is the shard count, which those reads use to estimate
+    how many rows to request from each shard.
     """
     total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]

@@ -152,9 +152,10 @@ class _Source:
         return self._walk(self.request.page_rows)
 
     def _walk(self, count: int) -> Table:
-        """Return the first `count` result rows by key name, without visiting later documents.
+        """Return the first `count` result rows, sorted by key name.
 
-        If `self.request.after` is set, start after that key.
+        Documents are visited in that order, stopping once there are enough rows. If
+        `self.request.after` is set, start after that key.
         """
         step, after, batch = Arrange(end=count), self.request.after, count
         tables: list[Table] = []

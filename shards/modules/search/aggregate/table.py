@@ -47,9 +47,9 @@ ALL_FIELDS = "all"
 
 @dataclass(slots=True)
 class Table:
-    """A table of `length` rows, stored by column.
+    """The rows of an FT.AGGREGATE pipeline, stored by column. `length` is the row count.
 
-    In a shard, a missing column is loaded on first access by calling `load`.
+    In a shard, the callback `load(table, name)` fetches a missing column on first access.
     """
 
     length: int

@@ -29,7 +29,10 @@ class Budget:
     """The size of the operands held by unfinished function calls."""
 
     def check(self) -> None:
-        """Raise CommandError if the query must stop. Call this between bounded steps of work."""
+        """Raise CommandError if the query has timed out or its client has disconnected.
+
+        Call this regularly during long work. It may let other requests run.
+        """
         checkpoint()
         self.check_deadline()
 
@@ -40,7 +43,10 @@ class Budget:
             raise self._error()
 
     def collect(self, values: Iterable[Any]) -> list[Any]:
-        """List an iterator's values. Raises CommandError as soon as they exceed the budget."""
+        """Collect `values` into a list, within the query's memory and time limits.
+
+        Raises CommandError as soon as a limit is exceeded.
+        """
         if (kept := collect(values, self.limit_bytes - self.held_bytes, self.check)) is None:
             raise self._error()
         return kept

@@ -102,7 +102,8 @@ def _extend(operands: list[Any], nodes: list[Node], frame: Frame) -> list[Any]:
 def call(name: bytes, function: Function, arguments: list[Node]) -> Node:
     """Return the syntax tree node that calls `function` on `arguments`.
 
-    If arrays/arithmetic has an operation called `name`, it replaces `function` for numeric columns.
+    `name` is the function's name. If the module arrays/arithmetic has a vectorized version of it,
+    that version is used for numeric columns.
     """
     return lambda frame: apply(name, function, _extend([], arguments, frame), frame.budget)
 

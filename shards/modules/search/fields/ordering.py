@@ -51,10 +51,10 @@ def first_by_field(
 def first_by_values(
     values: list[Any], keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """Sort `ids` by `values` and return the first `count`. O(ids + count log count)
+    """Sort the document `ids` by `values`, and return the first `count` IDs.
 
-    `values` has one item per ID, in ID order; None sorts last. Ties are broken by the
-    document's key name, `keys[id]`.
+    `values` has one item per ID, in ID order; None sorts last. Ties are broken by the document's
+    key name, `keys[id]`. O(ids + count log count)
     """
     return _first(values, keys, ids.to_array(), count, descending)
 

@@ -76,7 +76,7 @@ class TagIndex:
         )
 
     def add(self, doc_id: int, prepared: Prepared) -> None:
-        """Index a document. O(log N) per tag"""
+        """Index a document's tags and sort key, as returned by `prepare`. O(log N) per tag"""
         tags, sort_key = prepared
         self.vocabulary.add(doc_id, [tags])
         self.sort_keys.set(doc_id, sort_key)

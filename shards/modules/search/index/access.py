@@ -122,7 +122,10 @@ def open_index(
 
 
 def visible_documents(ctx: Context, name: bytes, index: Index) -> BitMap:
-    """Return the documents that have not expired and that the user may read."""
+    """Return the IDs of the documents in `index` that have not expired and that the user may read.
+
+    `name` is the index name to check the user's ACL selectors against.
+    """
     visible, readable = index.visible(ctx.keyspace.now_ms), readable_keys(ctx, name)
     if readable.covers(index.definition.prefixes):
         return visible
@@ -132,7 +135,8 @@ def visible_documents(ctx: Context, name: bytes, index: Index) -> BitMap:
 def without_documents(view: View, args: list[bytes]) -> tuple[View, list[bytes]]:
     """Return an empty view of the index, and `args` with the timeout disabled.
 
-    Rerunning a timed-out query with these gives an empty result to merge with the other shards'.
+    A shard whose query has timed out reruns it with this view and these arguments. That gives a
+    well-formed empty result, which can be merged with the results of the other shards.
     """
     from shards.modules.search.index.index import Index
 

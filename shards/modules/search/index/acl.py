@@ -70,9 +70,9 @@ def permitted_keys(
 ) -> KeyPatterns:
     """Return the user's ACL key patterns that grant any of the `access` bits (READ, WRITE).
 
-    If `commands` is empty, all of the user's ACL selectors count, as in Redis. Otherwise a selector
-    counts only if it permits one of `commands` on the index named `index`. Callers pass `commands`
-    when they read or delete documents.
+    By default the patterns come from all of the user's ACL selectors, as in Redis. If `commands` is
+    given, they come only from the selectors that permit one of those commands on the index named
+    `index`. Callers pass `commands` when they read or delete documents.
     """
     user = ctx.runner.user
     accounts = ctx.scripts.accounts if user and ctx.scripts is not None else None

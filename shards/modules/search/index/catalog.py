@@ -320,7 +320,7 @@ class Catalog:
     def idle_indexes(self) -> list[bytes]:
         """Return the names of the TEMPORARY indexes whose idle time has run out on this shard.
 
-        A replica leaves their expiry to its primary.
+        On a replica, return []: the primary decides when an index expires.
         """
         for index in self.follower.building():  # workers may be delaying its queries
             index.was_used = True
@@ -393,7 +393,7 @@ class SavedCatalog:
         """Each index's synonym table, which is append-only, and its length when saved."""
 
     def commit(self) -> None:
-        """Do nothing: the transaction has already applied its changes to the catalog."""
+        """Do nothing: index changes are applied immediately, so only a rollback has work to do."""
 
     def rollback(self) -> None:
         assert self.catalog is not None

@@ -53,12 +53,14 @@ class FieldExpiries:
         return key
 
     def backlog_after_ms(self) -> int:
-        """Return the Unix time in ms after which queries must wait for expired fields' reindexing.
+        """Return the Unix time in ms after which queries must wait for reindexing. O(log N)
 
-        A query reindexes up to OVERDUE_KEYS_MAX hashes with expired fields itself. The result is
-        the time when more than that many are due, or NEVER if there are not enough hashes with
-        field TTLs. If over twice that many are due at that time, the result is NOTICE_MS earlier,
-        so that no query is in flight when they expire. O(log N)
+        A hash must be reindexed when one of its fields expires. A query can do that itself for up
+        to OVERDUE_KEYS_MAX hashes, so the result is the time when more than that many will be due.
+        It is NEVER if too few hashes have field TTLs.
+
+        Before a mass expiry (over twice the limit due at once), the result is NOTICE_MS earlier, so
+        that no query is in flight when the fields expire.
         """
         if len(self.by_key) <= OVERDUE_KEYS_MAX:
             return NEVER

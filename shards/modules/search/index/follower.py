@@ -291,9 +291,9 @@ class Follower:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """The Unix time in ms after which background indexing is next due, or None if never.
+        """The Unix time in ms after which `run_slice` next has work to do, or None if never.
 
-        Such work includes removing expired documents and continuing a scan. `run_slice` does it.
+        That work includes removing expired documents from the indexes, and continuing a key scan.
         """
         earliest = min(self._sweep_after_ms, self._expiries.earliest)
         if not self.lagging:
@@ -468,10 +468,10 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Reindex keys whose data was left out as expired, but may be live for this command.
+        """Reindex the keys that were treated as expired too early for the current command.
 
-        Commands can run out of timestamp order. A key or hash field that had expired for a command
-        with a later timestamp may therefore still exist for the current one.
+        Commands can run out of timestamp order. So a key or hash field may have been left out of
+        the indexes for a command with a later timestamp, and still exist for the current one.
         """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
@@ -589,9 +589,9 @@ class Follower:
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
         """Reindex a key in one index. `deadline_ms` is the key's expiry time, or NEVER.
 
-        Return whether the key must be reindexed when one of its hash fields expires. It must even
-        if the index's FILTER excludes it or indexing fails. The result is False only if the key is
-        missing, or is not of the type that the index covers.
+        Return False if the key turns out to be missing, or not of the type that the index covers.
+        Otherwise return True, even if the index's FILTER excludes the key or indexing fails. True
+        tells the caller to reindex the key when one of its hash fields expires.
         """
         if not passes_filter(self._keyspace, index.definition, key):
             index.delete(key)

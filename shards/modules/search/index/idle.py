@@ -26,7 +26,7 @@ class IdleTimes:
         return bool(self._deadlines)
 
     def add(self, index: Index) -> None:
-        """Start the timer of an index, if it is temporary."""
+        """Start or restart the idle timeout of a TEMPORARY index. Ignore other indexes."""
         if (seconds := index.definition.idle_seconds_max) is not None:
             self._deadlines[index] = monotonic() + seconds
             index.was_used = False

@@ -184,7 +184,7 @@ class Index:
         return name if name in LANGUAGES and name != self.definition.language else None
 
     def accepts(self, document: Mapping[bytes, list[Any]]) -> bool:
-        """Whether `put` would index the document."""
+        """Whether the document can be indexed: each of its values is valid for its field."""
         try:
             for declared, field, _, _ in self._columns:
                 if values := document.get(declared.identifier):
@@ -267,7 +267,8 @@ class Index:
     def visible(self, now_ms: int) -> BitMap:
         """Return the IDs of the documents that queries may see at `now_ms`.
 
-        If no document is expired or hidden, the result is `self.live` itself, not a copy.
+        This excludes documents that have expired, await background removal, or are in slots that
+        the shard does not serve. If there are none, the result is `self.live` itself, not a copy.
         """
         if self.deadlines.earliest >= now_ms and not (self.masked or self.foreign):
             return self.live

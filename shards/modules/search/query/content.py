@@ -20,8 +20,8 @@ EXACT_INTEGER_MAX = 2**53
 def field_value(view: View, doc_id: int, name: bytes) -> list[bytes | float | None]:
     """Load a field of a document. Return [value], or [] if the field is missing.
 
-    `name` is an attribute, a hash field or a JSON path, of which only the first match is used.
-    NUMERIC attributes, JSON numbers and JSON booleans are floats, and a JSON null is None.
+    `name` is an attribute, a hash field or a JSON path. For a JSON path, only the first match is
+    used. NUMERIC attributes, JSON numbers and JSON booleans are floats, and a JSON null is None.
     """
     loaded = _load(view, doc_id, name, as_array=False)
     return [text if number is None else number for text, number in loaded]

@@ -112,10 +112,10 @@ class Parser(Scanner):
         return union(choices)
 
     def scope(self, operator: bytes, fields: Fields) -> nodes.Node:
-        """Parse the operands that follow `operator` (`-` or `~`), and return their intersection.
+        """Parse the operands that `operator` (`-` or `~`) applies to, and intersect them.
 
-        This is for dialect 1, where `-` extends to the next `-`, `~` or quote, and `~` to the next
-        `~`.
+        In dialect 1, these operators apply to several operands: `-a b` means `-(a b)`. The operands
+        of `-` stop at the next `-`, `~` or quote, and those of `~` at the next `~`.
         """
         operands = [self.operand(fields)]
         while self.skip_separators() not in SCOPE_ENDS[operator] or NEGATIVE_NUMBER.match(
@@ -269,7 +269,8 @@ class Parser(Scanner):
     ) -> nodes.Node:
         """Build the node of a full-text term. Raises CommandError if the query has too many terms.
 
-        With `is_kept`, the term stays in the query even if it is a stop word.
+        `verbatim` turns off stemming and synonyms for the term. With `is_kept`, the term stays in
+        the query even if it is a stop word.
         """
         self.text_terms += 1
         if self.text_terms > limits.TEXT_TERMS_MAX:

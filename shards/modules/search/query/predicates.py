@@ -49,9 +49,10 @@ def wildcard(scanner: Scanner, quoted: bytes) -> bytes | nodes.Pattern:
 
 
 def tag(scanner: Scanner) -> bytes | nodes.Pattern:
-    """Parse one tag of `{a | b}`.
+    """Parse one tag of `{a | b}`. Return its text, or a Pattern if it has wildcards.
 
-    A misplaced `*` is an error, so that it cannot make a filter match more than was intended.
+    A stray `*`, such as one in the middle of an unquoted tag, is an error. Otherwise it could make
+    a filter match more than was intended.
     """
     if found := scanner.match(QUOTED_TAG, b"w*'\""):
         before, text, after = found[1], found[2][1:-1], found[3]

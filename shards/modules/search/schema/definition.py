@@ -120,9 +120,10 @@ class Definition:
 
     @cached_property
     def filter_inputs(self) -> dict[bytes, bytes]:
-        """Map each property in the index's FILTER to its hash field or JSON path.
+        """Map each `@name` in the FILTER expression to the hash field or JSON path it reads.
 
-        A hash field need not be in the schema.
+        If a name is not in the schema, a hash index reads the hash field of that name, and a JSON
+        index omits it from the result.
         """
         inputs = {}
         for name in self.condition.properties if self.condition else ():

@@ -224,9 +224,10 @@ class Decoder:
             self._next(int)
 
     def _numbers(self, *attributes: bytes) -> list[bytes]:
-        """Read a number for each attribute, and return the names and values as arguments.
+        """Read one integer per attribute from the payload, and return [name, value, ...].
 
-        An attribute is left out if its value is 0, which stands for the default.
+        The list is for use as FT.CREATE arguments. An attribute is left out if its value is 0,
+        which stands for the default.
         """
         values = [(attribute, self._next(int)) for attribute in attributes]
         return [word for attribute, n in values if n for word in (attribute, b"%d" % n)]

@@ -22,8 +22,9 @@ def parse_update(args: list[bytes]) -> tuple[bytes, list[bytes]]:
 
 
 def update_command(index: bytes, group: bytes, terms: list[bytes]) -> list[bytes]:
-    """Build the FT.SYNUPDATE that `parse_update` reads.
+    """Build the FT.SYNUPDATE command that adds `terms` to a synonym group.
 
-    SKIPINITIALSCAN is always sent, so that a first term of that name is not taken for the option.
+    The SKIPINITIALSCAN option is always included. Otherwise, if the first term were the word
+    "SKIPINITIALSCAN", `parse_update` would mistake it for the option.
     """
     return [b"FT.SYNUPDATE", index, group, b"SKIPINITIALSCAN", *terms]

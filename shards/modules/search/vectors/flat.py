@@ -61,7 +61,7 @@ class Flat:
         self._rows.add(document, blobs)
 
     def remove(self, document: int) -> None:
-        """Remove a document. O(the vectors' size)."""
+        """Remove all of a document's vectors. See `Rows.remove` for the complexity."""
         self._rows.remove(document)
 
     def work(self) -> bool:

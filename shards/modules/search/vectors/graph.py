@@ -69,7 +69,10 @@ class Graph:
         )
 
     def memory(self) -> int:
-        """Return the bytes in use, plus those needed to add the queued rows to the graph. O(1)."""
+        """Return the bytes used by the vectors and their graph nodes. O(1).
+
+        A vector that is still queued for insertion counts as if it already had its node.
+        """
         return self.rows.memory() + self.rows.count * self._node_bytes
 
     def add(self, document: int, blobs: list[bytes]) -> None:

@@ -81,9 +81,10 @@ class Hnsw:
         return bool(self.backlog or self._retired or graph.repairs_due or graph.lookups_due)
 
     def search(self, probe: Probe) -> dict[int, float]:
-        """Return the matching documents with their distances. About O(log rows + backlog).
+        """Run the KNN or range query `probe`, and return {document ID: distance}.
 
-        If many vectors await insertion into the graph (the backlog), this also inserts some.
+        If many vectors await insertion into the graph (the backlog), this also inserts some. About
+        O(log vectors + backlog).
         """
         for _ in range(min(self.backlog // BACKLOG_ROWS_PER_LINK, LINKS_PER_QUERY_MAX)):
             probe.deadline.check()

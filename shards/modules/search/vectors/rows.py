@@ -61,7 +61,7 @@ class Rows:
 
     @property
     def live(self) -> int:
-        """The number of rows that belong to a document."""
+        """The number of rows in use, not counting those whose vectors were deleted."""
         return self.count - self.dead
 
     def memory(self) -> int:
@@ -104,9 +104,9 @@ class Rows:
         self._trim()
 
     def mark_dead(self, document: int) -> None:
-        """Remove a document, and mark the rows of its vectors as reusable. O(its rows).
+        """Remove a document, and mark the storage of its vectors (one row each) as reusable.
 
-        The vectors stay in memory until their rows are reused.
+        The vectors stay in memory until their rows are reused. O(the document's vectors)
         """
         for row in self.documents.pop(document):
             self.owners[row] = DEAD
@@ -132,7 +132,8 @@ class Rows:
     def view(self, start: int, stop: int) -> Vectors:
         """Return the rows from `start` to `stop` without copying them.
 
-        The result ends early at the end of the page that holds `start`.
+        Rows are stored in pages, and a view cannot span two. If the range does, only the rows in
+        the first page are returned.
         """
         page, at = divmod(start, self.page_rows)
         return self.space.matrix(self._pages[page])[at : at + stop - start]
