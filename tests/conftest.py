@@ -217,7 +217,7 @@ def server_pool() -> Iterator[ServerPool]:
 
 @pytest.fixture(scope="module", params=TRANSPORTS)
 def transport(request: pytest.FixtureRequest, server_pool: ServerPool) -> Iterator[str]:
-    """Run all tests of a module over each kind of connection."""
+    """Run all tests of a module over each connection type, and yield it: "tcp", "tls" or "unix"."""
     name: str = request.param
     if name != "tcp" and uses_stand_in():
         pytest.skip("the stand-in listens on one port")

@@ -1,7 +1,7 @@
 """How the cluster bus applies slot changes to its server, directly or through the router.
 
-The server may serve keys only while the bus renews its lease. Renewal stops while the loss of a
-slot has not been applied yet.
+The server may serve keys only until a deadline, its lease, which the bus keeps extending. If the
+node loses a slot, the bus stops extending the lease until the server has applied that change.
 """
 
 from __future__ import annotations

@@ -89,7 +89,11 @@ def test_a_promotion_drops_an_unfinished_import(
 
 
 def test_a_replica_restarts_after_a_sync_during_an_import(fleet: Fleet) -> None:
-    """Without persistence, the sync's RDB must not be kept as dump.rdb: startup would refuse it."""
+    """A replica can restart after a full sync from a Valkey primary that is importing slots.
+
+    Without persistence, a replica normally keeps the sync's RDB file as dump.rdb. It must not keep
+    this one, because startup refuses a file that was saved during a slot import.
+    """
     source, target, ours = launch(fleet, "valkey9", "--appendonly", "no", "--save", "")
     assert source.ask("DEBUG SLOTMIGRATION PREVENT-PAUSE 1") == "OK"
     migrate(source, target, SLOT_OF_C)

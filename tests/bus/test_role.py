@@ -1,4 +1,7 @@
-"""In a manual failover, the router reports offsets to the bus without waiting for a heartbeat."""
+"""In a manual failover, the router sends replication offsets to the cluster bus at once.
+
+It does not wait for its next periodic report.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The bus's slot table tells workers and shards the right owner of each slot."""
+"""The slot table that the cluster bus sends to workers and shards has each slot's right owner."""
 
 from __future__ import annotations
 

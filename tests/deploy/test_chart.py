@@ -122,7 +122,10 @@ class StatefulSet(Group):
 
 
 def test_a_release_keeps_its_passwords_roles_and_data(tmp_path):
-    """This is one long scenario, because starting the API server and the group is slow."""
+    """Install the Helm chart, lose the primary and its volume, and then upgrade the release.
+
+    This is one long test, because starting the API server and the pods is slow.
+    """
     with api_server(tmp_path) as api:
         for name, values in INVALID.items():
             assert name in api.helm("install", values)

@@ -33,7 +33,8 @@ Args = tuple[bytes, ...]
 class Step:
     """One client's action: send `commands` as a pipeline, or disconnect if there are none.
 
-    Set `awaits` if a command blocks with a short timeout. The step then waits for that reply.
+    A step normally ends once the client has its replies or is blocked. With `awaits`, it waits for
+    the replies even if the client blocks, which suits commands with a short timeout.
     """
 
     client: int
@@ -210,7 +211,10 @@ class Side:
         return {name: value for name, value in lines if "block" in name}
 
     def data(self) -> dict[str, bytes]:
-        """Return replies that describe each key in databases 0 and 1, by "database/key"."""
+        """Read every key in databases 0 and 1, and return {"database/key": raw reply}.
+
+        The command depends on the key's type, such as GET for a string or HLEN for a hash.
+        """
         found: dict[str, bytes] = {}
         reads: dict[bytes, tuple[bytes, ...]] = {
             b"string": (b"GET",),

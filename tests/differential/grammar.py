@@ -213,7 +213,10 @@ class Family:
     generators: list[tuple[Generator, float]] = field(default_factory=list)
 
     def command(self, weight: float = 1.0) -> Callable[[Generator], Generator]:
-        """Declare the decorated function as a generator of this family."""
+        """Return a decorator that adds a function to this family's random command generators.
+
+        `weight` is how likely the function is to be picked, relative to the others.
+        """
 
         def declare(generator: Generator) -> Generator:
             self.generators.append((generator, weight))
@@ -326,9 +329,10 @@ def _without_invalid_range(args: Args) -> Args:
 
 
 def _without_disputed_number(args: Args) -> Args:
-    """Return `args`, with "x" for a SCAN cursor or LREM count that Redis 7.2 and 7.4 disagree on.
+    """Return `args`, replacing any number that Redis 7.2 and 7.4 treat differently with "x".
 
-    Both reject "x". test_versions.py covers the disputed values.
+    This affects some SCAN cursors and one LREM count. Both versions reject "x". test_versions.py
+    covers the replaced values.
     """
     name = args[0].upper()
     at = {b"SCAN": 1, b"HSCAN": 2, b"SSCAN": 2, b"ZSCAN": 2, b"LREM": 2}.get(name, len(args))

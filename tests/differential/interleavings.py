@@ -318,7 +318,7 @@ THEMES: dict[str, dict[Idea, float]] = {
 
 
 def momentary(commands: list[Args]) -> list[Args]:
-    """Give the blocking command in `commands` a timeout of 20 ms."""
+    """Return `commands`, a list of one blocking command, with the timeout changed to 20 ms."""
     args = list(commands[0])
     if args[0] in (b"XREAD", b"XREADGROUP"):
         args[args.index(b"BLOCK") + 1] = b"20"

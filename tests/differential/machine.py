@@ -119,7 +119,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The first command that was answered differently."""
+    """The first command in a sequence to which shardis and Redis gave different replies."""
 
     step: int
     command: Command
@@ -243,7 +243,7 @@ def _draw_steps(draw: Draw, mostly: Family | None, multi: float) -> Iterator[Ste
 
 
 def _is_new(command: Command) -> bool:
-    """Return whether Redis 7.0 may reject this command in a MULTI where 7.2 queues it."""
+    """Return whether Redis 7.0 might refuse to queue this command in MULTI, unlike Redis 7.2."""
     words = [arg.upper() for arg in command.args]
     return (
         words[:2] in ([b"CLIENT", b"SETINFO"], [b"CLIENT", b"NO-TOUCH"], [b"COMMAND", b"GETKEYS"])
@@ -466,8 +466,9 @@ class Machine:
     ) -> bytes:
         """Return, as text, how `server`'s counters have changed since the previous call.
 
-        `probed` holds the replies to the INFO and DBSIZE in `PROBE`. `command` is the command that
-        ran just before them.
+        The counters are the fields of `Account`, such as keyspace hits and the dirty count. They
+        are parsed from `probed`, the replies to INFO and DBSIZE. `command` is the command that just
+        ran, if any. The dirty count is ignored if Redis versions disagree on it for that command.
         """
         account = Account.of(*probed)
         change = account.since(self._last.get(server, account))
@@ -483,10 +484,10 @@ class Machine:
         return command.name == b"XREADGROUP" and self.ours.configuration.extra != AS_72
 
     def _spoils_accounts(self, command: Command) -> bool:
-        """Return whether the command could make the two servers' counters differ by chance.
+        """Return whether to skip `command` because it could make the servers' counters differ.
 
-        Such a command accesses random keys, or may enable active expiry. The result is always False
-        unless `accounts` is set, which compares the counters after each command.
+        Such a command accesses random keys, or may enable active expiry. Counters are compared only
+        if `self.accounts` is set, so otherwise nothing is skipped.
         """
         if not self.accounts:
             return False
@@ -653,9 +654,9 @@ def cut_points(length: int, seed: int) -> list[int]:
 def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[Step]:
     """Shrink `case` while it still shows a difference in the same command as `found`.
 
-    The oracle's reply must also keep its RESP type, so that the case does not turn into one of a
-    known Redis bug. For example, SORT can fail in Redis if shrinking drops the HSCAN that precedes
-    it to clear errno.
+    Redis's reply must also keep its RESP type, or shrinking could end at a known Redis bug instead.
+    For example, Redis's SORT can fail on a stale errno, so cases send an HSCAN first to clear
+    errno. Dropping that HSCAN could cause a new, unrelated difference.
     """
     machine.reply_seconds = SHRINK_REPLY_SECONDS
 

@@ -704,9 +704,10 @@ def stream_times(exchange: Exchange) -> Pair | None:
         return NEAR
 
     def of_items(node: Node, at: int) -> Node:
-        """Return `node` with a placeholder for the time at index `at` of each nested array.
+        """Return a copy of `node`, an array of arrays, with its time values masked.
 
-        The replaced times are appended to `times`.
+        Element `at` of each inner array is a time. It is appended to `times` and replaced with a
+        placeholder.
         """
         return Node(
             "*",

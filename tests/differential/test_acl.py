@@ -307,7 +307,10 @@ def recorded() -> dict[str, list[bytes]]:
 
 
 def record() -> None:
-    """Record the replies of SHARDIS_ORACLE, which must be Redis 7.2."""
+    """Run SCRIPTS on the reference server, and save its replies to tests/data/acl-7.2.json.
+
+    SHARDIS_ORACLE must point to Redis 7.2.
+    """
     server = Oracle()
     server.start()
     assert is_72(server)

@@ -56,7 +56,10 @@ class Theirs(WithFile, Oracle):
 
 
 class Side:
-    """One of the two servers, with an admin connection. `silent` is a port with no listener."""
+    """One side of the comparison, shardis or Redis, with an admin connection to it.
+
+    `silent` is a port with no listener. It replaces `{silent}` in commands.
+    """
 
     def __init__(self, server: Server, silent: int) -> None:
         self.server, self.silent = server, silent
@@ -85,9 +88,10 @@ class Side:
         self.admin.pipeline(map(self.words, lines))
 
     def stop_saving(self, saves: int) -> None:
-        """Disable the AOF, and wait until `rdb_saves` reaches `saves` and no save is pending.
+        """Turn the AOF off, and wait until all saves and rewrites have finished.
 
-        The reply to a later BGSAVE depends on whether a save is running.
+        `saves` is the value that `rdb_saves` in INFO must reach first. A save that was still
+        running would change the reply to a later BGSAVE.
         """
         self.ask("CONFIG SET appendonly no")
         until(lambda: self.field("persistence", "rdb_saves") >= saves)
@@ -137,7 +141,11 @@ def outcome(writer: RespClient, *, sent: bool) -> bytes:
 
 
 def comparable(lines: list[str], reply: bytes) -> Any:
-    """Remove replication offsets, IDs and the handshake state from the EXEC reply to `lines`."""
+    """Return the parts of an EXEC reply that must be equal on both servers.
+
+    `lines` are the transaction's commands. Replication offsets, IDs and the handshake state are
+    removed from the replies to ROLE and INFO.
+    """
     if not reply.startswith(b"*"):
         return reply
     found = []

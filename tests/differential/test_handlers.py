@@ -496,7 +496,7 @@ def like_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def compare(oracle: Oracle, seed: int, count: int, resp: int) -> None:
-    """Run `count` random commands on both sides, and assert that the replies match."""
+    """Run `count` random commands on an in-process shard and on Redis, and compare the replies."""
     words = Words(seed)
     shard = Handlers(resp)
     shard.limit_strings(BULK_BYTES_MAX)

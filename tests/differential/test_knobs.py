@@ -47,7 +47,10 @@ return values
 
 
 def rare_commands(rng):
-    """Yield commands that the grammars lack: cross-shard bursts, many keys and large values."""
+    """Yield workloads that the random command grammars do not produce.
+
+    They are long runs of cross-shard transactions, scripts with many keys, and large values.
+    """
     for _ in range(2):
         yield from [("MULTI",), ("GET", "c"), ("EVAL", APPEND_ALL, 1, "c", "x" * 100), ("EXEC",)]
     for _ in range(300):

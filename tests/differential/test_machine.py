@@ -118,7 +118,7 @@ def test_the_keys_of_a_family_lie_over_three_shards(pool: list[bytes]) -> None:
 def test_a_difference_is_found_and_shrunk_to_the_command_that_shows_it(
     machine_for: Callable[..., Machine],
 ) -> None:
-    """TIME provides the difference: with `exact=True`, its replies are not normalized."""
+    """The test uses TIME, because with `exact=True` the servers' replies to it always differ."""
     machine = machine_for(Configuration(shards=2), 2, exact=True)
     case = [
         Step(0, tuple(Command((b"SET", b"k%d" % i, b"v")) for i in range(20)), cuts=7),

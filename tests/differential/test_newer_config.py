@@ -1,4 +1,7 @@
-"""The config and ACL files that Redis 8 and Valkey 9 write load here, or fail with the reason."""
+"""Tests loading config and ACL files that were written by Redis 8 and Valkey 9.
+
+Each file must either load, or be refused with an error that gives the reason.
+"""
 
 from __future__ import annotations
 

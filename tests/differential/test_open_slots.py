@@ -186,7 +186,10 @@ SCRIPTS: dict[str, Steps] = {
 
 
 def play(nodes: Sequence[Server], steps: Steps) -> list[object]:
-    """Run the steps and return the normalized replies. Then flush the nodes and reset the slot."""
+    """Run the steps and return the normalized replies.
+
+    Afterwards, flush the nodes and end any migration of SLOT, the slot that the steps use.
+    """
     replaced = names_of(nodes[0])
     ids = {number: name for name, number in replaced.items()}
     clients = [node.client() for node in nodes]

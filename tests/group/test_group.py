@@ -17,9 +17,10 @@ STEPS_PER_SEED = 9
 
 
 def schedule(seed):
-    """Return the names of the steps to run for `seed`, unless SHARDIS_GROUP_STEPS lists them.
+    """Return the names of the steps to run for `seed`.
 
     Consecutive seeds take consecutive slices of one shuffled list, so a few seeds cover every step.
+    To override the choice, set SHARDIS_GROUP_STEPS to comma-separated names.
     """
     if names := os.environ.get("SHARDIS_GROUP_STEPS"):
         return names.split(",")

@@ -621,7 +621,10 @@ def test_a_full_disk_during_a_rewrite_leaves_the_old_files(tmp_path: Path, fault
 def test_what_could_not_be_written_before_a_rewrite_counts_once(
     tmp_path: Path, faults: Path
 ) -> None:
-    """Regression: the unwritten command ended up in both the new base and the new incr file."""
+    """An INCR that a full disk kept out of the AOF is replayed only once after a rewrite.
+
+    Regression: it ended up in both the new base file and the new incr file.
+    """
     with started(ours(tmp_path, *LOGGED)) as server, server.client() as client:
         faults.write_text(f"write {errno.ENOSPC} incr\n")
         assert client.call("INCR", "n") == b":1\r\n"

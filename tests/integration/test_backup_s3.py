@@ -1,4 +1,4 @@
-"""Every command that takes s3://, against SeaweedFS on loopback."""
+"""Tests every shardctl command that accepts an s3:// URL, against a local SeaweedFS server."""
 
 from __future__ import annotations
 

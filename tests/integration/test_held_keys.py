@@ -336,7 +336,7 @@ MADE: list[Call] = [
 
 
 def figures(client: RespClient, key: bytes) -> list[bytes]:
-    """Return what shows how `key` is stored: its encoding, expiry time and quicklist stats.
+    """Return the encoding, expiry time and quicklist stats of `key`, as raw bytes.
 
     For a listpack or quicklist, the DUMP payload is included too. The address and memory size are
     left out.

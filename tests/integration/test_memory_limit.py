@@ -227,7 +227,10 @@ def test_an_idle_server_comes_back_below_a_lower_limit(server: Server) -> None:
 def test_nobody_takes_the_memory_of_a_shard_that_loads_its_data(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """Regression: a loading shard counted as empty, so the other shards used up its memory."""
+    """The memory of a shard that is still loading its data counts toward maxmemory.
+
+    Regression: that shard counted as empty, so the other shards used up its share of the limit.
+    """
     server = own_server(shards=2)
     keys = [f"key:{number}" for number in range(100)]
     first, second = ([key for key in keys if slot(key.encode()) // 8192 == at] for at in range(2))

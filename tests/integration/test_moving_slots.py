@@ -190,9 +190,10 @@ def test_whoever_dies_each_slot_has_one_owner_and_all_its_data(
 
 
 def change(client: RespClient, turn: int) -> None:
-    """Apply the same writes to the large values in the slots of {moves} and {stays}.
+    """Apply the same writes to the large values with the hash tags {moves} and {stays}.
 
-    Only the first slot migrates. `turn` is a counter that makes the writes differ between calls.
+    Only the slot of {moves} migrates. `turn` is a counter that makes the writes differ between
+    calls.
     """
     for tag in ("{moves}", "{stays}"):
         for command in (

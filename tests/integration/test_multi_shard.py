@@ -187,7 +187,10 @@ def test_replies_and_changes_equal_those_of_redis(
 def test_a_swap_of_databases_counts_for_what_is_behind_it_in_the_pipeline(
     shards: int, server_pool: ServerPool
 ) -> None:
-    """Regression: the executor, which looks up keys ahead in a pipeline, kept the old database."""
+    """Regression: commands pipelined after a SWAPDB still saw the database from before the swap.
+
+    The shard's executor looks up the keys of pipelined commands in advance.
+    """
     with server_pool.get(Configuration(shards=shards)).client() as client:
         client.call("SET", "k", "of 0")
         calls = [("GET", "k"), ("SWAPDB", 0, 1), ("GET", "k"), ("SWAPDB", 1, 0), ("GET", "k")]

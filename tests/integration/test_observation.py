@@ -64,8 +64,8 @@ def fields(text: bytes) -> dict[str, str]:
 def slow_sleeps(client: Values) -> list[Any]:
     """Return the slow log's DEBUG entries.
 
-    On a busy machine, other commands may be logged too. Those that go through the router wait for
-    all processes, which can easily take 10 ms.
+    Other entries are ignored, because on a busy machine other commands can be slow too. Those that
+    go through the router wait for all processes, which can easily take 10 ms.
     """
     return [entry for entry in client.call("SLOWLOG", "GET", "-1") if entry[3][0] == b"DEBUG"]
 
@@ -235,7 +235,7 @@ def paired(flat: list[Any]) -> dict[bytes, Any]:
 
 
 def test_memory_stats_shows_each_database_where_redis_does(client: Values, oracle: Oracle) -> None:
-    """Non-empty databases are listed in order, after the cache fields."""
+    """MEMORY STATS lists the non-empty databases in order, right after `functions.caches`."""
     theirs = Values(oracle.client())
     for values in (client, theirs):
         values.call("SET", "key", "x", "EX", "1000")

@@ -128,7 +128,8 @@ def test_keys_expire_while_the_only_worker_is_stopped(own_server):
 def assert_one_instant(client, keys, between):
     """Assert that the clock stands still within an EXEC, as seen by TIME and the TTLs of `keys`.
 
-    They are read twice, with a slow LCS and the command `between` in between.
+    The transaction reads them, runs a slow LCS to let real time pass, runs the command `between`,
+    and reads them again.
     """
     deadline = time.time_ns() // 1_000_000 + 10**6
     client.pipeline([("SET", key, "ab" * 700, "PXAT", deadline) for key in keys])

@@ -137,9 +137,10 @@ def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(
 
 
 def growth_until_closed(server: Shardis, port: Shardis, pipeline: bytes) -> int:
-    """Send `pipeline` to `port` without reading, until the server closes the connection.
+    """Send `pipeline` without reading replies, until the server closes the connection.
 
-    Return the peak growth of the server's memory in that time, in bytes.
+    Return the peak growth of `server`'s memory in that time, in bytes. `port` says where to
+    connect: it is `server` itself for the main port, or `server.node(i)` for a shard's own port.
     """
     pids = server.pids()
     before = peak = processes.memory_bytes(pids)

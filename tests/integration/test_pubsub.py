@@ -388,8 +388,8 @@ def test_each_of_several_subscriptions_counts_from_its_own_time(
 ) -> None:
     """Each SUBSCRIBE takes effect from its arrival, even if the worker reads it later.
 
-    The kernel keeps the arrival times of a socket's unread data apart only for about 40 ms. An
-    attempt that takes longer proves nothing, and is retried.
+    The kernel timestamps each piece of a socket's unread data, but merges the pieces after about 40
+    ms. An attempt that takes longer proves nothing, and is retried.
     """
     ours = own_server(shards=2, workers=2, transport=transport)
     with contextlib.ExitStack() as stack:

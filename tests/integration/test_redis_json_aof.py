@@ -45,8 +45,8 @@ def imported(directory, key="k"):
 def loaded(directory):
     """Replay the AOF in `directory`, and return the JSON text of the key `k`.
 
-    JSON paths are interpreted as in a server's startup or a restore, not as in an import from
-    Redis.
+    This uses the JSON path rules of shardis 0.2.0, as a startup or a restore does. `imported` uses
+    those of the Redis version that wrote the AOF.
     """
     return parse(call_in(load(aof_files(directory))[1], "JSON.GET", "k")).value
 

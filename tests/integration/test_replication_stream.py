@@ -37,7 +37,11 @@ def pair() -> Iterator[tuple[Shardis, Server]]:
 
 @pytest.fixture
 def primary(pair: tuple[Shardis, Server]) -> Iterator[Shardis]:
-    """An empty primary. After the test, its replica must match, with no error or full sync."""
+    """An empty primary that has a replica.
+
+    After the test, check that the replica has the same data, got no command that failed, and needed
+    no full sync.
+    """
     primary, replica = pair
     primary.flush()
     replid = info(primary)["master_replid"]

@@ -329,7 +329,10 @@ def test_flushall_is_answered_when_no_start_brings_back_the_data(
 
 @pytest.mark.parametrize("save", ["", NEVER])
 def test_flushall_ends_a_save_in_the_background(machine: Machine, save: str) -> None:
-    """The save's data is obsolete. With save points, an empty snapshot is written instead."""
+    """FLUSHALL cancels a running BGSAVE, whose data is now obsolete.
+
+    If save points are configured, an empty snapshot is then written. Otherwise the old file stays.
+    """
     path = machine.directory / "dump.rdb"
     with machine.start(1, save=save) as client:
         client.call("DEBUG", "POPULATE", "100")
@@ -411,7 +414,10 @@ def test_a_save_fails_if_a_file_of_it_is_deleted(machine: Machine) -> None:
 
 
 def test_who_gives_up_a_save_does_not_wait_for_a_slow_disk(machine: Machine) -> None:
-    """An unread FIFO simulates the slow disk. FLUSHALL cancels the save, twice in a row."""
+    """FLUSHALL cancels a background save without waiting for its blocked disk write.
+
+    A FIFO that nobody reads simulates the slow disk. A second FLUSHALL does not wait either.
+    """
     with machine.start(1, save="") as client:
         (pid,) = machine.server.shard_pids().values()
         path = machine.directory / f"temp-{pid}.rdb"

@@ -208,7 +208,11 @@ EVERYWHERE = "return redis.call('DBSIZE') * 0"
 
 
 def test_a_script_that_needs_another_shard_is_one_command_all_the_same(shardis: Server) -> None:
-    """The script is first tried on the shard of its declared keys, then rerun across shards."""
+    """A script that has to be rerun must still look like a single command to the client.
+
+    It is first tried on the shard of its declared keys. If it needs another shard, it is rolled
+    back and rerun across shards.
+    """
     with shardis.client(resp=3) as client, shardis.client(resp=3) as other:
         client.call("FLUSHALL")
         client.call("MSET", *[word for number in range(20) for word in (f"key:{number}", 1)])

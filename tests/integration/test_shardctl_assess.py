@@ -1,4 +1,4 @@
-"""shardctl assess and the checks of migrate, against real servers."""
+"""Tests `shardctl assess` and `shardctl migrate --check` against real servers."""
 
 from __future__ import annotations
 

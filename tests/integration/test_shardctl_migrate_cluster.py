@@ -104,7 +104,7 @@ def cluster(release: str) -> Iterator[Cluster]:
 
 @contextmanager
 def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
-    """Write to every primary of `cluster` in the background, until it replies NOREPLICAS.
+    """Write to each primary of `cluster` in the background, until that primary says NOREPLICAS.
 
     After the block, assert that `target` has exactly the writes that were acknowledged.
     """

@@ -1,6 +1,7 @@
 """Tests the ACL permissions of the SHARDIS command.
 
-They also apply to its aliases, such as BGSAVE MOVES and SHUTDOWN UPGRADE.
+Some subcommands have aliases, such as BGSAVE MOVES for SHARDIS MOVES. An alias needs the same
+permission as its subcommand.
 """
 
 import pytest

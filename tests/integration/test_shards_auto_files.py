@@ -233,9 +233,10 @@ def test_restore_at_goes_back_past_a_split_and_never_restores_half_the_keys(star
 
 @pytest.mark.distributed
 def test_only_a_continuous_backup_covers_the_times_of_a_removed_shard(started, tmp_path):
-    """A copy of the AOFs cannot restore a time at which a since-removed shard held data.
+    """A one-off backup cannot restore to a point in time when a now-removed shard held data.
 
-    The error lists exactly the times that it can restore.
+    The error lists exactly the time ranges that the backup covers. A continuous backup has no such
+    gap.
     """
     archive, backup, digests = tmp_path / "archive", tmp_path / "backup", {}
     options = "--aof-timestamp-enabled", "yes", "--repl-diskless-sync-delay", "0"

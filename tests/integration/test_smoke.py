@@ -1,4 +1,4 @@
-"""Use each subsystem of a real server once, and with it each third-party library."""
+"""Use each subsystem of a real server once, which also exercises every third-party library."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TIME, which a session answers on its fast path, without calling the Python handler."""
+"""Tests TIME, which a worker answers in native code instead of calling the Python handler."""
 
 import time
 from collections.abc import Callable

@@ -1,6 +1,6 @@
-"""The benchmark's emulator that gives each server process a virtual CPU core of its own.
+"""Tests the benchmark's CPU emulator, which gives each server process its own virtual core.
 
-Rates are measured in virtual time, so other load on the machine barely affects them.
+Rates are measured in emulated time, so other load on the machine barely affects them.
 """
 
 from __future__ import annotations

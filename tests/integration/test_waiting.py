@@ -160,8 +160,8 @@ def test_a_turn_that_comes_at_the_end_of_a_transaction_that_has_none_of_its_keys
 ) -> None:
     """Regression: keys were locked for a blocked client that was never woken, and stayed locked.
 
-    EXEC pushes an element, and a BLMOVE blocked on the same shard moves it. Only then is there data
-    for the BLPOP that is blocked on both shards.
+    Client 0 blocks in BLPOP on list b and a list on another shard. Client 1 blocks in BLMOVE from a
+    to b. A transaction then pushes to a, so it must wake client 0 without touching its keys.
     """
     server = server_pool.get(Configuration(shards=2))
     here, there = (key.decode() for key in keys_of(2, 2))

@@ -20,7 +20,7 @@ class Nodes(Fleet):
         return self.add(kind, "cluster-enabled yes", *own, *NEVER_FAILS, *lines, password=password)
 
     def join(self, nodes: Sequence[Process], ranges: Sequence[str]) -> None:
-        """Make the nodes meet, and give each of the first ones its slot range from `ranges`."""
+        """Make the nodes meet, and give `nodes[i]` the slots `ranges[i]`. Extra nodes get none."""
         self.ready()
         for epoch, node in enumerate(nodes, 1):
             self.insist(node, f"CLUSTER SET-CONFIG-EPOCH {epoch}")

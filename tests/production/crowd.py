@@ -33,9 +33,10 @@ def _keys(number: int) -> list[str]:
 
 
 class Client:
-    """One client. Most increment two counters atomically and write to the large collections.
+    """One client of a Crowd. Its `number` decides which request it repeats.
 
-    One in ten calls BRPOP instead, and one in ten subscribes to a channel.
+    Eight in ten clients increment two counters atomically and write to the large collections. One
+    in ten calls BRPOP, and one in ten subscribes to a channel.
     """
 
     def __init__(self, crowd: Crowd, number: int) -> None:

@@ -20,8 +20,9 @@ HEADROOM_SHARE, HEADROOM_BYTES = 0.03, 16 << 20  # for the jobs and the replicat
 
 @contextlib.contextmanager
 def job_queue(node, modules, log, inherited=()):
-    """Run a BullMQ producer and worker for the duration of the block.
+    """Run a BullMQ producer and worker against the server `node` during the `with` block.
 
+    `modules` is the directory of the npm packages, and `log` is the file for the program's output.
     On exit, every job that WAITAOF confirmed must complete. So must the jobs named in `inherited`,
     which come from an earlier run.
     """

@@ -75,7 +75,10 @@ def _check_data(node, counts, digest):
 
 
 def _settle(primary):
-    """Bring the server into the same state after each round, so that samples are comparable."""
+    """Disable the AOF, rebalance the shards, wait for saves to end, and purge unused memory.
+
+    Doing this after each round of the soak test makes the rounds' measurements comparable.
+    """
     primary.configure("appendonly", "no")
     ctl(primary, "rebalance", "--by", "memory", "--yes")
     primary.await_fields("persistence", rdb_bgsave_in_progress=0, aof_rewrite_in_progress=0)

@@ -1,7 +1,8 @@
 """Compares Debts with a model.
 
-Debts is a worker's log of the transactions that a shard must still redo, abort or resolve. The
-worker may crash in the middle of writing any record.
+Debts is a worker's log of the transactions that crashed shards left unfinished. Each is to be
+redone, is to be discarded, or is in doubt. The worker may crash in the middle of writing any
+record.
 """
 
 from __future__ import annotations

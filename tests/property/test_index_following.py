@@ -208,10 +208,10 @@ def test_the_parser_refuses_or_round_trips_any_arguments(seed):
 
 @pytest.fixture
 def start_counting():
-    """A function that starts counting allocated memory blocks, and returns a getter for the count.
+    """Yield `start`. Calling it returns a function that counts the allocated memory blocks.
 
-    It prefers the much faster sys.getallocatedblocks, but that is 0 with PYTHONMALLOC=malloc, as
-    under ASAN.
+    The count comes from sys.getallocatedblocks. With PYTHONMALLOC=malloc, as under ASAN, that is
+    always 0, so the much slower tracemalloc is used instead.
     """
 
     def start():

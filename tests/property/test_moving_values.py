@@ -1,8 +1,8 @@
 """Values that are written during a slot migration arrive intact on the target shard.
 
-Random commands of all families run on the source shard between any two migration messages. The
-limits are low, so that most values count as large and are copied while they change. Replaying the
-target's AOF must give the same data.
+Random commands of all families run on the source shard between any two migration messages. Size
+thresholds are lowered, so that most values count as large and are copied in chunks while they
+change. Replaying the target's AOF must give the same data.
 """
 
 from __future__ import annotations

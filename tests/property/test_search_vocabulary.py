@@ -20,7 +20,10 @@ def create(kind="TEXT", counts_repeats=True, suffix_trie=False):
 
 
 def random_word(rng):
-    """Return a word near the inline length limit, with multibyte characters and invalid UTF-8."""
+    """Return a short random word, which may have multibyte characters or invalid UTF-8.
+
+    Lengths fall on both sides of 11 bytes, above which the index stores a word out of line.
+    """
     letters = [b"a", b"a", b"b", b"\0", b"\xff", b"\xe2", *map(str.encode, "é€😀")]
     return b"".join(rng.choices(letters, k=rng.randrange(7)))
 

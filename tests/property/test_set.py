@@ -1,7 +1,8 @@
-"""Compares sets with Python's sets, through commands and SetView.
+"""Compares the set type with Python's sets, through commands and SetView.
 
-The limits are tiny and keep changing, so that a set converts after a few steps. Every invariant,
-including the memory accounting, is checked after each step. Encodings must follow Redis's rules.
+The size limits of the encodings are tiny and keep changing, so that a set changes encoding after a
+few steps. Encodings must follow Redis's rules. Every invariant, including the memory accounting, is
+checked after each step.
 """
 
 from __future__ import annotations

@@ -18,7 +18,10 @@ WHOLE_ROUND_US = 10_000_000
 @settings(max_examples=40)
 @given(seed=st.integers(0, 1 << 32), count=st.integers(0, 400), sizes=st.integers(1, 60))
 def test_the_biggest_keys_are_found(seed: int, count: int, sizes: int) -> None:
-    """`sizes` is the maximum size of a value. If it is small, many keys tie for biggest."""
+    """A scan of `count` random keys finds those with the most memory and the most elements.
+
+    `sizes` is the maximum size of a value. If it is small, many keys tie for biggest.
+    """
     chance = random.Random(seed)
     shard = Shard()
     survey = Survey(shard.keyspace)

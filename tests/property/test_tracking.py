@@ -57,10 +57,11 @@ class TrackingMachine(RuleBasedStateMachine):
         return [client for client in clients if client not in self.gone]
 
     def expected(self, key: bytes, by: int, cause: int) -> dict[int, list[Entry]]:
-        """Return the invalidations that a change of `key` should send, by link from the shard.
+        """Return the invalidations that the shard should send on each link when `key` changes.
 
-        `by` is the ID of the client whose command was running. `cause` is the same ID if that
-        command changed the key, or 0 if the key expired.
+        A link leads to a worker, or to the clients of the shard's own port. `by` is the ID of the
+        client whose command was running. `cause` is the same ID if that command changed the key, or
+        0 if the key expired.
         """
         readers = [client for client in self.read.pop(key, []) if client not in self.gone]
         found: dict[int, list[Entry]] = {}

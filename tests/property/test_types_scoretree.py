@@ -211,7 +211,10 @@ def test_the_height_grows_with_the_logarithm() -> None:
 @pytest.mark.parametrize("capacity", [4, 7, 62])
 @pytest.mark.parametrize("distinct", [40, 1_000_000])
 def test_random_changes_of_a_tree_of_many_pages(capacity: int, distinct: int) -> None:
-    """Grow a tree and shrink it again, with scores that are mostly either shared or distinct.
+    """Grow a tree and shrink it again, comparing it with a dict.
+
+    `capacity` is the number of entries per page. `distinct` is the number of possible scores, so a
+    low value gives many ties.
 
     Regression: when a member's score changed, the search for its new position stopped at its old
     entry.
@@ -244,7 +247,8 @@ def test_scores_in_order_leave_full_pages(step: int) -> None:
 def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
     """Regression: when scores were inserted in descending order, each got a page of its own.
 
-    A snapshot can have that order if a part of the sorted set was copied before the rest.
+    Loading a snapshot can insert them in that order, if the sorted set was modified during the
+    save.
     """
     falling, mixed = ZsetProbe(), ZsetProbe()
     scores = [*range(620), *range(20_000, 620, -1)]

@@ -1,6 +1,6 @@
 """Compares vector sets with a model, and feeds bad input to their decoders.
 
-Other tests check for bugs that were reported in Redis's vector sets.
+Some tests here also check that we do not have bugs that were reported in Redis's vector sets.
 """
 
 from __future__ import annotations

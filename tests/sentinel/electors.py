@@ -42,10 +42,10 @@ class Node:
         self.restart(0, 0)
 
     def restart(self, kept, voted):
-        """Restart with only the first `kept` writes. None means that the whole disk was lost.
+        """Restart with only the first `kept` writes, or with an empty disk if `kept` is None.
 
-        A lost disk also loses the stored election epochs. `voted` is the highest epoch in which the
-        sentinels have voted.
+        An empty disk has also lost the stored election epochs. `voted` is the highest epoch in
+        which the sentinels have voted. The restarted node refuses elections with a lower epoch.
         """
         self.stored_epoch = max(self.stored_epoch, self.ballot().epoch) if self.log else NONE
         if kept is None:

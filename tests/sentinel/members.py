@@ -222,9 +222,9 @@ class Deployment(World):
         self.run(1000)
 
     def recover(self):
-        """End all faults, and check that no write that both replicas confirmed (WAIT 2) is lost.
+        """End all faults, wait for a working primary, and return the acknowledged writes it lacks.
 
-        Return the lost writes that the primary had acknowledged without that confirmation.
+        Assert that it has every write that both replicas confirmed (WAIT 2).
         """
         self.cuts.clear()
         for host in self.hosts.values():

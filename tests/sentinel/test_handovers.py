@@ -91,7 +91,10 @@ def test_an_upgrade_hands_over_first(group):
 
 
 def end(pid):
-    """Kill an upgraded server by PID, since it is not a child of this process."""
+    """Kill the server with this PID, and wait until all its processes are gone.
+
+    An upgrade starts a new server that is not a child of the test, so only its PID is known.
+    """
     pids = processes.tree(pid)
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, 9)

@@ -105,10 +105,12 @@ class Keys:
 def outcomes(request, entries, times, watched):
     """Yield each model state that could result from `request` and is consistent with its replies.
 
-    A state is (entries, times, watched). `entries` has each key's value and deadline, `times` the
-    last instant at which each key was used, and `watched` the entries that the client watches.
-    Every millisecond of the request's duration is tried. If several give the same entries, only the
-    earliest is yielded.
+    A state is a tuple like the last three arguments. `entries` has each key's value and expiry
+    time. `times` has the time at which each key was last used. `watched` has the entries that the
+    client saw when it sent WATCH.
+
+    The request may have run in any millisecond between its start and its end, so each one is tried.
+    If several lead to the same entries, only the earliest is yielded.
     """
     if request.replies is None:
         yield entries, times.items(), ()

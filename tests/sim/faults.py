@@ -120,8 +120,8 @@ class MisplacingNetwork(Network):
 class HauntedNetwork(Network):
     """When a shard crashes, delivers its in-flight requests to the restarted shard.
 
-    A shard recognizes stale requests by their epoch, which changes with each restart. With
-    `forging`, they are given the new epoch, so that it cannot.
+    A shard recognizes stale requests by their epoch, which changes with each restart. If `forging`
+    is set, the stale requests get the new epoch, so the shard takes them for fresh ones.
     """
 
     forging = False

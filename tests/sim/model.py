@@ -61,9 +61,10 @@ class Model:
         return self.values.get(key, frozenset({(None, 0)}))
 
     def now(self, key: Key, sent_us: int) -> list[Possible]:
-        """Return each (value, crash count) that a command sent at `sent_us` may find for `key`.
+        """Return the states in which a command sent at `sent_us` may find `key`.
 
-        The count is how often the key's shard had crashed by then. A crash loses the value.
+        Each is (value, crashes), where `crashes` is how often the key's shard has crashed when the
+        command runs. A crash loses the value, which is then None.
         """
         deaths = self.deaths(key[1])
         least = sum(1 for death in deaths if death <= sent_us)

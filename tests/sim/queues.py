@@ -84,9 +84,10 @@ class Queues:
 
 
 def push_and_wait(world: World, options: Options) -> None:
-    """Run three clients that push jobs and eight that block for them, and check the result.
+    """Run three clients that push jobs and eight that block for them.
 
-    `options` selects the faults to inject.
+    Check that no job is duplicated, and that none is lost unless a fault explains it. `options`
+    selects the faults to inject.
     """
     queues = Queues(world)
     pushing = [

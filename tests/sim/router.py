@@ -42,7 +42,10 @@ class Control:
         self.sent: Callable[[ToChild], object] = lambda message: None
 
     def post(self, event: Callable[[], object]) -> None:
-        """Run `event` after a random delay, and after all earlier messages to this process."""
+        """Schedule `event`, the arrival of a control message at `self.process`.
+
+        It runs after a random delay, in the order posted, and only if the process is still alive.
+        """
         now = self.world.clock.now_us + self.world.random.randrange(1, DELAY_US_MAX)
         self.arrived_us = max(self.arrived_us + 1, now)
         self.world.clock.at(self.arrived_us, lambda: event() if self.process.alive else None)

@@ -111,7 +111,10 @@ class Sharer:
 
 
 def calm_world(seed: int, options: Options) -> World:
-    """Create a world without the faults in `options`. Call `trouble` to schedule them later."""
+    """Create a simulated server from `options`, but schedule no crashes, stalls or disconnects.
+
+    Call `trouble` later to schedule those that `options` asks for.
+    """
     return World(seed, replace(options, worker_deaths=0, deaths=0, stops=0, hang_ups=0))
 
 

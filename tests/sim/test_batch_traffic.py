@@ -37,8 +37,8 @@ class Pair:
     def check(self, calls, keys, form="exec"):
         """Run `calls` on the server and on the reference shard, and compare the results.
 
-        This covers the replies, the lookup counts and the values of `keys`. `form` says how the
-        server gets the calls: as a "pipeline", in an "exec", or else in a script.
+        This covers the replies, the keyspace hits and misses, and the values of `keys`. `form` says
+        how the calls are sent to the server: "pipeline", "exec" or "script".
         """
         ours, theirs = [one.keyspace for one in self.world.shards], self.reference.runner.keyspace
         for keyspace in (*ours, theirs):

@@ -27,8 +27,8 @@ SETTLE_US = 200_000  # ten times the longest network delay; `stop` lasts over tw
 def volatile_world(seed, options=CALM):
     """Return a simulated server in which a shard can complete a blocked BRPOPLPUSH itself.
 
-    This is called delegation. It requires that the AOF and keyspace events are off, and that each
-    worker has run such a command before.
+    The worker delegates the command to the shard only if the AOF and keyspace events are off, and
+    it has run such a command before. This turns both off and warms up each worker.
     """
     world = calm_world(seed, replace(options, logged=False, may_order_events=False))
     for worker in range(len(world.workers)):

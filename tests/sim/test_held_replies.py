@@ -287,7 +287,10 @@ class AckedPrimary(ModelPrimary):
 
 
 def acknowledge_ahead(server):
-    """Make `server`, a replica, acknowledge a write before its shard runs it. Return the offset."""
+    """Make `server`, a replica, acknowledge a write that its stalled shard has not run yet.
+
+    Return the replication offset that it acknowledged.
+    """
     primary, history = AckedPrimary(server), server.replicator.history
     server.run_until(lambda: server.replication.is_link_up)
     # Warm up: a command's first use can be rolled back.

@@ -1,4 +1,7 @@
-"""Scripts with undeclared keys are still batched when many workers contend for the keys."""
+"""Scripts with undeclared keys still run in batches when many workers contend for the keys.
+
+A batch runs the scripts of several clients as one transaction, so that they share its round trips.
+"""
 
 import itertools
 from dataclasses import replace

@@ -99,7 +99,10 @@ class Row:
 
 
 class Whole(Row):
-    """Adds DBSIZE, KEYS, FLUSHDB and FLUSHALL to the Row workload."""
+    """Extends Row, which writes and deletes all its keys together, with whole-keyspace commands.
+
+    These are DBSIZE, KEYS, FLUSHDB and FLUSHALL.
+    """
 
     def choose(self) -> Call:
         chance = self.world.random
@@ -217,7 +220,7 @@ class Counted(Queues):
 
 
 class Sorted(Row):
-    """The `Row` workload, in which some reads use SORT ... GET to fetch all the keys.
+    """A workload that writes all its keys together, and sometimes reads them with SORT ... GET.
 
     The server learns which keys such a SORT needs only while executing it.
     """

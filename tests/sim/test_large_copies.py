@@ -21,7 +21,7 @@ VALUE = bytes(range(256)) * 4096
 
 
 class Aof(Logged):
-    """Records in memory the AOF of the shard that owns key B, and the size of each record."""
+    """An in-memory AOF for shard 1 of `world`. `sizes` lists the size of each record."""
 
     def __init__(self, world):
         super().__init__()

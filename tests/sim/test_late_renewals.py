@@ -1,4 +1,7 @@
-"""Key expiry stays consistent when a busy shard or a lock delays a request that sets a TTL."""
+"""Tests requests that set a TTL, but are delayed by a busy shard or a lock.
+
+Keys that expire together must still appear to do so, and reported times must agree with TTLs.
+"""
 
 from __future__ import annotations
 

@@ -167,8 +167,8 @@ def test_the_target_stays_readable_while_the_source_shard_is_stuck():
 def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
     """A push goes to the BLMOVE that was already blocked, not to one that is just arriving.
 
-    Both have the same source and target lists. If the new BLMOVE ran in a batch, it would lock the
-    target while waiting for the source.
+    Both have the same source and target lists. The new BLMOVE must not join a batch (a transaction
+    shared by several clients), where it would lock the target while waiting for the source.
     """
 
     def run(seed):

@@ -32,7 +32,10 @@ def tracking(world, count, *options):
 
 
 def invalidated(client):
-    """Return the sorted keys in a client's invalidation messages, which must follow its reply."""
+    """Return the sorted keys in the invalidation messages that `client` has received.
+
+    Assert that the reply to its command arrived before those messages.
+    """
     reply, *pushes = replies(client.replies)
     assert not reply.startswith(b">")
     return sorted(key.value for push in pushes for key in parse(push).value[1].value)

@@ -1,6 +1,7 @@
-"""Changes the key groups under load on one shard, then spreads the slots over the shards again.
+"""Changes the key groups of a busy server while one shard owns all slots.
 
-A key group is a rule that keeps keys with a common prefix in one slot.
+The slots are then spread over the shards again. A key group is a rule that keeps keys with a common
+prefix in one slot.
 """
 
 from __future__ import annotations

@@ -96,7 +96,10 @@ def test_failover_waits_for_writes_in_flight_and_in_the_rings(
 def test_failover_and_its_abort_reply_only_when_every_worker_obeys(
     server: Server, replica: ModelReplica
 ) -> None:
-    """Regression: a worker that was slow to learn of the pause ran a write sent after the +OK."""
+    """FAILOVER and FAILOVER ABORT reply only after every worker has paused or resumed writes.
+
+    Regression: a slow worker ran a write that was sent after FAILOVER had replied +OK.
+    """
     assert server.call(("INCR", A)) == [ONE]  # the replica never acknowledges it
     for command, count in ((("FAILOVER",), 1), (("FAILOVER", "ABORT"), 3)):
         resumes_us = server.clock.now_us + 50_000
@@ -278,9 +281,9 @@ def test_a_shard_that_returns_empty_never_reaches_the_replica(seed: int, tmp_pat
 def test_a_write_that_waits_for_a_slot_move_does_not_outlive_a_demotion(
     server: Server, replica: ModelReplica, fence: Call
 ) -> None:
-    """Regression: the paused write ran after the server had become a replica.
+    """A write that a slot migration has paused is refused if the server becomes a replica.
 
-    A demotion does not wait for writes that a slot migration has paused.
+    The role change does not wait for such writes. Regression: the write then ran on the replica.
     """
     primary, clients = ModelPrimary(server), server.workers[0].host.clients
     replica.acknowledge_often()

@@ -1,7 +1,7 @@
-"""Tests two choices that affect the cost of a cross-shard script.
+"""Tests two decisions that affect the cost of a cross-shard script.
 
-One is whether it runs in a batch, on copies of its keys, or makes round trips to their shards. The
-other is whether its first commands must run again because time passed while it waited for locks.
+- Whether the script runs in a batch, on copies of its keys, or makes round trips to their shards.
+- Whether its first commands must run again because time passed while it waited for locks.
 """
 
 import pytest

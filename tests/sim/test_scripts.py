@@ -1,8 +1,9 @@
 """Cross-shard scripts take effect completely or not at all, even when workers and shards crash.
 
 The scripts move elements between lists on all shards, read their own writes, and sometimes fail.
-Some use undeclared keys. Most run speculatively, together with other clients' scripts in one
-transaction (see router/worker/batching). The others cannot be batched, and run in the worker.
+Some use undeclared keys. Most are batched: they share one transaction with other clients' scripts,
+and may be run again before it commits (see router/worker/batching). The others cannot be batched,
+and run in the worker.
 """
 
 from __future__ import annotations

@@ -67,7 +67,10 @@ class Line:
 
 @pytest.mark.parametrize("workers", [1, 2])
 def test_of_a_group_one_has_a_turn_for_each_entry(workers: int) -> None:
-    """Regression: each entry woke every blocked consumer, and a writer waited for all of them."""
+    """Each XADD wakes only one of a consumer group's blocked clients.
+
+    Regression: it woke all of them, and the writing client had to wait until all had run.
+    """
     line = Line(workers)
     streams = keys_of_all_shards(2)
     groups: list[Call] = [("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in streams]

@@ -128,7 +128,7 @@ class SimShard:
         self.stopped_until_us = until_us
 
     def wake(self) -> None:
-        """Schedule `service` after a short delay, so that several messages can accumulate."""
+        """Schedule the shard to process its messages, after a short delay so that they pile up."""
         if not self.due and self.alive:
             self.due = True
             self.world.clock.after(self.world.random.randrange(1, 80), self.service)
@@ -522,9 +522,10 @@ class World:
             self.clock.after(self.random.randrange(10, 3000), partial(complete, one))
 
     def adopt(self, shard: SimShard, sent: list[tuple[int, int, bytes]]) -> None:
-        """Pass `shard` the requests that a dead worker's intent log has for it.
+        """Hand `shard` the requests that a dead worker had recorded for it in its intent log.
 
-        `sent` is that log, as (shard index, position in the global order, encoded commands).
+        A worker records cross-shard writes there so that they can be completed if it dies. `sent`
+        is the whole log, as (shard index, position in the global order, encoded commands).
         """
         shard.executor.adopt([entry[1:] for entry in sent if entry[0] == shard.index])
 

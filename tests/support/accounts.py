@@ -25,7 +25,7 @@ def password_message(password: str) -> dict[str, Any]:
 
 
 def permissions_of(table: NativeTable, *rules: bytes) -> Permissions:
-    """Return the permissions of a new user with these ACL rules."""
+    """Return the permissions of a new user with these ACL rules. `table` is the command table."""
     acl = Acl(Config(), table.table)
     acl.set_user(b"u", rules)
     permissions = Permissions(table, 2, b"u")

@@ -1,4 +1,4 @@
-"""Runs the fan-outs of FT.AGGREGATE, FT.CURSOR and FT.HYBRID on shards in this process."""
+"""Runs FT.AGGREGATE, FT.CURSOR and FT.HYBRID on in-process shards, and merges the replies."""
 
 import zlib
 

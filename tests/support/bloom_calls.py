@@ -76,8 +76,9 @@ def rounded_header(call):
 
 
 def transcript(call, seed):
-    """Run a seed's commands and yield a line for each reply, abbreviating long ones.
+    """Run random BF.* commands drawn from `seed`, and yield a line of text for each reply.
 
+    `call(*args)` must run a command and return its raw reply. Long replies are shown as checksums.
     The last lines have checksums of each filter's dump.
     """
     draw = Random(seed)

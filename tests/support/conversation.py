@@ -73,12 +73,13 @@ def repeat(
     alike: Callable[[dict[int, bytes]], object] = lambda heard: heard,
     places: Mapping[int, Server] | None = None,
 ) -> Heard:
-    """Play `script` and return what each client received at each step, guided by `expected`.
+    """Play `script` on `server`, and return the bytes that each client received at each step.
 
-    `expected` is an earlier result of `listen`, and says how many bytes to wait for at each step.
-    Playing stops at the first step that differs from it, with both normalized by `alike`. Surplus
-    output at the end is added to the last step. `places` maps a client number to the server that it
-    connects to instead of `server`.
+    `expected` is what `listen` recorded for the same script. It says how many bytes to wait for.
+    Playing stops at the first step whose output differs from it, after `alike` has normalized both.
+    Any extra output at the end is added to the last step.
+
+    `places` maps a client number to another server for that client to connect to.
     """
     conversation = Conversation(server, script, resp, places or {})
     heard: Heard = []

@@ -326,7 +326,10 @@ class Tester:
     # Checking the loaded data
 
     def use(self, chance: Random) -> None:
-        """Run random commands on every key, then check that a snapshot loads into `self.copy`."""
+        """Check that the loaded data is usable, by running random commands on every key.
+
+        Then save a snapshot, and check that it loads into the spare shard `self.copy`.
+        """
         shard, keyspace = self.shard, self.shard.keyspace
         assert keyspace.used_memory < DATA_BYTES_MAX
         for database in range(DATABASES):

@@ -45,10 +45,10 @@ FORWARD = struct.Struct("=qIIIB3x")  # time, length of the channel, of the messa
 
 
 def bulk_number(ordinal):
-    """Return the sequence number of a connection's nth large payload, or 0 if `ordinal` is 0.
+    """Return the wire sequence number of a connection's `ordinal`th large payload.
 
-    The `bulk` field of Run and Part holds n, counting from 1. On the wire, the numbers start just
-    below 2**32 and wrap around.
+    Ordinals count from 1, as in the `bulk` field of Run and Part. Ordinal 0 means no payload, and
+    gives 0. The wire numbers start just below 2**32 and wrap around.
     """
     return (COUNTER_START + ordinal) % 2**32 if ordinal else 0
 
@@ -207,8 +207,8 @@ def cancelled(data: bytes) -> int | None:
 def cancel(epoch: int, client: int, action: int = CANCEL_GONE, sequence: int = 0) -> bytes:
     """Encode a worker's message that tells a shard to cancel a client's waiting commands.
 
-    `action` is the reason, by default a disconnect. For other reasons, `sequence` identifies the
-    blocked command. `epoch` says which incarnation of the shard the message is for.
+    `action` is the reason: a disconnect by default, or for example CLIENT UNBLOCK. Except for a
+    disconnect, `sequence` identifies the blocked command. `epoch` is the shard's restart number.
     """
     return CANCEL.pack(MESSAGE_CANCEL, action, epoch, client, sequence)
 

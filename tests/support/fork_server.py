@@ -65,7 +65,10 @@ def become_router(request: dict[str, Any], parent: int) -> None:
 
 
 def preload() -> Program:
-    """Do the startup work that is the same for every server."""
+    """Do the startup work that is the same for every server, such as importing its code.
+
+    Return the command table and the main functions of the server's child processes.
+    """
     program = main.load_program(Config())
     for data_type in DATA_TYPES:
         if not data_type.versions:  # module types must stay unloaded until their first use

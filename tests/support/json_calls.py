@@ -89,7 +89,10 @@ def call_of(name, key, steps, operands, *, is_legacy=False):
 
 
 def random_call(rng, key, document=None, names=(*WRITES, *READS)):
-    """Return a random JSON command on `key`, with a path that fits `document` or a random one."""
+    """Return a random JSON command on `key`, chosen from the command names in `names`.
+
+    Its path is drawn to fit `document`, or a random document if that is None.
+    """
     name = rng.choice(names)
     steps = random_steps(rng, random_value(rng) if document is None else document)
     return call_of(name, key, steps, random_operands(rng, name), is_legacy=rng.random() < 0.3)

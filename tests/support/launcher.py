@@ -105,7 +105,8 @@ class ForkServer:
     def wait_for_orphans(self) -> None:
         """Wait until the children of killed routers have exited.
 
-        A forked server starts so quickly that they could still hold its port or directory.
+        A forked server starts so quickly that those children could still hold its port or
+        directory.
         """
         while self.killed:
             processes.wait_gone(processes.tree(self.killed.pop()), ORPHAN_SECONDS)

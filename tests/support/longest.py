@@ -206,11 +206,12 @@ def simple(
     probes: list[bytes | Callable[[bytes], Life]],
     remove: list[Template],
 ) -> Life:
-    """Yield commands that grow a collection to `count` members, and then empty it.
+    """Yield requests that grow a collection to `count` members, and then empty it.
 
-    The templates in `add` are used in turn, as are those in `remove`. `member(n)` is the nth
-    member, and members are removed in a different order than they were added. Along the way,
-    `probes` run at various sizes, and copies of the collection are made and freed.
+    Each comes as (message, whether to time it), for the shard `driver` to run. `member(n)` is the
+    nth member. `add` and `remove` hold commands with a placeholder for a member, and each list is
+    cycled through. Members are removed in a different order than they were added. Along the way,
+    the requests in `probes` run at various sizes, and copies of the collection are made and freed.
     """
     for n, staged in stages(count):
         yield member(n * 7919 % count).join(add[n % len(add)]), True
@@ -547,7 +548,7 @@ LIVES: dict[str, Callable[[Driver, int], Life]] = {
 
 
 def shown(message: bytes) -> str:
-    """Return the abbreviated command in a request message, for reports."""
+    """Return the command that `message` encodes as text, shortened to six words for reports."""
     words = message[message.index(b"*") :].split(b"\r\n")[2::2]
     return " ".join(word[:20].decode("latin-1") for word in words[:6])
 

@@ -96,7 +96,11 @@ class Load:
                 self.expect(client, b"$%d\r\n%b\r\n" % (len(last), last), "LINDEX", key, -1)
 
     def transact(self, number: int, chance: Random) -> None:
-        """Increment two counters in different slots with MULTI, and check that they stay equal."""
+        """Keep incrementing pairs of counters with MULTI, and check that each pair stays equal.
+
+        A pair's keys are in different slots. Their names include `number`, so that each thread has
+        its own.
+        """
         counts = [0] * 50
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():
@@ -108,7 +112,10 @@ class Load:
                 self.expect(client, b"*2\r\n:%d\r\n:%d\r\n" % (counts[at], counts[at]), "EXEC")
 
     def write_many(self, number: int, chance: Random) -> None:
-        """MSET keys in random slots, and check that MGET returns the new values."""
+        """MSET keys in random slots, and check that MGET returns the new values.
+
+        `number` goes into the key names, so that each client has its own keys.
+        """
         turn = 0
         with self.server.client(PATIENCE_SECONDS) as client:
             while not self.ends.is_set():
@@ -267,7 +274,11 @@ class Counters:
                 time.sleep(0.02)
 
     def look(self, client: RespClient, key: str) -> None:
-        """After a reconnect, check that the last INCR of `key` was applied at most once."""
+        """After a reconnect, read the counter `key` and update its expected value.
+
+        The INCR that was in flight may or may not have run. Any other change is recorded as a
+        problem.
+        """
         while (reply := client.call("GET", key)).startswith(b"-"):
             time.sleep(0.01)
         found = 0 if reply == b"$-1\r\n" else int(reply.split(b"\r\n")[1])

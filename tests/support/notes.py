@@ -1,6 +1,6 @@
-"""Lists of problems other than test failures, for the summary at the end of a test run.
+"""Memory leaks, sanitizer reports and Redis crashes, for the summary at the end of a test run.
 
-Every pytest process adds to them.
+Every pytest process adds to these lists.
 """
 
 LEAKS: list[str] = []  # tests that leaked native memory blocks; these fail the run

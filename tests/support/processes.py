@@ -156,7 +156,8 @@ def stopped(pid: int) -> Iterator[None]:
 def loaded_code(pids: list[int]) -> str:
     """Return the lines of /proc/PID/maps that describe executable memory, for all `pids`.
 
-    A library that is mapped only to pin its file, and not loaded, does not appear.
+    They show which libraries are loaded. A library that is merely mapped, to keep its file
+    available, does not appear.
     """
     maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in pids)
     return "\n".join(line for line in maps.splitlines() if " r-xp " in line)

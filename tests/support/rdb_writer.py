@@ -53,9 +53,10 @@ def integer(word: bytes) -> int | None:
 
 
 def packed(number: int, forms: Sequence[tuple[int, int]], least: int = 0) -> bytes:
-    """Encode a number in the first of `forms` that fits it and has more than `least` bytes.
+    """Encode `number` as a marker byte followed by a signed little-endian integer.
 
-    Each form is (marker byte, size in bytes).
+    `forms` lists the possible (marker, size in bytes) pairs. The first one that can hold the number
+    is used, skipping sizes of `least` bytes or fewer.
     """
     mark, size = next(
         (mark, size)
@@ -327,7 +328,7 @@ class Writer:
         return content
 
     def value(self) -> Value:
-        """Return a value of a random type that exists in the current version."""
+        """Return a value of a random type that exists in RDB version `self.version`."""
         kinds: list[Callable[[], Value]] = [self.text, self.list, self.set, self.zset, self.hash]
         if self.version >= SINCE[15]:
             kinds += [self.stream] * 2

@@ -77,7 +77,10 @@ def pid_of(server: Server, name: str) -> int:
 
 
 def crash(server: Server, name: str) -> None:
-    """Kill one process, and wait until its successor is up."""
+    """Kill one of the server's processes, and wait until it has been restarted.
+
+    `name` is its name in INFO, such as "shard0" or "replicator".
+    """
     pid = pid_of(server, name)
     os.kill(pid, signal.SIGKILL)
     until(lambda: re.match(rf"state=up,pid=(?!{pid},)", info(server, "everything")[name]))

@@ -1,4 +1,4 @@
-"""Clients that reconnect and retry a command, at most once, if their connection fails."""
+"""Clients that reconnect and resend a command once if their connection fails."""
 
 from __future__ import annotations
 

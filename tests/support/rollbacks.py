@@ -34,7 +34,7 @@ def enable_scripts(shard: Shard) -> Shard:
 
 
 def new_shard() -> Shard:
-    """Return a shard that runs scripts and owns every slot except that of the key FOREIGN."""
+    """Return a shard with scripting enabled that owns all slots except that of the key FOREIGN."""
     shard = Shard()
     shard.executor.runner.set_slots(OWNED)
     return enable_scripts(shard)

@@ -36,10 +36,11 @@ def words_of(document, name):
 
 @dataclass
 class Clause:
-    """A query clause: `text` is its dialect 2 syntax, and `matches(document)` evaluates it.
+    """A clause of a search query, with a model of what it matches.
 
-    A leaf that affects the score also has `terms(document, weight)`, which returns one pair per
-    scored term: its weight, and a function that gives the term's frequency in a document.
+    `text` is the clause in DIALECT 2 syntax, and `matches(document)` evaluates it. If a leaf clause
+    affects the score, `terms(document, weight)` returns a (weight, frequency) pair for each scored
+    term. There, `frequency` is a function that gives the term's frequency in a document.
     """
 
     text: str

@@ -269,7 +269,7 @@ class Server:
         return False
 
     def ends_within(self, seconds: float) -> bool:
-        """Return whether the server exits within `seconds`. Give up early if it answers PING."""
+        """Return whether the server exits within `seconds`. Return False once it answers a PING."""
         deadline = time.monotonic() + seconds
         while not self.ended and time.monotonic() < deadline:
             if self.answers():
@@ -479,7 +479,10 @@ class Shardis(Server):
         return [*command, *self.configuration.extra]
 
     def shard_pids(self) -> dict[int, int]:
-        """Return the PID of each shard by index. A stand-in server counts as one shard."""
+        """Return {shard index: PID}.
+
+        If SHARDIS_TEST_COMMAND runs another server in place of shardis, it counts as shard 0.
+        """
         return {0: self.pid} if uses_stand_in() else self._roles("shard")
 
     def worker_pids(self) -> dict[int, int]:
@@ -495,9 +498,10 @@ class Shardis(Server):
         return next(index for index, pid in self.worker_pids().items() if inodes & _sockets(pid))
 
     def _roles(self, role: str) -> dict[int, int]:
-        """Return the PIDs by index of the processes with a role, "shard" or "worker".
+        """Return {index: PID} for the processes whose role is `role`, "shard" or "worker".
 
-        This tries INFO, then the process titles, then which processes hold the listening socket.
+        Ask INFO first, and fall back to the process titles. As a last resort, treat the processes
+        that hold the listening socket as workers, and the others as shards.
         """
         living = set(self.pids()) - {self.pid}
         found: dict[int, int] = {}

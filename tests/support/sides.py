@@ -17,7 +17,11 @@ ALL = list(range(SLOTS))
 
 
 class Side:
-    """The source or target shard of a slot migration. `owned` has one flag byte per slot."""
+    """The source or target shard of a slot migration.
+
+    `owned` has one byte per slot, which is nonzero if this shard owns the slot. `passage` is the
+    shared buffer through which the keys are transferred.
+    """
 
     def __init__(self, owned: bytes, passage: Passage, number: int = 0) -> None:
         self.shard = Shard()

@@ -91,7 +91,11 @@ def may_contain(path: Path, marker: str) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip the files of other suites, which every process would otherwise import."""
+    """Skip test files that cannot contain the marker that `-m` selects, such as "extended".
+
+    Every pytest process would otherwise import them. Return True to skip, or None to let pytest
+    decide.
+    """
     required, _, rest = config.option.markexpr.partition(" and ")
     if not re.fullmatch(r"not (\w+|\([\w ]+\))", rest):
         return None

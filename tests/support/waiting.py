@@ -115,9 +115,10 @@ def tell(
 ) -> Replies:
     """Flush `server`, run the (client, command) steps in `story`, and return the replies.
 
-    Each step gives a sorted list of (client, reply), since it may also wake blocked clients. INFO
-    counts a client as blocked while its cross-shard wake-up is in flight, so each step also waits
-    for the clients that have a reply in `expected`.
+    `clients` connections are opened, to `port` if it is given. Each step yields a sorted list of
+    (client, reply), since it may also wake blocked clients. `expected` is the result of the same
+    story on Redis, and says whose replies to wait for at each step. INFO alone cannot tell, because
+    it counts a client as blocked while its cross-shard wake-up is in flight.
     """
     room = Room(server, clients, resp, port)
     with contextlib.closing(room):

@@ -39,9 +39,9 @@ def _idea(draw: Draw) -> list[Args]:
 
 
 def _special(draw: Draw) -> Args:
-    """Return a command of a kind that the differential grammar avoids, such as a short expiry.
+    """Return a command of a kind that the differential tests avoid, such as a short expiry.
 
-    The results of these depend on timing or randomness.
+    They avoid commands whose results depend on timing or randomness.
     """
     a, b, c = (b"n:%d" % draw.randrange(20) for _ in range(3))
     number = draw.randrange(3)

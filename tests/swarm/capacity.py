@@ -1,4 +1,4 @@
-"""Swarm test actions that add megabytes of data, and set `maxmemory` just above the usage."""
+"""Steps of the swarm test that add megabytes of data, or set `maxmemory` just above usage."""
 
 from __future__ import annotations
 

@@ -109,9 +109,10 @@ class Client:
         return replies
 
     def write(self, write: Write, *commands: Command) -> bytes:
-        """Send one atomic write, sometimes followed by WAIT, and record the outcome in `write`.
+        """Send `commands`, which form one atomic write, and return the reply to the last one.
 
-        Returns the reply to the last of `commands`.
+        Sometimes a WAIT follows them. `write` records the outcome: refused, acknowledged, or
+        confirmed by all replicas.
         """
         replicas = len(self.group.replicas)
         waits = [("WAIT", replicas, WAIT_MS)] if replicas and self.random.random() < 0.5 else []
@@ -200,7 +201,7 @@ class Load(contextlib.ExitStack):
             raise self.failures[0]
 
     def await_service(self) -> None:
-        """Wait until each running workload has had another request served."""
+        """Wait until the server has answered at least one more request of each running workload."""
         before = self.served.copy()
         for name in self._active:
             until(f"{name} is served", lambda n=name: self.failures or self.served[n] > before[n])

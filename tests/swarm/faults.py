@@ -116,7 +116,8 @@ def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | Non
 def _recover(group: Group, node: Node, random: Random, replicated: float | None) -> None:
     """Recover from a shard crash, failing over only if the primary reports that it lost data.
 
-    `replicated` is the time after which unconfirmed writes may be lost, or None if none may be.
+    `replicated` is a time up to which all writes are known to have reached the replicas. Later
+    writes may be lost, unless WAIT confirmed them. It is None if no write may be lost.
     """
     node.await_loaded()
     if node is not group.primary:

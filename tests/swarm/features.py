@@ -75,7 +75,8 @@ def pause(group: Group, node: Node, random: Random) -> None:
 def save(group: Group, node: Node, random: Random) -> None:
     """Run SAVE, BGSAVE or BGREWRITEAOF, and wait for it to succeed.
 
-    Another background job may delay it, but client traffic must not.
+    Retry while another background job is running. Any other error fails the test, so client traffic
+    must never cause a refusal.
     """
     group.await_replication()
     command = random.choice(["BGSAVE", "SAVE", "BGREWRITEAOF"])

@@ -1,4 +1,4 @@
-"""The swarm's client workloads.
+"""The client workloads of the swarm test, which mixes random features and faults under load.
 
 To add one, write a function that makes one request, and decorate it with `@workload()`.
 """
@@ -147,8 +147,8 @@ def random_commands(client: Client) -> None:
 def json_writes(client: Client) -> None:
     """Write unique tokens, which the checks later look for, into JSON documents.
 
-    The documents come in groups of four that one command may use together. The first of each group
-    is large.
+    The documents come in sets of four, and a multi-key write stays within one set. The first
+    document of each set is large.
     """
     random, ledger = client.random, client.group.ledger
     related = client.group.related_keys(f"{DOCUMENT}{random.randrange(2)}", 4)
@@ -177,10 +177,10 @@ def json_writes(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def bloom_additions(client: Client) -> None:
-    """Add items that identify each write to Bloom filters.
+    """Add items to Bloom filters. The items are unique to this write, so a loss is detectable.
 
-    In each set of four related keys, the first filter has a large capacity. The others start small,
-    so they keep growing by adding sub-filters.
+    The filters come in sets of four. The first of each set has a large capacity. The others start
+    small, so they keep growing by adding sub-filters.
     """
     random = client.random
     related = client.group.related_keys(f"{FILTER}{random.randrange(2)}", 4)

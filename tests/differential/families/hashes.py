@@ -89,7 +89,10 @@ def delete(draw: Draw) -> list[Args]:
 
 @HASHES.command(weight=2)
 def increment(draw: Draw) -> list[Args]:
-    """Draw an HINCRBY. Half the time, HSET the field to a number first, or most would fail."""
+    """Draw an HINCRBY, half the time preceded by an HSET that makes the field a number.
+
+    Without the HSET, most increments would fail.
+    """
     key, one = hash_key(draw), field(draw)
     change = [b"HINCRBY", key, one, draw.integer()]
     return [change] if draw.chance(0.5) else [[b"HSET", key, one, draw.integer()], change]

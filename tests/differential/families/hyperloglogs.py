@@ -1,7 +1,8 @@
-"""Grammar of the HyperLogLog commands, on keys that no other family uses.
+"""Generates random HyperLogLog commands, on keys that no other command family uses.
 
-Other commands could corrupt a value. PFADD then fails, and leaves partial changes in Redis but none
-in shardis. Values are read with GET, to compare the bytes of the sparse and dense encodings.
+The keys are separate because other commands could corrupt a value. PFADD fails on a corrupt value,
+and leaves partial changes in Redis but none in shardis. Values are read with GET, to compare the
+bytes of the sparse and dense encodings.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Grammar of the commands on the server as a whole."""
+"""Generates random server-wide commands, such as FLUSHALL, SWAPDB, INFO and CONFIG."""
 
 from __future__ import annotations
 

@@ -118,9 +118,9 @@ def combine(draw: Draw) -> list[Args]:
 def combine_and_store(draw: Draw) -> list[Args]:
     """Draw a SINTERSTORE, SUNIONSTORE or SDIFFSTORE, and commands that read its result.
 
-    Before it reads the result's encoding, the case restores the default set-max-intset-entries.
-    With a low limit, the encoding would depend on hash table order: the integers that precede the
-    first non-integer member may exceed the limit.
+    If they read the encoding, set-max-intset-entries is first reset to its default. With a low
+    limit, the encoding would depend on hash table order, which decides how many integers are added
+    before the first non-integer.
     """
     name = draw.choice([b"SINTERSTORE", b"SUNIONSTORE", b"SDIFFSTORE"])
     target = draw.choice(STORED_SETS)
@@ -149,7 +149,10 @@ def count_common(draw: Draw) -> list[Args]:
 
 @SETS.command(weight=2)
 def pop(draw: Draw) -> list[Args]:
-    """Fill a key with new members, pop some, and check only its size and encoding."""
+    """Draw commands that fill a set with new members, SPOP some, and read its size and encoding.
+
+    The remaining members are not read, because each server pops different ones.
+    """
     key = draw.choice(POPPED_KEYS)
     count = {b"pop:i": 40, b"pop:l": 60, b"pop:h": 300}[key]
     names = [b"%d" % draw.randrange(-(1 << 62), 1 << 62) for _ in range(draw.randint(1, count))]

@@ -65,7 +65,10 @@ def few(draw: Draw) -> int:
 
 
 def existing_ids(draw: Draw) -> Args:
-    """Draw IDs of which a few may exist, and occasionally one that may be malformed."""
+    """Draw up to 12 low stream IDs, some of which may exist in the stream.
+
+    One time in five, add an arbitrary ID that may be malformed.
+    """
     ids = [b"%d-%d" % (draw.randint(1, 20), few(draw)) for _ in range(draw.randint(1, 12))]
     return [*ids, entry_id(draw)] if draw.chance(0.2) else ids
 

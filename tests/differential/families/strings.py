@@ -19,7 +19,10 @@ def optional(draw: Draw, *options: Args, chance: float = 0.3) -> Args:
 
 
 def looked_at(args: Args, key: bytes) -> list[Args]:
-    """Return the command followed by EXISTS, which removes the key if it has already expired."""
+    """Return two commands: `args`, then EXISTS `key`.
+
+    If `args` sets an expiry time in the past, the EXISTS makes both servers remove the key at once.
+    """
     return [args, [b"EXISTS", key]]
 
 

@@ -101,9 +101,10 @@ def test_the_commands_of_a_transaction_keep_their_order(redis: Server, replica: 
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_sort_stores_no_expired_field_on_a_replica(replica: Server, shards: int) -> None:
-    """SORT reads a field that has expired, but that the primary has not deleted yet.
+    """SORT ... STORE treats an expired hash field as missing, on both primary and replica.
 
-    A command deletes at most 512 expired fields of a hash, and only hides the others.
+    The primary has not deleted the field yet: a command deletes at most 512 expired fields of a
+    hash, and only hides the others.
     """
     fields = [f"f{number}" for number in range(1200)]
     with running("--enable-debug-command", "yes", shards=shards) as primary:

@@ -57,7 +57,10 @@ def await_fence(primary):
 
 
 def test_a_paused_write_is_refused_once_the_stall_becomes_a_fault(primary):
-    """A write that stayed paused would block its client all through a failover."""
+    """A write that is paused because a shard is stuck fails once `health-grace-period` is over.
+
+    If it stayed paused, it would block its client all through a failover.
+    """
     with primary.client(PATIENCE_SECONDS) as client, stopped(pid_of(primary, "shard1")):
         await_fence(primary)
         client.send(encode("SET", "b", 1))

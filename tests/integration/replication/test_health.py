@@ -166,7 +166,10 @@ def test_a_pause_of_all_processes_is_no_fault(primary: Shardis) -> None:
 
 
 def overwrite_start(path: Path, data: bytes) -> None:
-    """Overwrite a file's first bytes in place, since a restarting shard may be loading it."""
+    """Overwrite a file's first bytes with `data`.
+
+    The file is never truncated or replaced, because a restarting shard may be reading it.
+    """
     with path.open("r+b") as file:
         file.write(data)
 

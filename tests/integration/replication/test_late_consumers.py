@@ -31,7 +31,8 @@ def run_script(server: Server) -> None:
 def run_watched(server: Server) -> None:
     """Commit a transaction that calls UNWATCH between two writes.
 
-    With no AOF or replica, only the WATCH observes writes, so nothing observes the second one.
+    With no AOF or replica, the WATCH is the only reason for the server to track writes. So the
+    first write is tracked and the second is not.
     """
     with server.client() as client:
         for command in ("WATCH a b", "MULTI", "SET a 1", "UNWATCH", "SET b 1"):

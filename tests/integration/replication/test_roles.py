@@ -62,7 +62,10 @@ def ours(shared: Shardis, redis: Server) -> Iterator[Shardis]:
 
 
 def write(server: Server) -> None:
-    """Run a non-idempotent transaction on all shards, in database 5 to force a SELECT."""
+    """Increment keys on all shards in one transaction, so that applying it twice would show.
+
+    It uses database 5, so that the replication stream needs a SELECT.
+    """
     commands = [["SELECT", 5], ["MULTI"], *(["INCR", key] for key in "abcdefgh"), ["EXEC"]]
     with server.client(PATIENCE_SECONDS) as client:
         assert client.pipeline(commands)[-1].startswith(b"*8\r\n:")
@@ -198,7 +201,10 @@ def test_a_chained_replica_gets_the_primarys_bytes(ours: Shardis, redis: Server)
 
 
 def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
-    """The shard's AOF may contain a write that never reached the replication stream."""
+    """After a shard crash, replicas need a full resync even though the AOF is on.
+
+    The shard's AOF may contain a write that never reached the replication stream.
+    """
     assert call(ours, "WAITAOF", 1, 0, 0).startswith(b"*2\r\n:1")
     with ManualReplica(ours) as replica:
         replica.sync()

@@ -278,7 +278,10 @@ def test_an_announced_address_cannot_add_fields_to_info(primary: Shardis) -> Non
 def test_failover_waits_for_the_last_write_and_can_be_aborted(
     primary: Shardis, replica: ManualReplica, writer: RespClient
 ) -> None:
-    """The replica lacks only the last write, which may still be in a shard's ring buffer."""
+    """FAILOVER waits even if the replica lacks only the very last write.
+
+    That write may still be in a shard's buffer, and not yet in the replication stream.
+    """
     replica.ack()
     await_ack(primary, replica.offset)
     assert writer.pipeline([["MSET", "a", 1, "b", 1], ["FAILOVER"]]) == [OK, OK]

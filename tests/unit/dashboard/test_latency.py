@@ -1,4 +1,7 @@
-"""The latency that the dashboard shows: the slowest command's p99, or a longer queueing time."""
+"""Tests the latency that the dashboard shows.
+
+It is the p99 of the slowest command, or the time that requests wait in queues if that is longer.
+"""
 
 from types import SimpleNamespace
 

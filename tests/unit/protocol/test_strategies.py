@@ -1,4 +1,7 @@
-"""Checks on a command's cross-shard strategy, which says how it runs on keys of several shards."""
+"""Tests the rules for declaring a command's cross-shard strategy.
+
+The strategy says how the command runs when its keys are on several shards.
+"""
 
 import pytest
 

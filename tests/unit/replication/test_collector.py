@@ -49,9 +49,9 @@ class Rig:
         return command
 
     def poll_after(self, size: int, times: int = 1) -> float:
-        """Write a value of `size` bytes and fire the collector's poll timer, `times` times.
+        """Write a value of `size` bytes and fire the poll timer. Do both `times` times.
 
-        Return the seconds until the next poll that the collector has scheduled.
+        Return the seconds until the collector next polls the shards for writes to replicate.
         """
         for _ in range(times):
             command = self.write(size)

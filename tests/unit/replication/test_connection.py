@@ -13,7 +13,10 @@ from sessions.commands.replication import Handshake
 
 
 def test_a_replica_is_stalled_only_while_its_socket_takes_nothing() -> None:
-    """A replica that reads slowly is not stalled, or repl-timeout would abort a large sync."""
+    """A replica that reads slowly does not count as stalled.
+
+    If it did, repl-timeout would abort a large sync.
+    """
     transport = Mock(asyncio.Transport)
     transport.is_closing.return_value = False
     request = SyncRequest(1, "", Handshake(), "?", -1)

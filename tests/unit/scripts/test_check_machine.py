@@ -32,7 +32,10 @@ def check(
 
 @pytest.fixture
 def without_venv(tmp_path: Path) -> Path:
-    """Return a directory that breaks ensurepip, as on Debian without python3-venv."""
+    """Return a directory with an ensurepip.py that raises ImportError.
+
+    When it shadows the real module, Python behaves as on Debian without python3-venv.
+    """
     folder = tmp_path / "modules"
     folder.mkdir()
     (folder / "ensurepip.py").write_text("raise ImportError('No module named ensurepip')\n")

@@ -1,4 +1,4 @@
-"""The extension cache: hits, invalidation and trimming."""
+"""Tests the build cache for compiled Cython extensions: hits, invalidation and trimming."""
 
 from __future__ import annotations
 

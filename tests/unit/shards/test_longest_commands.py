@@ -31,7 +31,8 @@ pytestmark = pytest.mark.skipif(
 def grow_and_shrink(names: list[str], count: int) -> None:
     """Grow each named kind of collection to `count` elements, and shrink it again.
 
-    Record how many commands were slow. Fail if a command returns an error or crashes.
+    Print the commands that took over 1 ms, and report their number to `timings`. Fail if a command
+    returns an error or crashes.
     """
     slow = measure(names, count)
     print(*slow, sep="\n")

@@ -1,6 +1,6 @@
-"""ZmtpLink against a raw socket: the wire format, and misbehaving peers.
+"""Tests ZmtpLink against a raw socket: the wire format, and misbehaving peers.
 
-test_mailbox.py tests the link contract, including with libzmq at the other end.
+test_mailbox.py tests the behavior that all link types share, including with libzmq as the peer.
 """
 
 from __future__ import annotations

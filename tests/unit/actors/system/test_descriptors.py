@@ -27,7 +27,10 @@ Limit = Callable[[int, int], None]
 
 @pytest.fixture
 def limit(monkeypatch: pytest.MonkeyPatch) -> Limit:
-    """Return a function that sets fake soft and hard limits. The real limits are unchanged."""
+    """Fake the open file limit, and return a function that sets its soft and hard values.
+
+    The real limit is unchanged.
+    """
     limits = [0, 0]
 
     def setrlimit(_: int, wanted: tuple[int, int]) -> None:

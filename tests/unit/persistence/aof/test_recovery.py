@@ -211,8 +211,9 @@ def test_a_slot_map_fits_from_its_checkpoint_until_it_is_superseded(files):
 def interrupt_recovery(files, monkeypatch):
     """Drop a write from shard 1's AOF, and crash the recovery after it has truncated one file.
 
-    Shard 0's AOF is then shorter than shard 2's AOF, not yet truncated, says was fsynced. Return
-    the contents of all AOFs from before the write was dropped.
+    The files then contradict each other: shard 0's AOF has been truncated, but shard 2's still
+    records that more of shard 0's was fsynced. Return the contents of all AOFs from before the
+    write was dropped.
     """
     earlier = files.contents()
     files.write(1, 1)

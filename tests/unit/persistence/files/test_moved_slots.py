@@ -134,7 +134,10 @@ def test_a_line_that_did_not_fit_is_left_out(directory: Path) -> None:
 
 
 def test_a_map_that_fits_only_in_part_leaves_the_old_one(directory: Path) -> None:
-    """A nearly full disk accepts a short write, and reports the error only on the next one."""
+    """If a new slot map file cannot be written completely, the old file is kept.
+
+    On a nearly full disk, a write succeeds in part, and only the next write reports the error.
+    """
     path = directory / slot_files.SLOT_MAP
     before = path.read_text()
     with files_limited_to(4096), pytest.raises(OSError, match="File too large"):

@@ -527,7 +527,10 @@ def test_a_wrong_value_of_our_own_directives_is_a_line_at_the_start(name: str, v
 
 
 def test_a_redis_server_can_go_on_with_a_file_that_was_rewritten(tmp_path: Path) -> None:
-    """Regression: rewriting Debian's file dropped `bind`, added `save ""` and changed the mode."""
+    """Regression: CONFIG REWRITE damaged a redis.conf like the one that Debian ships.
+
+    It dropped `bind`, added `save ""` and changed the file's permissions.
+    """
     path = tmp_path / "redis.conf"
     path.write_text("bind 127.0.0.1 -::1\nport 6390\ndir ./\n")
     path.chmod(0o640)

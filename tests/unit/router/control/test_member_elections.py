@@ -106,8 +106,9 @@ def test_the_guarantee_is_inactive_while_a_member_denies_the_shared_configuratio
 def test_a_member_without_its_volume_asks_every_sentinel_for_its_promise():
     """A server that lost its disk must learn all sentinels' votes before it follows a primary.
 
-    Sentinels 1 and 2 elected the leader of epoch 5, and then machine 1 lost its disk. The server
-    must not follow the primary of an older epoch just because sentinel 2 has not answered.
+    Two of three sentinels elected a leader in epoch 5. One of the two ran on this server's machine,
+    and lost its vote with the disk. While the other does not answer, the server must not follow a
+    primary of an older epoch.
     """
     member = Member(stored_epoch=0)
     member.votes[SENTINELS[0]] = Votes("new", 0, 3, "")

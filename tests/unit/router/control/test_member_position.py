@@ -55,9 +55,10 @@ def test_a_position_holds_only_for_the_files_that_it_was_stored_with(case):
 
 
 def test_an_aof_from_before_the_epoch_is_behind_its_first_byte():
-    """An AOF that lost writes from before the current election epoch ranks below its offset 0.
+    """If an AOF lost writes from an earlier election epoch, it is behind offset 0 of this one.
 
-    The missing bytes cannot just be subtracted, because offsets start at 0 again after a crash.
+    Its position cannot be found by subtracting the lost bytes from the stored offset, because
+    offsets start at 0 again after a crash.
     """
     record = replace(RECORD, checkpoint=at(7, 0))
     assert at(7, 0).is_ahead_of(record.of_aof({BASE: 90, INCR: 300}, 0, has_keys=True))

@@ -1,4 +1,4 @@
-"""A group member's queries to other servers when DNS lookups are slow."""
+"""How a server in a Sentinel group queries the other servers when DNS lookups are slow."""
 
 import asyncio
 

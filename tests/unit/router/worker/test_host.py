@@ -1,4 +1,7 @@
-"""Cross-shard commands that a worker runs in Python (its slow path), even if a shard crashes."""
+"""Tests a worker's slow path: the cross-shard commands that it runs in Python.
+
+The shards are simulated, and some tests crash one in the middle of a command.
+"""
 
 from __future__ import annotations
 

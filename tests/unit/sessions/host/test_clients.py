@@ -306,7 +306,10 @@ def test_a_skipped_barrier_is_silent_and_the_next_command_is_not(rig: Rig) -> No
 
 
 def test_pushes_wait_while_a_command_is_tried_and_not_while_it_waits(rig: Rig) -> None:
-    """Regression: pushes that arrived before a command blocked were held until it finished."""
+    """Push messages are held while a blocking command runs, but sent once it blocks.
+
+    Regression: those that arrived before the command blocked were held until it finished.
+    """
     client = rig.client()
     rig.send(client, ["BLMOVE", rig.key(0), rig.key(1), "LEFT", "LEFT", 0])
     ((session, _, _),) = rig.barriers

@@ -371,9 +371,9 @@ def test_messages_for_many_are_gathered_while_they_are_written_to(heard: Audienc
 
 
 def test_ticks_for_other_reasons_ask_for_no_further_turns(heard: Audience) -> None:
-    """While pub/sub messages wait to be written, only one follow-up callback is scheduled.
+    """The reactor schedules only one callback at a time to write pending pub/sub messages.
 
-    If every iteration of the reactor scheduled another, the callbacks would starve the timers.
+    If it scheduled another on every tick, the callbacks would pile up and starve the timers.
     """
     heard.hear(b"a")
     for _ in range(2):

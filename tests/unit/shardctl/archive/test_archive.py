@@ -53,9 +53,10 @@ def commands(script):
 
 @pytest.mark.parametrize("seed", range(scaled(4, 300)))
 def test_every_mark_restores_its_history_through_failovers_kills_and_retention(tmp_path, seed):
-    """Two processes archive the same replication stream, and each recorded time must restore.
+    """Restoring to any point in time in the archive gives the data as it was at that time.
 
-    The dataset is modelled as the stream's bytes so far, so a snapshot is a prefix of the stream.
+    Two simulated backup processes archive the same replication stream. The dataset is modelled as
+    the stream's bytes so far, so a snapshot is a prefix of the stream.
     """
     rng, store = random.Random(seed), DirectoryStore(tmp_path)
     replid, history, truth, followers = A, b"", {}, {}

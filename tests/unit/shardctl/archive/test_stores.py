@@ -1,4 +1,4 @@
-"""Stores that misbehave: an S3 mock on loopback, and a directory without file modes."""
+"""Tests backup storage that misbehaves: a local S3 mock, and a directory that refuses chmod."""
 
 from __future__ import annotations
 

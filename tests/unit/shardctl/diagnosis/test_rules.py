@@ -1,6 +1,7 @@
-"""Tests that shardctl recommends key groups by prefix, instead of one rule per user.
+"""Tests the key groups (rules that keep keys in one slot) that shardctl recommends.
 
-For keys like `rate:USER` and `usage:USER`, it puts the two prefixes into one slot.
+If keys like `rate:USER` and `usage:USER` are used together, it must recommend one rule for each of
+the two prefixes, not one for each user.
 """
 
 from itertools import product

@@ -1,4 +1,4 @@
-"""Merging dense HyperLogLogs, which handles many registers at a time."""
+"""Tests PFMERGE on dense HyperLogLogs, where the merge code handles many registers at a time."""
 
 from random import Random
 

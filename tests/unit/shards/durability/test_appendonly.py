@@ -1,4 +1,4 @@
-"""A shard's AOF, without a process. tests/integration/test_appendonly.py covers the rest."""
+"""Tests the AOF of an in-process shard. tests/integration/test_appendonly.py uses real servers."""
 
 from __future__ import annotations
 
@@ -83,7 +83,10 @@ class Logged:
         asyncio.run(done())
 
     def begin_anew(self, root: Path | None = None) -> bytes:
-        """Switch to a new incr file, run a SET, and return that file's contents."""
+        """Switch to a new incr file, run a SET, and return that file's contents.
+
+        `root` is a new directory for the AOF. By default, the AOF stays where it is.
+        """
         self.do(self.log.rewrite.prepare(log=True, root=root or self.log.files.root))
         self.log.rewrite.cut(None, 0)
         self.answered("SET", "last", "1")

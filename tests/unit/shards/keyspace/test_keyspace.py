@@ -546,9 +546,10 @@ def test_a_string_that_must_not_be_an_int_is_kept_as_text(keyspace: Keyspace) ->
 
 
 def test_indexes_that_are_kept_cost_no_later_key_anything() -> None:
-    """Adding or flushing a key barely changes memory use, as the per-slot indexes stay allocated.
+    """After `keep_indexes`, adding a first key or flushing barely changes memory use.
 
-    Those indexes take 384 KiB. The 32 KiB tolerance allows for malloc's varying rounding.
+    A database's indexes of keys by slot take 384 KiB, and stay allocated while it is empty. The 32
+    KiB tolerance allows for malloc's varying rounding.
     """
     keyspace = Keyspace()
     keyspace.now_ms = NOW_MS

@@ -409,7 +409,7 @@ def test_a_move_between_large_values_does_not_restart_their_copy(pair: Pair, mov
 
 
 def begin_large(pair: Pair) -> None:
-    """Start a migration, and transfer only the first piece of the key `large`."""
+    """Create a 2 MB list named `large`, start migrating it, and transfer only its first chunk."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     found = pair.source.read()

@@ -1,4 +1,4 @@
-"""The search index build progress that a starting shard reports."""
+"""Tests the progress that a shard reports while it builds its search indexes at startup."""
 
 import asyncio
 import struct

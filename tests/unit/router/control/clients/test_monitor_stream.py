@@ -93,7 +93,10 @@ def shown(client: Client) -> list[bytes]:
 
 
 def test_a_shard_that_was_busy_is_heard_later() -> None:
-    """Regression: MONITOR lost the commands that a long script had called."""
+    """Commands that a busy shard reports late still appear in the MONITOR output.
+
+    Regression: MONITOR lost the commands that a long script had called.
+    """
     worker, shard = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
     client: Any = Client()
     worker.clients.append(client)

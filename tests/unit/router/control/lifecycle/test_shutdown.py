@@ -48,7 +48,8 @@ def no_replicas() -> Any:
 def can_write(rewriter: Rewriter) -> None:
     """Simulate a successful AOF flush at shutdown, by doing nothing.
 
-    A flush can succeed on a nearly full disk too, where it writes only the DELs of expired keys.
+    This also covers a nearly full disk, where the flush writes only the DELs of expired keys and
+    can still succeed.
     """
 
 

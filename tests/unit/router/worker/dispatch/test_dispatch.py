@@ -671,10 +671,11 @@ def test_a_very_large_command_holds_back_its_own_client_only(rig: Rig) -> None:
 
 
 def test_a_very_large_reply_is_reported_for_what_it_counts(rig: Rig) -> None:
-    """A very large reply counts as only 2 MiB when the worker tells the shard what it has read.
+    """A worker acknowledges a very large reply as only 2 MiB.
 
-    The shard applies the same cap when it counts unread reply bytes. If the worker reported more,
-    the shard would take other replies as read too.
+    For flow control, a shard counts the reply bytes that the worker has not acknowledged, and
+    counts at most 2 MiB per reply. A larger acknowledgment would also cover replies that are still
+    unread.
     """
     client = rig.client()
     rig.send(client, ["GET", rig.key(0)])

@@ -447,7 +447,8 @@ def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
 def test_a_borrowed_key_leaves_the_copy_that_has_come_with_its_slot() -> None:
     """Regression: dropping the temporary copy of a key also deleted its migrated copy.
 
-    A shard has both if it borrows the key for a cross-shard command while importing its slot.
+    A shard gets a temporary copy of another shard's key to run a cross-shard command. If the key's
+    slot is being migrated to that shard at the time, it can hold both copies.
     """
     shard, source = Shard(), Shard()
     source.call("SADD", "lent", "a")
@@ -952,7 +953,10 @@ def test_large_replies_inside_an_exec_go_by_the_bulk_link_and_count_once() -> No
 
 
 def test_the_replies_of_an_exec_go_on_in_another_part() -> None:
-    """Regression: a reply chunk has a 32-bit length, and longer replies were misparsed."""
+    """A long EXEC reply is split into several chunks on its way from the shard to the worker.
+
+    Regression: a reply that overflowed a chunk's 32-bit length field was misparsed.
+    """
     shard = Shard()
     shard.executor.answers.part_bytes_max = 1000
     shard.keyspace.set_string(0, b"k", b"x" * 600)

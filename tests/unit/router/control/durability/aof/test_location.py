@@ -126,7 +126,11 @@ def test_no_note_stays_when_logging_ends(directories: list[Path]) -> None:
 
 
 def test_logs_that_are_in_use_are_followed_by_nobody(directories: list[Path]) -> None:
-    """Regression: two servers wrote to the same AOFs."""
+    """A server refuses to start on AOFs that another server is using.
+
+    This includes AOFs that it finds through the pointer that CONFIG SET dir leaves in the new
+    directory. Regression: two servers wrote to the same AOFs.
+    """
     a, b, _ = directories
     place, values = started_in(a)
     change_dir(place, values, b)

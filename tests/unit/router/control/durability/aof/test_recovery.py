@@ -18,10 +18,10 @@ def number(transaction: int, participants: int) -> int:
 
 
 class Debts:
-    """A fake InDoubtResolver, which tracks the unresolved transactions of dead processes.
+    """A fake InDoubtResolver. The real one resolves the transactions of dead processes.
 
-    `owed` maps a shard to the transaction outcomes that it has yet to apply. `over` blocks until
-    the `settled` event is set.
+    `owed` maps a shard to the transaction outcomes that it has yet to apply. A test can clear the
+    `settled` event to make `over()` wait, as if transactions were still being resolved.
     """
 
     def __init__(self) -> None:
@@ -43,8 +43,8 @@ class Debts:
 class Start:
     """Fake shards that ask the router to recover their AOFs at startup.
 
-    The shard that is told to do the recovery reports AOF position 10 for shard 0, 11 for shard 1,
-    and so on.
+    The router picks one shard to recover all the AOFs. That shard reports a made-up position for
+    each AOF: 10 plus the index of its shard.
     """
 
     def __init__(self, shards: int = 2) -> None:

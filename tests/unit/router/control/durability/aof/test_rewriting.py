@@ -37,9 +37,10 @@ async def begin_generation(rewriter: Rewriter) -> None:
 
 
 def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) -> None:
-    """Regression: CLUSTER SETSLOT did not wait for a backup.
+    """No slot changes owner while a backup of the AOFs is running.
 
-    The backup's slot map then named an owner whose AOF lacked the keys.
+    Regression: CLUSTER SETSLOT did not wait for the backup to finish. The backup's slot map then
+    assigned the slot to a shard whose AOF lacked its keys.
     """
 
     async def scenario() -> None:
@@ -334,7 +335,11 @@ def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Pa
 
 
 def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
-    """Regression: a kill between two shards' commits mixed old and new AOFs, or discarded both."""
+    """After a crash, either all shards switch to their new AOFs or none does.
+
+    Regression: killing the server after only one shard had switched mixed old and new AOFs, or
+    discarded both.
+    """
     paths = [tmp_path / f"shard-{index}" / "appendonly.aof.manifest" for index in range(2)]
     for path in paths:
         path.parent.mkdir()
@@ -354,9 +359,10 @@ def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
 def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
     tmp_path: Path, renamed: int
 ) -> None:
-    """Regression: a crash mixed new base files with the old slot map or old base files.
+    """After a crash during a rewrite's commit, all new base files load with their slot map.
 
-    Loading them deleted keys.
+    `renamed` shards had installed their new manifest before the crash. Regression: new base files
+    were loaded together with old ones, or with the old slot map, which deleted keys.
     """
     paths = [
         path_of(tmp_path / f"shard-{index}" / "appendonlydir", "appendonly.aof")

@@ -56,7 +56,11 @@ def test_writes_are_refused_if_the_disk_fails_not_if_a_command_is_slow(
 
 
 def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Regression: FLUSHALL left no changes to trigger a retry, so writes were refused forever."""
+    """A scheduled save that fails stays scheduled, so that it is retried.
+
+    Regression: after FLUSHALL, no unsaved changes were left to trigger a save point. The failed
+    save was never retried, so stop-writes-on-bgsave-error refused writes forever.
+    """
     config = {"save": "60 1", "stop-writes-on-bgsave-error": True}
     saver = Saver(config, Mock(shards=[Mock(pid=1)]), Scheduler(), Refusals(), Mock())  # type: ignore[arg-type]
     monkeypatch.setattr(saver, "_cut", AsyncMock(return_value=1))

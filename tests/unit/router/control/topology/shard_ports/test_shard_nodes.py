@@ -1,4 +1,4 @@
-"""Adding and removing shard nodes in cluster mode."""
+"""Tests adding and removing shards in cluster mode, where each is a node with its own port."""
 
 from __future__ import annotations
 
