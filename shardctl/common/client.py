@@ -15,6 +15,8 @@ from protocol.words import bytes_of
 RECEIVE_BYTES: Final = 64 * 1024
 REPLY_BYTES_MAX: Final = 4 << 30
 DEPTH_MAX: Final = 32
+UNKNOWN_CA_CODES: Final = frozenset({2, 18, 19, 20, 21})
+"""OpenSSL's X509_V_ERR values for a missing issuer or a self-signed certificate."""
 TIMEOUT_SECONDS: Final = 10.0
 """Longer than INFO waits for a busy server process, so that its partial reply arrives in time."""
 

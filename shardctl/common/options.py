@@ -15,6 +15,7 @@ import contextlib
 import functools
 import json
 import re
+import ssl
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NoReturn, TypeVar
@@ -22,7 +23,13 @@ from typing import Any, Final, NoReturn, TypeVar
 import click
 from click.core import ParameterSource
 
-from shardctl.common.client import TIMEOUT_SECONDS, ProtocolError, ServerError, Target
+from shardctl.common.client import (
+    TIMEOUT_SECONDS,
+    UNKNOWN_CA_CODES,
+    ProtocolError,
+    ServerError,
+    Target,
+)
 from shardctl.common.escaping import printable
 from shardctl.common.quantities import Duration
 from shardctl.common.url import URL_SYNTAX, parse_url
@@ -194,6 +201,13 @@ def _explain(error: Exception) -> str:
     """Format an error without its errno, adding a hint if a missing option is the usual cause."""
     if isinstance(error, ConnectionRefusedError):
         return "Connection refused. Check that the server is running, and the -h, -p or -s option."
+    if isinstance(error, ssl.SSLCertVerificationError):
+        problem = f"Cannot verify the server's certificate: {error.verify_message.rstrip('.')}."
+        if error.verify_code in UNKNOWN_CA_CODES:
+            return f"{problem} Pass the certificate of the CA that signed it with --cacert."
+        return problem
+    if isinstance(error, ssl.SSLError) and "CERTIFICATE_REQUIRED" in str(error):
+        return "The server requires a client certificate. Pass one with --cert and --key."
     if isinstance(error, ServerError) and str(error).startswith("NOAUTH"):
         return f"{error} Pass the password with -a, or set SHARDCTL_PASSWORD."
     if unknown := re.fullmatch(r"ERR Unknown option .* CONFIG SET - '(.*)'", str(error)):

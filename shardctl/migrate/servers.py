@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from shardctl.common.client import (
     CLIENT_ERRORS,
+    UNKNOWN_CA_CODES,
     Client,
     ProtocolError,
     Target,
@@ -23,8 +24,6 @@ from shardctl.common.status import parse_info, parse_keyspace
 
 SCAN_COUNT: Final = 200
 PROBED_DATABASES_MAX: Final = 1 << 14
-UNKNOWN_CA_CODES: Final = frozenset({2, 18, 19, 20, 21})
-"""OpenSSL's X509_V_ERR values for a missing issuer or a self-signed certificate."""
 
 Progress = Callable[[str, int, int | None], None]
 """A progress callback. It takes a description, the amount done, and the total (None if unknown)."""

@@ -266,6 +266,8 @@ def test_tls_trusts_only_whom_it_is_told_to(play: Callable[..., Played], certifi
     result = run(*words, port=port)
     assert result.exit_code == 3
     assert "certificate" in result.stderr
+    assert "--cacert" in result.stderr
+    assert "_ssl.c" not in result.stderr
     assert run(*words, "--cacert", str(certificate / "none"), port=port).exit_code == 3
 
 
