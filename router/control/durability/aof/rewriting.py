@@ -71,6 +71,8 @@ from router.control.supervisor.tasks import Tasks
 
 LOOK_SECONDS: Final = 1.0
 """Interval between checks of the AOF's growth."""
+LOADS: Final = frozenset({Operation.LOAD_SYNC, Operation.RELOAD, Operation.RELOAD_SHARD})
+"""The AOF's growth is not checked during these operations, because shards may be slow to reply."""
 FAILURES_IN_A_ROW: Final = 3
 """After this many consecutive failures, automatic rewrites back off."""
 DELAY_MINUTES_MAX: Final = 60
@@ -648,6 +650,8 @@ class Rewriter:
     async def _has_grown(self) -> bool:
         percentage = int(self._config["auto-aof-rewrite-percentage"])
         if not percentage or time.monotonic() < self._wait_until:
+            return False
+        if self._scheduler.running & LOADS:
             return False
         answers = await self._supervisor.ask(
             self._supervisor.shards, {"op": "log-sizes"}, LOOK_SECONDS

@@ -404,3 +404,18 @@ def test_logs_of_another_number_of_shards_count_no_more_once_new_ones_have_begun
     assert not old.exists()
     assert (tmp_path / "before-resharding/appendonlydir/log").read_text() == "of one shard"
     log_layout.install_first_rewrite(tmp_path)  # idempotent
+
+
+@pytest.mark.parametrize("load", [Operation.LOAD_SYNC, Operation.RELOAD])
+def test_loading_shards_are_not_polled_for_their_aof_size(load: Operation) -> None:
+    async def scenario() -> None:
+        shards = Shards()
+        shards.config["auto-aof-rewrite-percentage"] = 100
+        ask = shards.rewriter._supervisor.ask = AsyncMock(return_value=[None])
+        async with shards.scheduler.run(load):
+            assert not await shards.rewriter._has_grown()
+        ask.assert_not_called()
+        await shards.rewriter._has_grown()
+        ask.assert_called_once()
+
+    asyncio.run(scenario())
