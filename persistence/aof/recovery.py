@@ -92,9 +92,9 @@ def recover(
     resume_repairs(root, [directory for directory, _ in logs])
     scanned = scan_all(logs)
     plan = plan_recovery(scanned, slot_map, debts=debts)
+    plan.require_consistent(root)  # first, because allowing torn writes would not resolve this
     if not allow_torn:
         require_whole(scanned)
-    plan.require_consistent(root)
     apply_repairs(root, plan.repairs)
     return plan
 

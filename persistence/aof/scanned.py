@@ -28,9 +28,9 @@ NOT_LAST: Final = (
     "data. Replace {} with an intact copy, or restore a backup"
 )
 UNEXPECTED_END: Final = (
-    "Unexpected end of file reading the append only file {}. You can: 1) Make a backup of your "
-    "AOF file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set "
-    "the 'aof-load-truncated' configuration option to yes and restart the server."
+    "Unexpected end of file reading the append only file {}. Back up the data directory, then "
+    "start once with 'aof-load-truncated yes'. That drops the incomplete write, and any later "
+    "writes of other shards."
 )
 
 

@@ -5,6 +5,7 @@ It needs the compiled extensions, and as much memory as the dataset. The input i
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -181,7 +182,8 @@ def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: in
             replay.close()
     if replay.truncated and not has_zero_tail:
         raise BackupError(
-            f"{path} is truncated at offset {replay.valid}. Repair it with redis-check-aof --fix"
+            f"{path} is truncated at offset {replay.valid}. To drop the incomplete write, back "
+            f"up the file and run: truncate -s {replay.valid} {shlex.quote(str(path))}"
         )
     if replay.first_error is not None:
         reason = replay.first_error.decode(errors="replace")

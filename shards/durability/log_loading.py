@@ -315,12 +315,12 @@ class LogLoading:
         """
         if in_multi:
             logger.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", part.name)
+        if not is_last:
+            # Do not truncate it, or the next start would silently skip the missing data.
+            logger.warning("%s", NOT_LAST.format(part.name))
+            raise LoadError("an AOF file other than the last is truncated")
         if self._values["aof-load-truncated"]:
             logger.warning("!!! Warning: short read while loading the AOF file %s!!!", part.name)
-            if not is_last:
-                # Do not truncate it, or the next start would silently skip the missing data.
-                logger.warning("%s", NOT_LAST.format(part.name))
-                raise LoadError("an AOF file other than the last is truncated")
             logger.warning("!!! Truncating the AOF %s at offset %d !!!", part.name, valid)
             try:
                 truncate_to(self._directory / part.name, valid)

@@ -259,6 +259,17 @@ def test_a_torn_write_needs_aof_load_truncated(files):
     assert files.start() == [[], [], []]
 
 
+def test_the_advice_for_a_torn_comment_works(files):
+    """redis-check-aof calls such a file valid, and leaves it as it is."""
+    files.write(0, 1)
+    files.replace([b"".join(data.partition(b"#W")[:2]) for data in files.contents()])
+    with pytest.raises(LogError, match="aof-load-truncated yes") as refusal:
+        recover(files.root, files.logs, None, allow_torn=False)
+    assert "redis-check-aof" not in str(refusal.value)
+    assert files.start() == [[], [], []]
+    recover(files.root, files.logs, None, allow_torn=False)
+
+
 def test_dependencies_on_many_shards_stay_within_short_comments(files):
     board = AofBoard()
     for shard in range(1024):
