@@ -3,7 +3,7 @@ from mmap import mmap
 class LogError(Exception):
     """The AOF cannot be loaded as it is. The message names the file or offset."""
 
-def whole_until(data: bytes | mmap) -> int:
+def whole_until(data: bytes | mmap | memoryview) -> int:
     """Return the offset where the complete commands and comments of an AOF end. O(commands)"""
 
 def first_after(data: bytes | mmap, second: int) -> tuple[int, int]:

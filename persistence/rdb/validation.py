@@ -22,6 +22,13 @@ def validate(
     Keys are loaded a few at a time. `visit(keyspace, database)` is called for each such batch, and
     so sees each key once.
     """
+    return validate_preamble(data, visit)[0]
+
+
+def validate_preamble(
+    data: bytes | mmap, visit: Callable[[Keyspace, int], None] | None = None
+) -> tuple[list[bytes], int]:
+    """Like `validate`, but also return the offset at which the RDB data ends."""
     keyspace = Keyspace(DATABASES_MAX)
     loader = RdbLoader(keyspace, data, preamble=True)
     try:
@@ -31,6 +38,6 @@ def validate(
                 if visit is not None:
                     visit(keyspace, database)
                 keyspace.flush(database)
-        return loader.libraries
+        return loader.libraries, loader.position
     finally:
         del loader  # a traceback would keep it alive, and the caller could not unmap `data`

@@ -43,6 +43,8 @@ OUTSIDE_SHARDS: Final = frozenset(
 )
 """Commands that run in the router or a worker, and so never block a shard."""
 BACKUP_AGE_SECONDS_MAX: Final = 60
+NO_BACKUP_AGE_SECONDS: Final = 10**9
+"""A higher age counts from 1970, which means that no follower has reported a restorable state."""
 UNEVEN_FACTOR: Final = 2
 UNEVEN_BYTES_MIN: Final = 64 << 20
 WASTED_RATIO: Final = 1.5
@@ -301,7 +303,9 @@ def continuous_backup(facts: Facts) -> Iterator[Finding]:
     age = facts.status.replication.backup_age_seconds or 0
     if age > BACKUP_AGE_SECONDS_MAX:
         yield risk(
-            f"The continuous backup is {render.duration(age)} behind.",
+            "The continuous backup has reported no restorable state."
+            if age > NO_BACKUP_AGE_SECONDS
+            else f"The continuous backup is {render.duration(age)} behind.",
             "The follower is connected. Its log says if the store is unreachable or a snapshot is "
             "in progress."
             if facts.count("backup_followers")
@@ -637,7 +641,7 @@ def show_findings(findings: list[Finding]) -> None:
 @click.option(
     "--data",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Instead, check that the files of this stopped server or backup belong together.",
+    help="Instead, check the files of this stopped server or backup. Reads them in full.",
 )
 @DBFILENAME
 @server_command
@@ -650,6 +654,8 @@ def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfil
     if data is None:
         title, found, text = _examine_server(target)
     else:
+        if not as_json:
+            click.echo("Reading the data files. This takes as long as a load on one CPU.", err=True)
         title, found, text = str(data), examine_directory(data, dbfilename), ""
     cross_shard, advice = CrossShard.from_info(text), advise(target, text)
     if as_json:
@@ -670,5 +676,7 @@ def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfil
             click.echo(f"           {one.rule}\n       Apply it with: {one.command}\n")
         if not found:
             click.echo("No problems found.")
+        if data is not None:
+            click.echo("Commands in the AOF are checked for their format only, and not replayed.")
     is_bad = any(one.is_wrong for one in found) or (strict and bool(found))
     click.get_current_context().exit(EXIT_NO if is_bad else 0)

@@ -9,14 +9,17 @@ from pathlib import Path
 
 from cluster.slot_map import first_slots
 from persistence.aof import log_layout
+from persistence.aof.backup import BackupError, mapped
 from persistence.aof.manifest import ManifestError
-from persistence.aof.parts import LogError
+from persistence.aof.parts import LogError, whole_until
 from persistence.aof.recovery import plan_recovery, scan_all, stored_slot_map
 from persistence.aof.repair import FOLDER_PREFIX, PENDING
 from persistence.aof.stored import unfinished_change
 from persistence.directory import Names, expected_logs, validate
-from persistence.files import replacement, slot_files
+from persistence.files import replacement, slot_files, snapshot_set
 from persistence.files.layout import LayoutError
+from persistence.rdb.merging import is_rdb
+from shardctl.storage.validation import check_rdb
 
 Problem = tuple[bool, str]
 """(is_fatal, message). A fatal problem prevents the server from starting."""
@@ -28,8 +31,8 @@ def problems(
     """Return (is_fatal, message) for each problem that a server would find in its files at startup.
 
     Check the AOF if `aof` is set, otherwise the snapshot. `names` are the configured file names.
-    Set `is_stopped` if no server is using the files; the shards' AOFs are then also checked against
-    each other. Raises PermissionError.
+    Set `is_stopped` if no server is using the files; their contents are then checked too, which
+    reads every byte. Raises PermissionError.
     """
     try:
         root = log_layout.place_of(directory) if aof else directory
@@ -41,11 +44,16 @@ def problems(
         warnings = validate(root, names, aof=aof)
         if aof and is_stopped:
             warnings += _recovery_warnings(root, names)
+        elif is_stopped:
+            for path in snapshot_set.current_files(root, names.dbfilename):
+                check_rdb(path, path)
         return [(False, warning) for warning in warnings]
     except PermissionError:
         raise
     except ManifestError as error:
         return [(True, f"An AOF manifest in {directory} is invalid. {error}")]
+    except BackupError as error:
+        return [(True, f"{error}. Replace it with an intact copy, or restore a backup")]
     except (LayoutError, LogError, OSError) as error:
         return [(True, str(error))]
 
@@ -53,17 +61,39 @@ def problems(
 def _recovery_warnings(root: Path, names: Names) -> list[str]:
     """Return warnings if startup would discard AOF data, or resume an unfinished recovery.
 
-    Raises LogError if startup would refuse to load the AOFs.
+    Raises BackupError or LogError if startup would refuse to load the AOFs.
     """
     if pending := sorted(root.glob(f"{FOLDER_PREFIX}*/{PENDING}")):
         return [f"{pending[0]} marks an unfinished recovery. A start resumes it"]
     logs = [(log, names.read_manifest(log)) for log in expected_logs(root, names, 0)]
+    logs = [(log, manifest) for log, manifest in logs if manifest.parts]
+    if not logs and (single := root / names.appendfilename).is_file():  # from Redis before 7.0
+        _check_base(single)
+    for log, manifest in logs:
+        if manifest.base is not None:
+            path = log / manifest.base.name
+            _check_base(path if path.exists() else root / path.name)  # not yet moved into `log`
+    scanned = scan_all(logs)
+    warnings = [
+        f"{log.name} ends with an incomplete write. A start drops it with 'aof-load-truncated "
+        "yes', and otherwise fails"
+        for log in scanned
+        if log.is_torn
+    ]
     if len(logs) < 2:
-        return []
-    plan = plan_recovery(scan_all(logs), stored_slot_map(root, len(logs)))
+        return warnings
+    plan = plan_recovery(scanned, stored_slot_map(root, len(logs)))
     plan.require_consistent(root)
-    return [
+    return warnings + [
         f"Recovery will set aside {repair.discarded_bytes:,} bytes of {repair.log.name}"
         for repair in plan.repairs
         if repair.discarded_bytes
     ]
+
+
+def _check_base(path: Path) -> None:
+    """Raise BackupError unless an AOF base file's RDB data loads and its commands are complete."""
+    start = check_rdb(path, path) if path.suffix == ".rdb" or is_rdb(path) else 0
+    with mapped(path) as data, memoryview(data)[start:] as commands:
+        if (end := start + whole_until(commands)) < len(data):
+            raise BackupError(f"{path} is corrupt or truncated at offset {end}")

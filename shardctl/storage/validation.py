@@ -22,26 +22,25 @@ from persistence.rdb.definitions import RESTORE, SKIPPED, definitions_in, search
 from persistence.rdb.loader import RdbError, RdbLoader
 from persistence.rdb.merging import CHECKSUM_BYTES, END, is_rdb
 from persistence.rdb.records import end_of_head
-from persistence.rdb.validation import STEP_US, validate
+from persistence.rdb.validation import STEP_US, validate_preamble
 from protocol.errors import CommandError
 from shards.keyspace.keyspace import Keyspace
 from shards.modules.search.schema.parser import parse_create
 from shards.modules.search.schema.serialized import expanded
 
 
-def check_rdb(
-    path: Path, shown: Path, visit: Callable[[Keyspace, int], None] | None = None
-) -> None:
+def check_rdb(path: Path, shown: Path, visit: Callable[[Keyspace, int], None] | None = None) -> int:
     """Raise BackupError unless the server can load the RDB file at `path`.
 
     Error messages name the file as `shown`. Keys are loaded in batches, and `visit(keyspace,
-    database)` is called for each batch. Also raises OSError.
+    database)` is called for each batch. Return the offset at which the RDB data ends. Also raises
+    OSError.
     """
     if not is_rdb(path):
         raise BackupError(f"{shown} is not an RDB file")
     try:
         with mapped(path) as data:
-            libraries = validate(data, visit)
+            libraries, end = validate_preamble(data, visit)
         if libraries:
             _compile(libraries)
     except RdbError as error:
@@ -49,6 +48,7 @@ def check_rdb(
     except CommandError as error:
         reason = error.message.decode(errors="replace")
         raise BackupError(f"{shown} has an invalid function library: {reason}") from None
+    return end
 
 
 def check_backup(directory: Path, torn: Container[Path] = ()) -> None:
