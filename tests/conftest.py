@@ -180,7 +180,10 @@ def oracle(oracle_server: Oracle) -> Oracle:
 
 @pytest.fixture(scope="module")
 def newer_oracle() -> Iterator[Callable[[str], Oracle]]:
-    """Return the shared "redis8" or "valkey9" server, empty. Each starts on first use."""
+    """A function that takes "redis8" or "valkey9" and returns that reference server, flushed.
+
+    Each server starts on first use, and is shared by the module's tests.
+    """
     running: dict[str, Oracle] = {}
 
     def get(release: str) -> Oracle:
@@ -209,7 +212,7 @@ def valkey9(newer_oracle: Callable[[str], Oracle]) -> Oracle:
 
 @pytest.fixture(scope="module")
 def server_pool() -> Iterator[ServerPool]:
-    """A pool of shardis servers, shared by one file's tests. These must not damage the servers."""
+    """A pool of shardis servers that the tests of one file share, so tests must not break them."""
     pool = ServerPool()
     yield pool
     pool.close()

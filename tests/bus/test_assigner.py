@@ -36,10 +36,10 @@ OWN, FOREIGN = 0, 16383
 def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
     member: int, moves: list[tuple[int, int]], renews: bool
 ) -> None:
-    """A node that is slow to apply slot changes keeps its lease, unless it has lost a slot.
+    """A node that is slow to apply slot changes keeps serving, unless it has lost a slot.
 
-    The lease is the time limit for serving keys, which the bus renews. Regression: any resharding
-    in the cluster made a busy node reply CLUSTERDOWN.
+    A node may serve keys only while it has a lease, which the cluster bus keeps renewing.
+    Regression: any resharding in the cluster made a busy node reply CLUSTERDOWN.
     """
     world = CheckedWorld(3, 1)
     state = world.members[member].state
@@ -157,8 +157,8 @@ def test_the_bus_publishes_nothing_while_the_router_may_be_publishing() -> None:
 def test_a_slot_comes_back_through_the_router_while_its_keys_are_deleted(action: str) -> None:
     """A node gets a lost slot back while it is still deleting that slot's old keys.
 
-    The router must apply this change, not the cluster bus. A stalled worker may still send an
-    UNLINK for an old key, which would delete a later write.
+    The cluster bus process must leave this change to the router, rather than apply it directly.
+    Otherwise a stalled worker could still send an UNLINK for an old key, and delete a later write.
     """
 
     async def scenario() -> None:

@@ -1,4 +1,4 @@
-"""Limits on the memory that the bus buffers for connections from unknown peers."""
+"""Tests the limits on what the cluster bus buffers for connections from unknown peers."""
 
 from __future__ import annotations
 

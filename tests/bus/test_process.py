@@ -1,4 +1,4 @@
-"""The bus process of one server, in a cluster with one Redis node."""
+"""Tests the process that speaks the cluster bus protocol, in a cluster with one Redis node."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""One bus protocol rule per test, on the simulated network.
+"""Tests the rules of the cluster bus protocol, one per test, on a simulated network.
 
-By default, members 0-2 are primaries, and member 3 + n is a replica of member n % 3.
+By default, nodes 0, 1 and 2 are primaries. Further nodes are their replicas, assigned round-robin:
+node 3 replicates node 0, node 4 replicates node 1, and so on.
 """
 
 from __future__ import annotations

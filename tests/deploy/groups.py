@@ -1,4 +1,4 @@
-"""A client that writes to three deployed servers, and checks their roles, data and backup."""
+"""A test client for three deployed servers. It writes keys, and checks roles, data and backup."""
 
 from tests.deploy.containers import PATIENCE_SECONDS
 from tests.sentinel.fleet import plain

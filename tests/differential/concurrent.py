@@ -113,7 +113,7 @@ class Side:
         return self.clients[number]
 
     def begin(self, step: Step) -> None:
-        """Send the step's commands, or close its client's connection if it has none."""
+        """Send the step's commands. A step without commands closes its client's connection."""
         for client in self.clients.values():
             client.replies.clear()
         if not step.commands:

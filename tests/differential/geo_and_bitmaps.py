@@ -1,4 +1,4 @@
-"""Random geo and bitmap commands, many of them invalid."""
+"""Generates random geo and bitmap commands, many of them invalid."""
 
 from random import Random
 

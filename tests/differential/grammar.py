@@ -76,7 +76,7 @@ class Exact(list[bytes]):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One command as it is sent."""
+    """A generated command. It is sent as a RESP array, or as a line of text if `inline` is set."""
 
     args: tuple[bytes, ...]
     inline: bool = False

@@ -105,9 +105,10 @@ class Step:
     """A pipeline sent on one connection.
 
     `cuts` is the seed for splitting the bytes into writes, or 0 for a single write. After the
-    replies, the test sleeps for `pause_ms` to let keys expire. If `iterate` is set, the only
-    command is a SCAN with its cursor left out. The test supplies the cursors, and repeats it until
-    the scan is complete.
+    replies, the test sleeps for `pause_ms` to let keys expire.
+
+    If `iterate` is set, the only command is a SCAN without its cursor. The test fills in the
+    cursor, and repeats the command until the scan is complete.
     """
 
     connection: int
@@ -208,7 +209,7 @@ def steps(
 
 
 def count_of_families(case: Sequence[Step]) -> Counter[str]:
-    """Count the commands of a case by family."""
+    """Count a test case's commands by the family that generated them, such as lists or streams."""
     return Counter(command.family for step in case for command in step.commands)
 
 
@@ -555,7 +556,11 @@ class Machine:
     def _first_inside(
         self, index: int, queued: Sequence[Command], mine: bytes, theirs: bytes
     ) -> Difference | None:
-        """Compare two EXEC replies, and return the first difference among the queued commands."""
+        """Compare two EXEC replies element by element. Return the first difference, or None.
+
+        `mine` is shardis's reply and `theirs` is Redis's. `queued` has the transaction's commands.
+        `index` is the step number to report with a difference.
+        """
         if mine == theirs:
             return None
         arrays = mine.startswith(b"*") and theirs.startswith(b"*")
@@ -568,7 +573,10 @@ class Machine:
         return None
 
     def _read(self, client: RespClient, count: int) -> tuple[list[bytes], bytes]:
-        """Read up to `count` replies. Also return a placeholder that says why any are missing."""
+        """Read up to `count` replies, and return (replies, problem).
+
+        `problem` is empty if all arrived. Otherwise it starts with the reason, such as b"(closed)".
+        """
         try:
             replies = client.read_available(count, self.reply_seconds)
         except MalformedReplyError as error:

@@ -484,8 +484,8 @@ def equally_far(exchange: Exchange) -> Pair | None:
 def shortest_doubles(exchange: Exchange) -> Pair | None:
     """Return both replies with doubles rounded to 13 digits, and with -0 changed to 0.
 
-    This also allows for Redis 7.2 storing -0 as 0 in a listpack, and rounding distances. Return
-    None except for sorted set and geo commands.
+    This hides two more differences: Redis 7.2 stores -0 as 0 in a listpack, and rounds distances.
+    Return None if the command is not a sorted set or geo command.
     """
     if not exchange.name.startswith((b"Z", b"BZ", b"GEO")):
         return None
@@ -653,10 +653,11 @@ STREAM_CLOCK_MS = 20_000  # longer than any case takes
 
 @normaliser("consumers of groups exist since any call in 7.2, and keep two times", since_72=True)
 def consumers_without_entries(exchange: Exchange) -> Pair | None:
-    """Return both replies without the details of stream consumers that changed in Redis 7.2.
+    """Return both servers' replies, without the stream consumer details that Redis 7.2 changed.
 
-    In 7.0, claiming no entries creates no consumer, and `idle` means 7.2's `inactive`. Return None
-    for commands other than XINFO and XGROUP CREATECONSUMER.
+    Consumers with no pending entries are dropped, because Redis 7.0 does not create a consumer that
+    claims nothing. Times are dropped too, because `idle` in 7.0 means what `inactive` does in 7.2.
+    Return None for commands other than XINFO and XGROUP CREATECONSUMER.
     """
     if exchange.name == b"XGROUP" and exchange.subcommand == b"CREATECONSUMER":
         return both(exchange, lambda raw: b"created or not" if is_integer(raw) else raw)

@@ -98,11 +98,12 @@ class Side:
         until(lambda: not re.search(rb"(progress|scheduled):1", self.ask("INFO persistence")))
 
     def observe(self, lines: list[str], *, paused: bool, replica: bool) -> list[Any]:
-        """Run `lines` in a transaction while other clients write. Return replies to compare.
+        """Run the commands `lines` in a MULTI block, and return replies to compare between servers.
 
-        Those are the replies to the transaction, to the other clients, and to a few queries of the
-        server's state. If `paused`, the other clients write before the transaction, during a CLIENT
-        PAUSE. Otherwise they write after it. If `replica`, the server is made a replica first.
+        The result has the block's replies, the replies to other clients' writes, and a few queries
+        of the server's state. If `paused`, the other clients send their writes before the block,
+        during a CLIENT PAUSE. Otherwise they send them after it. If `replica`, the server is made a
+        replica before the block.
         """
         saves = self.field("persistence", "rdb_saves") + 1 if "BGSAVE" in lines else 0
         with contextlib.ExitStack() as stack:
@@ -220,7 +221,10 @@ def test_a_promotion_shows_in_the_rest_of_its_block(sides: tuple[Side, Side]) ->
 
 @contextlib.contextmanager
 def load(side: Side) -> Iterator[None]:
-    """Send pipelined writes and short-lived keys in the background. No command may fail."""
+    """Pipeline writes in the background during the `with` block. None of them may fail.
+
+    Some of the writes set keys that expire within milliseconds.
+    """
     done = Event()
 
     def write(writer: RespClient) -> None:

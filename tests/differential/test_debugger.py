@@ -63,7 +63,10 @@ CONVERSATIONS: dict[str, Sequence[str]] = {
 
 
 def talk(server: Server, mode: str, lines: Sequence[str], script: str = SCRIPT) -> list[bytes]:
-    """Debug a script with the commands in `lines`. Return all replies, then the keys' values."""
+    """Debug a script with the commands in `lines`. Return all replies, then the keys' values.
+
+    `mode` is the argument of SCRIPT DEBUG: YES or SYNC.
+    """
     with server.client() as other, server.client() as client:
         other.call("FLUSHALL")
         answers = [client.call("SCRIPT", "DEBUG", mode)]

@@ -88,7 +88,7 @@ def test_a_seed_always_makes_the_same_case() -> None:
 
 
 def test_every_family_about_a_type_has_its_share() -> None:
-    """Each data type's family gets about 8% of the commands or more."""
+    """The random command generator gives each data type at least about 8% of its commands."""
     counts: Counter[str] = Counter()
     for number in range(100):
         counts += count_of_families(steps(f"share {number}"))

@@ -66,9 +66,9 @@ def test_replies_match_redis_8(
 
 
 class Events(list[tuple[bytes, bytes]]):
-    """Collects a shard's keyspace events as (channel, message), except "new" and "keymiss".
+    """Collects a shard's keyspace events as (channel, message).
 
-    These are the events that `notify-keyspace-events KA` publishes.
+    Like `notify-keyspace-events KA`, it leaves out "new" and "keymiss" events.
     """
 
     def changed(self, _database: int, key: bytes, event: bytes, *_: int) -> None:
@@ -106,7 +106,7 @@ def test_cross_shard_scripts_and_transactions(
 
 
 def test_relative_times(ours: Server, oracles: dict[str, Oracle]) -> None:
-    """The clock stands still within a transaction."""
+    """Relative field TTLs match Redis 8's. A transaction freezes the clock, so they are exact."""
     field: Call = ["FIELDS", 1, "f"]
     calls: list[Call] = [["MULTI"]]
     for time in (100_001, 0, -1, 1 << 46):

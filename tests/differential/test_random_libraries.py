@@ -84,7 +84,10 @@ def value(draw: Random, depth: int = 3) -> Any:
 
 
 def changed(draw: Random, data: bytes, alphabet: bytes) -> bytes:
-    """Return `data` with a few bytes replaced, inserted or removed, or often unchanged."""
+    """Return `data` after up to three random edits, and often none.
+
+    An edit inserts or replaces a byte with one from `alphabet`, removes a few bytes, or truncates.
+    """
     text = bytearray(data)
     for _ in range(draw.choice((0, 0, 1, 1, 3))):
         at = draw.randrange(len(text) + 1)

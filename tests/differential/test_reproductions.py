@@ -75,10 +75,10 @@ def test_a_list_keeps_its_encoding_on_the_way_to_another_shard(replay: Replay) -
 
 
 def test_a_cursor_clears_what_an_earlier_timeout_left(replay: Replay) -> None:
-    """Redis's SORT mistakes an ERANGE left in errno by an earlier command for its own.
+    """Redis's SORT fails if an earlier command has left ERANGE in errno.
 
-    The SORT grammar therefore sends HSCAN first, which clears errno when it parses the cursor.
-    Without that, Redis rejects this SORT.
+    The generator of random SORT commands therefore sends HSCAN first, which clears errno when it
+    parses the cursor. This test checks that workaround.
     """
     case = (
         command(b"RPUSH", b"m1", b"1", b"2"),

@@ -27,9 +27,9 @@ def alone(*calls: str) -> Script:
 
 
 def between(first: str, *calls: str) -> Script:
-    """Build a script in which client 0 sends `first` and the calls, except those marked ">".
+    """Return (client number, command) pairs for two clients, starting with `first` on client 0.
 
-    Client 1 sends the marked calls.
+    A call that begins with ">" goes to client 1, without the ">". The others go to client 0.
     """
     return [(0, first), *((1, call[1:]) if call[0] == ">" else (0, call) for call in calls)]
 
@@ -149,10 +149,11 @@ Redis 7.2 runs a blocked command again when it wakes, and so tracks its keys aga
 def play(
     server: Server, script: Script, resp: int, expected: list[list[bytes]] | None = None
 ) -> list[list[bytes]]:
-    """Run a script, and return the bytes that each client received in each step.
+    """Run the (client number, command) steps in `script`, and return what the clients received.
 
-    `expected` is the oracle's result. If it is given, each step waits for that many bytes, and any
-    extra bytes that arrive late show up in a later step.
+    The result holds raw bytes, indexed as [step][client]. `expected` is the result from Redis. If
+    it is given, each step waits for as many bytes as Redis sent. Extra bytes that arrive late show
+    up in a later step.
     """
     server.flush()
     clients = [server.client(resp=resp) for _ in range(1 + max(client for client, _ in script))]
@@ -192,7 +193,10 @@ def play(
 
 
 def in_any_order(got: bytes) -> list[bytes]:
-    """Sort consecutive invalidation messages, since each shard sends its own independently."""
+    """Split the received bytes into parts, sorting each run of consecutive invalidations.
+
+    Their order cannot be compared, because each shard sends its own independently.
+    """
     return [
         b"".join(sorted(re.split(rb"(?=>2\r\n)", part)))
         for part in re.split(rb"((?:>2\r\n\$10\r\ninvalidate\r\n\*1\r\n\$\d+\r\n.*?\r\n)+)", got)
@@ -285,7 +289,10 @@ def test_clients_at_a_shards_port_hear_what_those_of_a_node_do(server_pool: Serv
 
 @pytest.mark.usefixtures("ours_only")
 def test_of_a_scripts_keys_those_are_remembered_that_it_has_read(ours: Shardis) -> None:
-    """This matches Redis 7.2. Redis 7.0 tracks the declared keys instead."""
+    """CLIENT TRACKING tracks the keys that a script has read, as in Redis 7.2.
+
+    Redis 7.0 tracks the script's declared keys instead.
+    """
     reads, asks = "redis.call('get', ARGV[1])", "redis.call('ping')"
     with ours.client(resp=3) as client, ours.client() as other:
         client.call("CLIENT", "TRACKING", "ON")

@@ -216,7 +216,10 @@ def without_ids(replies: list[list[tuple[int, bytes]]]) -> list[list[tuple[int, 
 
 @pytest.fixture(scope="module")
 def theirs(oracle_server: Oracle) -> Teller:
-    """Return a function that runs steps on the oracle, and caches the replies for reuse."""
+    """Return a function that runs a scenario on the reference Redis, and returns the replies.
+
+    It takes the scenario and the RESP version. Each such pair runs only once, and is then cached.
+    """
     if not is_72(oracle_server):
         pytest.skip("woken clients are served otherwise by a redis-server before 7.2")
     told: dict[str, Replies] = {}

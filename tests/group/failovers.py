@@ -139,7 +139,8 @@ def await_event(run, event):
 def during_election(run):
     """Run the `with` block in the middle of an election that primary A has not noticed.
 
-    Replicas B and C have already sent their ballots. C will win once A's lease has expired.
+    Replicas B and C have already reported their state to the sentinel that leads the election. C
+    will be promoted once A's lease (the time for which it may still serve reads) has expired.
     """
     a, (b, c) = run.primary, run.replicas
     with contextlib.ExitStack() as to_c, a.muted(b, FROM_SERVER), a.muted(c, FROM_SERVER):
@@ -165,7 +166,7 @@ def fence(run):
 
 @schedule
 def quorum(run):
-    """Check that replica C, which lacks writes, is not elected when only it can send a ballot.
+    """Check that replica C, which lacks writes, is not elected when it is the only voter.
 
     The primary A is dead, and the up-to-date replica B is frozen.
     """
@@ -200,10 +201,10 @@ def epoch_order(run):
 
 @schedule
 def first_byte(run):
-    """An election in which replica C has a new replication link, but not yet the data.
+    """Check that a replica cannot win an election just because it has begun to sync new data.
 
-    C misses writes from the primary A. A freezes, and C starts to sync from the new primary B. Then
-    B dies and A resumes, so C competes with A while it still lacks those writes.
+    Replica C misses writes from the primary A. A freezes, and C starts to sync from the new primary
+    B. Then B dies and A resumes, so C competes with A while it still lacks those writes.
     """
     a, (b, c) = run.primary, run.replicas
     with c.throttled():
@@ -222,7 +223,10 @@ def first_byte(run):
 
 @schedule
 def abstain(run):
-    """Replica B, the only one with the last writes, loses its disk before it sends its ballot."""
+    """Kill primary A, and wipe the disk of replica B, the only one that has the last writes.
+
+    B must not count in the election, or a server that lacks those writes would be promoted.
+    """
     a, (b, c) = run.primary, run.replicas
     with a.muted(c, FROM_SERVER):
         run.clients.await_writes(20)
@@ -236,9 +240,10 @@ def abstain(run):
 
 @schedule
 def remember(run):
-    """Replica B sends its ballot and restarts, while the promotion of replica C is delayed.
+    """Check that a replica's election promise, to stop replicating, survives a restart.
 
-    B then replicates from the old primary again.
+    Replica B makes that promise and restarts, while the promotion of replica C is delayed. If B
+    forgot it, B would replicate from the old primary again, and acknowledge writes that C lacks.
     """
     a, (b, c) = run.primary, run.replicas
     c.ask_sentinel("SET", "main", "quorum", 3)  # so that B's sentinel leads

@@ -63,10 +63,11 @@ class Histories(contextlib.ExitStack):
                         job(client, random, f"{threading.get_native_id()}:{next(self._ids)}")
 
     def _attempt(self, call, *arguments):
-        """Run `call`, and return `Operation(start, end, *arguments)` with its result.
+        """Time `call()`, and return it as an Operation that holds its result.
 
-        If no reply arrives, `end` is infinite. After an error reply, return None, since a refused
-        command must have had no effect.
+        `arguments` fill the Operation's fields after `start` and `end`. If no reply arrives, `end`
+        is infinite. After an error reply, return None, since a refused command must have had no
+        effect.
         """
         start = time.monotonic()
         try:
@@ -118,10 +119,10 @@ class Histories(contextlib.ExitStack):
         self._record("queue", call, "pop", None, keys[1])
 
     def _lock(self, client, random, id):
-        """Try to set the key "lock" to `id`, or release it if this thread already holds it.
+        """Try to acquire the key "lock" with SET NX, or release it if this thread already holds it.
 
-        `id` is unique, and starts with the thread's ID. So a later call also releases a lock that
-        was acquired by a request whose reply was lost.
+        `id` is the value to set, "<thread ID>:<unique number>". The prefix lets a thread recognize
+        its own lock, even if the reply to the SET that acquired it was lost.
         """
         holder = self._record("lock", lambda: client.set("lock", id, nx=True, get=True), "cas", id)
         if holder is None or not holder.startswith(f"{threading.get_native_id()}:"):

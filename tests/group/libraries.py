@@ -117,10 +117,10 @@ class Libraries(contextlib.ExitStack):
                 self._await_jobs(client, enqueued, added)
 
     def _await_jobs(self, client, enqueued, added):
-        """Wait until all acknowledged jobs have run, except those that RQ has stranded.
+        """Wait until the RQ jobs in `enqueued` and the BullMQ jobs in `added` have run.
 
-        If a worker takes a job but misses the reply, RQ never runs the job. It must still be in one
-        of RQ's lists or registries.
+        RQ never runs a job if a worker dequeues it but misses the reply. Such a job is excused, as
+        long as it is still in RQ's intermediate queue or its started or failed registry.
         """
 
         def missing():

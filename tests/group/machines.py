@@ -1,7 +1,7 @@
-"""Three machines, each with a network namespace and a volume, set up as the manual describes.
+"""Three machines, each with its own network namespace and volume, that run a replicated server.
 
-The config files are read from docs/availability.md. The calling thread moves to its own network
-namespace, which has the bridge and no other route.
+The config files are read from docs/availability.md. The calling thread moves to a network namespace
+of its own, from which it can reach only these machines, through a bridge.
 """
 
 from __future__ import annotations
@@ -70,7 +70,10 @@ def from_manual(tree, name):
 
 
 def with_names(directory):
-    """Return a command prefix that mounts an /etc/hosts with the machines' names."""
+    """Return a command prefix that lets the command resolve the machines' host names.
+
+    It mounts `directory`/hosts over /etc/hosts, in a private mount namespace.
+    """
     script = 'mount --bind "$0" /etc/hosts && exec "$@"'
     return "unshare", "--mount", "sh", "-c", script, str(directory / "hosts")
 
@@ -88,7 +91,11 @@ def ask(host, port, *words, timeout=60):
 
 
 class Program:
-    """A process tree that can be stopped and restarted, and is still tracked after an upgrade."""
+    """A command that runs in its own session, and can be stopped and started again.
+
+    All processes of the session are tracked, including those that replace the original in a live
+    upgrade.
+    """
 
     def __init__(self, words, log, **variables):
         self.words, self.log, self.process = [*with_names(log.parent), *map(str, words)], log, None
@@ -237,7 +244,7 @@ class Machine:
     def streaming(self, replica):
         """Return a context in which the current replication link to `replica` keeps working.
 
-        Its packets get through even while `muted` drops the other packets to that machine.
+        The link's packets get through even inside `self.muted(replica)`, which drops all others.
         """
         links = self.ask("CLIENT", "LIST", "TYPE", "replica")
         port = re.search(rf" addr={replica.host}:(\d+)", links)[1]
@@ -273,7 +280,7 @@ class Machine:
 
 
 class Group(contextlib.ExitStack):
-    """Three machines, each with a server and a sentinel, and a continuous backup.
+    """Three machines that each run a server and a sentinel, plus one continuous backup.
 
     The backup connects to the third machine's `primary-port`, which always leads to the primary.
     """

@@ -38,7 +38,11 @@ def fill(primary, megabytes):
 
 
 def digests(host):
-    """Return each key's digest. DEBUG DIGEST could block for long enough to cause a failover."""
+    """Return {key: digest} for the server on `host`, plus its non-empty "databases".
+
+    The keys are digested in batches, because one DEBUG DIGEST could block the server for long
+    enough to cause a failover.
+    """
     keys = ask(host, PORT, "KEYS", "*")
     found = {"databases": re.findall(r"db\d+", ask(host, PORT, "INFO", "keyspace"))}
     for first in range(0, len(keys), DIGEST_KEYS):

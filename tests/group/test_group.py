@@ -1,4 +1,7 @@
-"""A real group and its backup keep acknowledged writes through operations and failures."""
+"""Real servers with sentinels, and their continuous backup, lose no acknowledged writes.
+
+The tests put them through administrative operations and failures.
+"""
 
 from __future__ import annotations
 

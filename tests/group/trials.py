@@ -64,11 +64,11 @@ class Trial(Run):
 
 @contextlib.contextmanager
 def trial(directory, seed=0, *, is_sync=True, pause=0.1, node_path=None, **options):
-    """Start a group with clients, yield the `Trial`, and check the histories on exit.
+    """Start three replicated servers and their clients, and yield the `Trial`.
 
-    `pause` is a client's mean time between operations, in seconds. `is_sync` sets min-sync-replicas
-    1. `node_path` is the NODE_PATH for BullMQ, and also enables the `Libraries` clients. `options`
-    are passed to `Group`.
+    On exit, check the operations that the clients recorded. `pause` is a client's mean time between
+    operations, in seconds. `is_sync` sets `min-sync-replicas` to 1. `node_path` is the NODE_PATH
+    for BullMQ; if given, RQ, BullMQ and redis-py workloads run too. `options` go to `Group`.
     """
     if shutil.which("haproxy") is None:
         pytest.skip("haproxy is not installed")

@@ -6,8 +6,8 @@ A fake worker accepts connections. It passes a RESP command, or the line `admin 
 router as an admin command and returns the reply. It answers `topology` with the latest topology,
 `config NAME` with its copy of that setting, and any other line with its own index and pid.
 
-`last ARG...` is like `admin`, but the worker exits in the middle of the command. The command must
-be one that sends the workers a `settle` request.
+`last ARG...` is like `admin`, but the worker exits in the middle of the command. It exits when the
+router asks it to finish its running commands (a `settle` request), so use a command that does that.
 """
 
 from __future__ import annotations

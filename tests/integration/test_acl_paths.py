@@ -1,4 +1,7 @@
-"""ACL rules apply to every command in the table, on every path by which it can arrive."""
+"""ACL rules apply to every command, over TCP, TLS, a Unix socket or a shard's own port.
+
+This includes commands that are pipelined right after AUTH or queued in MULTI.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +42,10 @@ QUEUED = {
 
 @pytest.fixture(scope="module", params=["tcp", "tls", "unix", "node"])
 def server(request: pytest.FixtureRequest) -> Iterator[Shardis]:
-    """A server with a user `nobody` who has no permissions, for each way of connecting.
+    """A server with a user `nobody`, who has no permissions.
 
-    For the "node" parameter, it is reached through one shard's port in cluster mode.
+    Each test runs four times: over TCP, TLS, a Unix socket, and one shard's own port in cluster
+    mode (the "node" parameter).
     """
     if request.param == "tls" and not HAS_OPENSSL:
         pytest.skip("no openssl command to make certificates with")

@@ -1,4 +1,7 @@
-"""Loading AOFs that end with zeros, or that have commands whose keys are now on several shards."""
+"""Tests loading AOFs that end in zero bytes, or were written with a different shard count.
+
+In the second case, the keys of one logged command may now be on different shards.
+"""
 
 from __future__ import annotations
 

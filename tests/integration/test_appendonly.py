@@ -460,7 +460,11 @@ def test_a_start_that_leaves_a_snapshot_unread_says_so(tmp_path: Path) -> None:
 
 @pytest.fixture
 def faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The path of a file that lists the file calls to fail (see tests/probes/disk_trace.pyx)."""
+    """The path of a control file for injecting disk errors.
+
+    Each line that a test writes to it makes one kind of call fail, such as write or fsync. See
+    tests/probes/disk_trace.pyx for the format.
+    """
     trace = tmp_path / "trace"
     trace.mkdir()
     monkeypatch.setenv("SHARDIS_DISK_TRACE", str(trace))
@@ -656,7 +660,10 @@ def test_a_directory_that_cannot_be_written_is_no_place_for_a_log(
 
 
 def test_after_a_sync_has_failed_only_a_new_base_is_durable(tmp_path: Path, faults: Path) -> None:
-    """After a failed fsync the kernel may drop the dirty pages, and the next fsync succeeds."""
+    """After a failed fsync, WAITAOF reports success only once the AOF has been rewritten.
+
+    A retry is not enough: the kernel may drop the dirty pages, yet let the next fsync succeed.
+    """
     with started(ours(tmp_path, *LOGGED)) as server:
         with server.client() as client:
             assert client.call("SET", "a", 1) == b"+OK\r\n"

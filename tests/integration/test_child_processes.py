@@ -1,4 +1,7 @@
-"""A child process that has exited leaves no state behind that breaks the next one."""
+"""The exit of one of the router's child processes does not break those that start later.
+
+The case tested is the child that merges the shards' RDB files, followed by a replica's first sync.
+"""
 
 import os
 

@@ -297,7 +297,10 @@ def test_the_slots_with_most_keys_come_first(cluster: Shardis, nodes: list[RespC
 
 
 def test_a_script_is_answered_what_its_own_shard_knows(nodes: list[RespClient]) -> None:
-    """Regression: the router and the script's shard waited for each other until a timeout."""
+    """A script can call CLUSTER SLOT-STATS, and is refused commands that reassign slots.
+
+    Regression: the router and the script's shard waited for each other until a timeout.
+    """
     nodes[0].call("FLUSHALL")
     script = "redis.call('SET', KEYS[1], 1) return redis.call('CLUSTER', unpack(ARGV))"
     stats = ("SLOT-STATS", "ORDERBY", "key-count", "LIMIT", 1)

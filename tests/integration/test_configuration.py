@@ -116,7 +116,10 @@ KEPT = frozenset({"port", "tls-port", "requirepass", "timeout", "maxclients"})
 
 @pytest.mark.parametrize("tls", [False, True])
 def test_a_wrong_value_of_any_directive_is_an_answer_and_no_traceback(tls: bool) -> None:
-    """Includes the directives that only shardis has. The TLS ones are tested with TLS enabled."""
+    """CONFIG SET with a bad value replies with OK or an error, and never causes a traceback.
+
+    This includes the directives that only shardis has. The tls-* ones are tested with TLS enabled.
+    """
     server = Shardis(
         Configuration(
             shards=2,

@@ -1,4 +1,7 @@
-"""New connections go to the worker that has the fewest, and never wait for a missing worker."""
+"""New connections go to the worker that has the fewest.
+
+They never wait for a worker that is stopped, dead, draining or out of file descriptors.
+"""
 
 from __future__ import annotations
 

@@ -233,7 +233,10 @@ def test_nothing_expires_by_itself_while_the_cron_rests(server: Shardis) -> None
 
 
 def test_what_comes_after_shutdown_is_not_executed(doomed: Shardis) -> None:
-    """The server exits promptly, though SHUTDOWN gets no reply and another client is blocked."""
+    """Commands that are pipelined after SHUTDOWN do not run.
+
+    The server also exits promptly, though SHUTDOWN gets no reply and another client is blocked.
+    """
     with doomed.client() as client, doomed.client() as blocked:
         assert client.call("CONFIG", "SET", "shutdown-timeout", 3600) == b"+OK\r\n"
         blocked.send(b"BLPOP nothing 0\r\n")

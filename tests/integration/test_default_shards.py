@@ -1,4 +1,7 @@
-"""With the default `shards 0` (choose a count), an existing data directory keeps its count."""
+"""A restart with `shards 0` keeps the shard count of the existing data directory.
+
+0 is the default, and lets the server choose the count.
+"""
 
 from dataclasses import replace
 

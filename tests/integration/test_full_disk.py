@@ -19,7 +19,10 @@ NO_MORE_SPACE = f"reserve {errno.ENOSPC} incr\n"
 
 @pytest.fixture
 def faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The path of a file that lists the file calls to fail (see tests/probes/disk_trace.pyx)."""
+    """The path of a file in which a test lists the disk operations that should fail.
+
+    tests/probes/disk_trace.pyx describes the format.
+    """
     (tmp_path / "trace").mkdir()
     monkeypatch.setenv("SHARDIS_DISK_TRACE", str(tmp_path / "trace"))
     return tmp_path / "trace" / "faults"

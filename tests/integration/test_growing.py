@@ -203,7 +203,7 @@ def test_any_node_can_be_removed(own_server: Start) -> None:
 
 
 def assert_nodes(server: Shardis, ids: dict[int, str]) -> None:
-    """Check that the nodes in `ids` (port to node ID) are announced and serve their keys."""
+    """Check that CLUSTER NODES lists exactly `ids` (port to node ID), and that they serve keys."""
     with server.client() as client:
         lines = client.call("CLUSTER", "NODES").decode().split("\r\n")[1].splitlines()
     assert {int(line.split("@")[0].split(":")[1]): line[:40] for line in lines} == ids

@@ -360,7 +360,8 @@ def test_a_key_looks_the_same_after_it_was_lent(
 ) -> None:
     """A key keeps its encoding and TTL when it is copied or moved to another shard.
 
-    This holds even if the encoding limits have changed since the key was created.
+    This holds even if the encoding limits change after the command `made` has created the key.
+    `before` selects the initial limits: 0 for low, 1 for high.
     """
     key, target, absent = keys_of(shards, 3)
     with server.client() as client:

@@ -1,4 +1,4 @@
-"""The host changes under a running server: clocks, pauses, log rotation and deleted sockets."""
+"""A running server copes with clock jumps, host pauses, log rotation and deleted socket files."""
 
 import os
 import signal

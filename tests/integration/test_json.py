@@ -128,7 +128,10 @@ def test_writes_reach_the_aof_and_a_replica_with_other_shards():
 
 
 def test_every_command_that_evaluates_a_path_needs_read_access_to_its_keys(connect):
-    """A filter reveals values even through the size that JSON.DEBUG MEMORY returns."""
+    """A JSONPath filter such as `$[?@>0]` can reveal values that the user may not read.
+
+    Even the size that JSON.DEBUG MEMORY returns shows whether the filter matched.
+    """
     admin, client = connect(), connect()
     admin.call("JSON.SET", "secret", "$", "[1]")
     admin.call("ACL", "SETUSER", "writer", "on", "nopass", "+@all", "~own", "%W~secret")

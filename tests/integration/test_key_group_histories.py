@@ -1,6 +1,7 @@
 """No sequence of reconfigurations, crashes, restores and downgrades loses a key.
 
-The tests change the key groups, the number of shards and the cluster mode.
+The tests change the number of shards, the cluster mode and the key groups, which are rules that
+keep keys with a common prefix in one slot.
 
 Set SHARDIS_PREVIOUS to the built source tree of a release without key groups, and the downgrade
 steps run that server. Otherwise they only check whether its parsers would reject the directory.
@@ -146,7 +147,8 @@ class History:
     def downgrade(self) -> None:
         """Check that the previous release either loads every key or refuses to start.
 
-        Half the time, key groups are removed first, and then it must not refuse.
+        Half the time, the key groups (rules that keep keys with a common prefix in one slot) are
+        removed first. In that case it must load the keys.
         """
         if self.random.random() < 0.5:
             with started(self.server("none")) as server:

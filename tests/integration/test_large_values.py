@@ -228,7 +228,7 @@ def test_only_an_argument_that_comes_in_counts_as_query_buffer(
 
 
 def test_the_query_buffer_limit_is_exact(own_server: Callable[..., Shardis]) -> None:
-    """The argument and its CRLF must fit."""
+    """An argument is accepted only if it fits in client-query-buffer-limit with its CRLF."""
     server = own_server(extra=("--client-query-buffer-limit", "1mb"))
     with server.client() as within, server.client() as beyond:
         assert within.call("SET", "k", b"x" * (MIB - 2)) == b"+OK\r\n"

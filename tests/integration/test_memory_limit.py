@@ -1,4 +1,4 @@
-"""maxmemory: the replies at the limit, and that memory usage stays within it.
+"""Tests that memory usage stays within maxmemory, and what the server replies at the limit.
 
 Replies are compared with those of redis-server. The two servers need different amounts of memory
 for the same data, so limits are set relative to current usage.

@@ -392,7 +392,7 @@ def test_no_command_waits_for_the_exec_that_it_is_in(own_server: Callable[..., S
 def test_a_pause_that_an_exec_asks_for_does_not_wait_for_that_exec(
     server_pool: ServerPool, shards: int
 ) -> None:
-    """Regression: the pause waited for all commands in flight, including its own EXEC."""
+    """Regression: CLIENT PAUSE in MULTI waited for all commands in flight, even its own EXEC."""
     server = server_pool.get(Configuration(shards=shards))
     with server.client(timeout=10 * server.slowness) as client, server.client() as other:
         queued = [("SET", "one", 1), ("CLIENT", "PAUSE", 60_000, "WRITE"), ("SET", "two", 2)]

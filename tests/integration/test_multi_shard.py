@@ -101,7 +101,8 @@ def subsequences() -> Iterable[Call]:
 def sorts() -> Iterable[Call]:
     """Yield SORT calls with BY and GET patterns, and the commands that set up their keys.
 
-    Some values are too large to be copied between shards in a batched transaction.
+    Some values are so large that a SORT that copies them between shards needs its own transaction,
+    instead of sharing one with other requests.
     """
     yield "RPUSH", "ids", *range(12)
     for number in range(10):

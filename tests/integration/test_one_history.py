@@ -98,7 +98,8 @@ def test_a_write_survives_a_power_failure_only_with_those_acknowledged_before_it
 def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, disk):
     """Shard A is stopped in the middle of an MSET, and shard B then accepts another write.
 
-    That write can only be recovered together with A's AOF, so the other shards fsync A's file too.
+    That write must survive a power failure. Recovering it needs A's AOF as well as B's. Since A is
+    stopped, the running shards must fsync A's file on its behalf.
     """
     with started(disk.attach(server_on(data, "everysec"))) as server, server.client() as client:
         with server.client() as other:

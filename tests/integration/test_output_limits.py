@@ -1,9 +1,9 @@
 """A client that does not read its replies is disconnected at the hard output buffer limit.
 
-This holds on the main port and on a shard's own port. The tests check memory growth for two kinds
-of value. Very large values are sent without a copy, so their replies use no memory in a shard.
-Smaller values are copied, and a shard may execute a whole pipeline before it learns that the client
-was disconnected.
+This holds on the main port and on a shard's own port. The server's memory must stay bounded too,
+both for very large values, which a shard sends without copying, and for smaller ones, which it
+copies. Those copies could pile up, because a shard may execute a whole pipeline before it learns
+that the client was disconnected.
 """
 
 from __future__ import annotations

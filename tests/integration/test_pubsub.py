@@ -437,7 +437,10 @@ def test_a_subscriber_that_does_not_read_is_closed_and_holds_up_nobody(ours: Sha
 
 @pytest.mark.usefixtures("ours_only")
 def test_the_publisher_hears_itself_after_its_reply(ours: Shardis) -> None:
-    """This is the order in Redis 7.2. Redis 7.0 sends the message first."""
+    """A client that publishes to its own subscription gets the reply first, then the message.
+
+    Redis 7.2 does the same. Redis 7.0 sends the message first.
+    """
     message = b">3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n%d\r\n"
     with ours.client(resp=3) as client:
         client.call("SUBSCRIBE", "a")

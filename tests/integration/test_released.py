@@ -8,7 +8,8 @@ Each tar archive in tests/data/released holds data directories, and an ./index.j
                         and `followed` are backups, which `shardctl restore` must unpack first.
     search              The number of matches for `FT.SEARCH kept shoe` on a standalone server.
     info                The INFO fields that must still exist.
-    names               The commands, directives and flags that must still exist: `command get`.
+    names               The commands, directives and shardctl flags that must still exist. Each is
+                        prefixed with its kind, as in "command get" or "directive port".
 """
 
 from __future__ import annotations
@@ -56,7 +57,10 @@ pytestmark = pytest.mark.usefixtures("ours_only")
 
 class ClusterNode(Shardis):
     def node(self, shard: int = 0) -> Shardis:
-        """Return the server itself, because a cluster node has no shard ports."""
+        """Return the server itself for any `shard`, instead of a view of that shard's own port.
+
+        A server that runs as one cluster node has no per-shard ports.
+        """
         return self
 
 

@@ -1,4 +1,4 @@
-"""The `redis-version` directive, and what Redis 7.4 added besides its commands."""
+"""Tests the `redis-version` directive, and Redis 7.4's smaller changes, such as new INFO fields."""
 
 from __future__ import annotations
 
@@ -120,10 +120,10 @@ def test_rehashing_is_reported(own_server: Callable[..., Shardis]) -> None:
     )
 
     def table_sizes() -> list[int]:
-        """Return three hash table figures from MEMORY STATS.
+        """Return [total size, old size, rehash count] of the hash tables, from MEMORY STATS.
 
-        They are the total size of all tables, the size of the old tables that are being rehashed,
-        and the number of rehashes in progress. The sizes are in units of 4096 buckets.
+        The old size covers the tables that are being replaced by a rehash, and the count is of
+        rehashes in progress. Both sizes are numbers of buckets, divided by 4096.
         """
         flat = ask(client, "MEMORY", "STATS")
         tables, old, count = (int(flat[flat.index(name.encode()) + 1]) for name in names)
@@ -170,7 +170,8 @@ def test_field_ttls_are_not_logged_for_a_backlog_without_replicas(
 ) -> None:
     """The warning about replicating field TTLs is not logged until a replica is connected.
 
-    It is logged only once, so a mere backlog, such as a migration leaves, must not trigger it.
+    It is logged only once, so a replication backlog without replicas must not trigger it. A
+    migration, for example, leaves such a backlog behind.
     """
     server = own_server(extra=("--repl-diskless-sync-delay", "0"))
     with server.client(60) as client, redis8.client(60) as replica:

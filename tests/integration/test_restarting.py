@@ -1,4 +1,4 @@
-"""Planned restarts of workers and shards. Clients that reconnect once notice nothing."""
+"""Planned restarts of workers and shards cause no errors for clients that retry once."""
 
 from __future__ import annotations
 
@@ -231,7 +231,10 @@ def test_a_shard_is_not_restarted_if_the_initial_rewrite_fails(
 
 
 def test_the_aof_cannot_be_switched_off_under_a_restarting_shard(own_server) -> None:
-    """Otherwise the new shard process would look for a snapshot, and start empty."""
+    """CONFIG SET appendonly no is refused while a shard restarts.
+
+    Otherwise the new shard process would look for a snapshot instead of its AOF, and start empty.
+    """
     server = own_server(shards=1, workers=1, extra=LOGGED)
     switch_off = ("CONFIG", "SET", "appendonly", "no")
     with server.client(PATIENCE_SECONDS) as client:

@@ -68,7 +68,7 @@ def field(server: Shardis, name: str) -> str:
 
 
 def fill(client: RespClient) -> bytes:
-    """Write keys of the core types to two databases, and return the digest."""
+    """Write keys of the core types to two databases, and return the reply to DEBUG DIGEST."""
     assert client.call("DEBUG", "POPULATE", "500") == b"+OK\r\n"
     for number in range(20):
         client.call("RPUSH", f"list{number}", *map(str, range(number + 1)))

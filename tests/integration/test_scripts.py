@@ -1,8 +1,8 @@
 """EVAL's replies and errors are the same as redis-server's, byte for byte.
 
 Each line of the files in tests/data/scripts is a script, which runs on both servers, in RESP2 and
-RESP3. A prefix `% keys ; arguments %` gives its keys and arguments, and `C` is short for
-redis.call. The lines of functions.txt are commands instead.
+RESP3. A line may start with keys and arguments: `% a b ; 1 %` passes the keys a and b and the
+argument 1. `C` is short for redis.call. The file functions.txt holds Redis commands, not scripts.
 
 Where Redis 7.0 and 7.2 differ, tests/data/scripts-7.2.json has the replies of 7.2. To regenerate it
 after changing the scripts, run `python -m tests.integration.test_scripts`, with redis-server 7.0 in
@@ -106,7 +106,11 @@ def play_commands(server: Server, resp: int) -> Answers:
 
 
 def compare(ours: Answers, theirs: Answers, resp: int) -> None:
-    """Raise AssertionError with all differences from Redis 7.2."""
+    """Assert that our replies equal those of Redis 7.2, and list all that differ.
+
+    `theirs` may come from Redis 7.0, so the 7.2 replies saved in RECORD take precedence. `resp` is
+    the protocol version.
+    """
     recorded = json.loads(RECORD.read_text())[str(resp)]
     wanted = {call: recorded.get(call, answer.decode("latin-1")) for call, answer in theirs.items()}
     differences = [

@@ -1,4 +1,8 @@
-"""`shardctl import` of several files, `export --for` other servers, and RDB module aux data."""
+"""Tests exchanging RDB files with other servers, using `shardctl import` and `export`.
+
+Covers importing several files at once, writing another server's format with `export --for`, and
+skipping the aux records that modules add to RDB files.
+"""
 
 from __future__ import annotations
 
@@ -178,7 +182,8 @@ def test_export_of_a_remote_server_does_not_take_local_files(
 def test_export_leaves_the_running_servers_own_file_to_it(server: Shardis) -> None:
     """`shardctl export` does not overwrite the dump.rdb of a running server.
 
-    A restart would take the export for a restored backup and load it, here losing a field's TTL.
+    On restart, the server would mistake the export for a restored backup, and load it. This test's
+    export omits field TTLs, so one would be lost.
     """
     dump = server.directory / "dump.rdb"
     run(server, "HSETEX h EX 5000 FIELDS 1 f v")

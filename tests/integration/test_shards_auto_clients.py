@@ -1,4 +1,4 @@
-"""Clients notice nothing when `shards auto` splits or merges."""
+"""Clients notice nothing when `shards auto` adds or removes shards."""
 
 from concurrent.futures import ThreadPoolExecutor
 

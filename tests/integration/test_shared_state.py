@@ -1,4 +1,8 @@
-"""Clients cannot tell that each process has its own copy of some state (docs/architecture.md)."""
+"""Clients cannot tell that state which Redis holds once is spread over several processes.
+
+Examples are the current time, memory usage and subscriptions. See "Design rules" in
+docs/architecture.md.
+"""
 
 from __future__ import annotations
 

@@ -232,9 +232,11 @@ def test_deleting_the_open_bucket_reopens_the_previous_one(client):
 
 
 def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
-    """The late sample's bucket sums to 3, and the next bucket to 4.
+    """A compaction rule puts its first sample in the right bucket, even if it is out of order.
 
-    RedisTimeSeries 1.12.2 differs: it merges the two, and stores only the sum 7 at time 20.
+    The series has 1 at time 15 when the rule is created. It then gets 2 at time 12, and 4 at time
+    25. So the bucket at 10 sums to 3, and the one at 20 to 4. RedisTimeSeries 1.12.2 differs: it
+    merges the two, and stores only the sum 7 at time 20.
     """
     ask(client, "TS.ADD", SOURCE, 15, 1)
     run(client, f"TS.CREATE {FAR}; TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum 10")
@@ -246,8 +248,8 @@ def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
 def test_a_wider_rule_keeps_its_destination_sorted_and_unique(client, late, expected):
     """Widening a compaction rule's buckets leaves no duplicate or out-of-order timestamp.
 
-    RedisTimeSeries 1.12.2 differs: it appends the wider bucket's sample (timestamp 100, value 4)
-    after the bucket of the sample at `late`, which starts at 100 or 110.
+    The old rule puts the sample with timestamp `late` into the bucket at 100 or 110. The wider rule
+    then writes a bucket at 100. RedisTimeSeries 1.12.2 differs: it just appends that one.
     """
     rule = f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum"
     run(client, f"TS.ADD {FAR} 0 1; TS.ADD {SOURCE} 125 1; {rule} 10; TS.ADD {SOURCE} {late} 2")

@@ -110,7 +110,10 @@ def test_import_accepts_a_tail_of_zeros(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("counts", [(1, 2, 3), (1, 1, 2), (3, 2, 2), (2, 1, 2), (2, 3, 2)], ids=str)
 def test_a_directory_that_was_resized_online_is_restored(tmp_path: Path, counts) -> None:
-    """`counts` holds the number of shards at the start, at the flush and at the end."""
+    """`shardctl restore` works on the AOFs of a server whose shard count changed while it ran.
+
+    `counts` holds the number of shards at the start, at the test's FLUSHALL and at the end.
+    """
 
     def resize(count: int) -> None:
         assert call(server, "CONFIG", "SET", "shards", count) == b"+OK\r\n"

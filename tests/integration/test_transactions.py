@@ -51,7 +51,10 @@ def ask(server: Server, *call: bytes | str | int) -> bytes:
 
 @pytest.mark.timed
 def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server) -> None:
-    """The value moves between shards, and once serialized it exceeds any client size limit."""
+    """RENAME moves the value to another shard.
+
+    Once serialized, the value is over 512 MB, the most that a client may send as one argument.
+    """
     source, target = keys_of(2, 2)
     other = keys_of(2, 4)[3]
     with server.client(timeout=60.0 * server.slowness) as client:
@@ -242,7 +245,10 @@ def compare_sizes(client: RespClient, call: Callable[[list[bytes], int], Call]) 
 @pytest.mark.parametrize("command", ["LMOVE", "RPOPLPUSH", "SMOVE"])
 @pytest.mark.timed
 def test_an_element_moves_in_no_time_whatever_its_neighbours(command: str, server: Server) -> None:
-    """Copying a million elements would take a hundred times as long as moving one."""
+    """The time to move one element between shards does not depend on the size of its collection.
+
+    Copying the whole collection, of up to a million elements, would take a hundred times as long.
+    """
     large, _, small, _ = keys = keys_of(2, 4)
     push = "SADD" if command == "SMOVE" else "RPUSH"
     calls: dict[str, Callable[[list[bytes], int], Call]] = {

@@ -1,4 +1,4 @@
-"""ACL users across restarts, renamed commands, and the eviction of large clients."""
+"""Tests persistence of ACL users, `rename-command`, and the eviction of large clients."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Tests blocking commands on shard ports, over TCP, TLS and unix sockets, and in crashes.
+"""Tests blocking commands on a shard's own cluster port, on each transport, and during crashes.
 
-It also covers CLIENT PAUSE and shutdown while clients are blocked. tests/differential compares the
-replies and the wake-up order with redis-server.
+The transports are TCP, TLS and Unix sockets. CLIENT PAUSE and shutdown with blocked clients are
+covered too. tests/differential compares the replies and the wake-up order with redis-server.
 """
 
 from __future__ import annotations
@@ -65,7 +65,10 @@ def test_at_a_shard_s_port(server_pool: ServerPool) -> None:
 
 
 def test_replicas_are_waited_for_at_a_shard_s_port(server_pool: ServerPool) -> None:
-    """There are no replicas, so WAIT blocks until it times out, is unblocked or is disconnected."""
+    """WAIT works on a shard's own port, here with no replicas.
+
+    It blocks until the timeout, a CLIENT UNBLOCK, or the client disconnects.
+    """
     server = server_pool.get(CLUSTER)
     story = steps(
         "0 WAIT 0 0", "0 WAIT 1 10", "1 NAP 200", "0 WAIT 1 0", "1 CLIENT UNBLOCK {0}",

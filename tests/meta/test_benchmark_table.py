@@ -11,7 +11,7 @@ from protocol.commands import CommandTable, F
 
 
 def declared() -> set[str]:
-    """Return the names of the public commands of the data types."""
+    """Return the names of all non-internal commands in GROUPS (string, hash, generic, etc.)."""
     importlib.import_module("shards.commands")
     table: CommandTable = importlib.import_module("router.table").full_table()
     return {c.name for c in table if c.group in GROUPS and F.INTERNAL not in c.flags}

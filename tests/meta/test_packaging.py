@@ -82,7 +82,11 @@ class Environment:
     """A virtual environment that can import the current one's packages, but not this tree."""
 
     def __init__(self, home: Path, *, bare: Path | None = None) -> None:
-        """If `bare` is the path of an interpreter, use it to create a venv that has only pip."""
+        """Create a virtual environment in `home`.
+
+        By default it can import the current interpreter's packages. If `bare` is the path of an
+        interpreter, the environment is created by that one instead, and has only pip.
+        """
         self.home = home
         if bare:
             run(bare, "-m", "venv", home, cwd=home.parent)

@@ -1,1 +1,1 @@
-"""A whole server as one Redis Cluster node: its data path, and the tools around it."""
+"""Tests a whole server as one Redis Cluster node: commands, clients and admin operations."""

@@ -1,4 +1,8 @@
-"""While an fsync of the nodes file hangs, the bus answers queries but acknowledges no change."""
+"""Tests a cluster node while an fsync of its cluster config file (nodes.conf) hangs.
+
+The node still answers queries such as CLUSTER INFO. Commands that save or change the cluster
+config get their replies only after the fsync.
+"""
 
 import pytest
 

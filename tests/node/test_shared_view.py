@@ -174,7 +174,8 @@ def test_a_process_that_dies_between_two_changes_gets_both(pair: Pair, name: str
 def test_a_running_script_keeps_its_view(pair: Pair, in_exec: bool) -> None:
     """A running script or EXEC keeps the slot map that it started with.
 
-    The slot of the nonexistent key b starts migrating meanwhile, so the new map would give -ASK.
+    The slot of key b is set to MIGRATING while the script runs. Since b does not exist, the new map
+    would redirect the script's EXISTS with -ASK.
     """
     script = f"""redis.call('CLUSTER', 'NODES')  -- this may restart the script
         redis.log(redis.LOG_WARNING, 'waiting {in_exec}')

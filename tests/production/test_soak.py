@@ -43,7 +43,10 @@ def test_admin_operations_lose_nothing_and_leak_nothing(capsys):
 
 
 def _operate(run, operations):
-    """Run the operations under load, and yield (longest pause, peak memory, name) for each."""
+    """Run each operation under client load, and yield (pause, peak memory, name) for it.
+
+    The pause is the longest wait for a write, in seconds. The memory is the primary's, in bytes.
+    """
     with run.crowd as crowd, PeakMemory(run.primary) as memory:
         crowd.await_service()
         assert int(run.primary.fields("clients")["connected_clients"]) >= CLIENTS

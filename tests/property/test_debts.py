@@ -54,9 +54,10 @@ class DebtsMachine(RuleBasedStateMachine):
 
     @rule(shard=SHARD, raw=RAW, written=st.floats(0, 0.999))
     def die(self, shard: int, raw: bytes, written: float) -> None:
-        """Simulate a worker that crashes after writing the fraction `written` of a record.
+        """Simulate a worker that crashes while appending a redo record to the `Debts` log.
 
-        Check that reading the log ignores the partial record, then clear the log.
+        The record holds the commands `raw` for `shard`, and only the fraction `written` of it is
+        stored. Check that reading the log ignores this partial record, then clear the log.
         """
         note = msgpack.packb([shard, OWED, [1, 2, 3, raw]])
         os.write(self.debts.fileno(), note[: int(len(note) * written)])

@@ -90,8 +90,8 @@ def indexed(shard, name):
 def roll_back_everything(shard, rng, keys, name):
     """Run a random transaction, roll it back, and check that the index definitions are unchanged.
 
-    The transaction writes to `keys` and lets the index `name` catch up. It may then drop or alias
-    that index, or flush or swap databases.
+    The transaction writes to `keys`, and opens the search index `name` so that it indexes those
+    writes. It may then drop or alias that index, or flush or swap databases.
     """
     before = shard.context.search.commands()
     undo = Undo(shard.keyspace)

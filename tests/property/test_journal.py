@@ -13,10 +13,10 @@ SIZE = 1024
 
 
 class JournalMachine(RuleBasedStateMachine):
-    """Applies random operations to a Journal and to its model, the dict `self.open`.
+    """Compares a Journal, a worker's log of what it is about to send, with the dict `self.open`.
 
-    The dict maps each unfinished entry's offset to (shard, position, data), oldest first.
-    `position` is the number of the flush that sent the entry, or 0 if none has yet.
+    The dict maps each unfinished entry's offset to (shard, position, data), oldest first. Entries
+    are sent in numbered batches. `position` is the number of the entry's batch, or 0 if unsent.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""JSON documents against a model, with rollbacks and round trips through DUMP."""
+"""Compares JSON commands with a model, including rollbacks and round trips through DUMP."""
 
 from __future__ import annotations
 

@@ -24,7 +24,8 @@ class LockMachine(RuleBasedStateMachine):
     """Applies random operations to a shard's Locks and to their model, the list `self.tickets`.
 
     The list has a (ticket, keys, mode) for each lock request, oldest first. `keys` maps each key to
-    True for an exclusive lock, or False for a shared one. `mode` is how it locks the shard itself.
+    True for an exclusive lock, or False for a shared one. `mode` is the request's shard-wide lock
+    mode, such as READS_ALL for KEYS or ALONE for FLUSHALL.
     """
 
     def __init__(self) -> None:
@@ -70,7 +71,10 @@ class LockMachine(RuleBasedStateMachine):
 
     @rule(chance=st.randoms(use_true_random=False), keys=st.sets(KEYS, max_size=6))
     def extend(self, chance: Random, keys: set[bytes]) -> None:
-        """Add keys to a granted request. This never waits, but fails if there is any conflict."""
+        """Try to add exclusive locks on `keys` to a random lock request that is already granted.
+
+        The attempt never waits. It must fail if there is any conflict.
+        """
         granted = [at for at in range(len(self.tickets)) if self.granted(at)]
         if not granted:
             return

@@ -72,7 +72,7 @@ def digests(side: Side) -> dict[tuple[int, bytes], bytes]:
 
 
 class Logged:
-    """A propagation hook that collects a shard's AOF records in `text`."""
+    """A stand-in for a shard's AOF writer, which collects the logged commands in `text`."""
 
     def __init__(self) -> None:
         self.text = b""
@@ -82,7 +82,10 @@ class Logged:
         self.text += b"*2\r\n$6\r\nSELECT\r\n$%d\r\n%b\r\n%b" % (len(select), select, data)
 
     def loaded(self, like: Side, limits: dict[str, int]) -> Side:
-        """Return a new shard that has replayed this AOF, with the same clock as `like`."""
+        """Return a new shard that has replayed this AOF, with the same clock as `like`.
+
+        `limits` sets its encoding directives, such as hash-max-listpack-entries.
+        """
         side = Side(b"\1" * SLOTS, like.passage)
         side.shard.keyspace.set_limits(limits)
         side.shard.now_ms = like.shard.now_ms

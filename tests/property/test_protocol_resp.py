@@ -181,7 +181,10 @@ class Model:
 
 
 def split(line: bytes) -> list[bytes]:
-    """Split an inline command into args, without backslash escapes, which have their own tests."""
+    """Split an inline command into args.
+
+    This model does not handle backslash escapes, which have their own tests.
+    """
     words = []
     rest = line.lstrip(b" \t\n\v\f\r")
     while rest:

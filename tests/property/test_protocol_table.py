@@ -1,4 +1,4 @@
-"""Key extraction and name lookup against a model in plain Python."""
+"""Compares the command table with a Python model: finding commands by name, and their keys."""
 
 import re
 from itertools import pairwise

@@ -110,9 +110,9 @@ class Killed(Exception):
 
 
 def interrupted_rig(padding=b""):
-    """Return a Rig whose worker 0 died mid-flush, after sending to shard 0 but not to shard 1.
+    """Return a two-shard Rig whose worker 0 died after sending to shard 0, but not to shard 1.
 
-    `padding` is encoded commands to put before the test's own, to make the flush larger.
+    `padding` is encoded commands to put before the test's own, to make the send larger.
     """
     rig = Rig(2)
 

@@ -80,7 +80,7 @@ def test_a_key_that_stays_is_returned_whatever_happens_to_others(
 @given(numbers=st.sets(st.integers(0, 3000), max_size=200), count=st.integers(1, 50))
 @settings(max_examples=50, deadline=None)
 def test_an_undisturbed_scan_returns_each_key_once(numbers: set[int], count: int) -> None:
-    """No key repeats even if the hash table is mid-resize, because a scan does not advance that."""
+    """No key repeats even if the hash table is mid-resize, because scanning does not rehash."""
     keyspace = Keyspace(1)
     keyspace.tune(incremental_min=4, step=1)
     names = [name(n % 2, n) if n % 3 else b"%d" % n for n in numbers]

@@ -1,4 +1,4 @@
-"""The pages of several shards merge into what one server would return for a SCAN."""
+"""The shards' replies to one SCAN call merge into the reply that a single shard would give."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The TAG, NUMERIC, GEO and TEXT indexes against dictionaries, under random writes."""
+"""Compares TAG, NUMERIC, GEO and TEXT search indexes with Python dicts, under random writes."""
 
 import random
 

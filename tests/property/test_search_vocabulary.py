@@ -1,4 +1,4 @@
-"""The native inverted index against dictionaries, under random writes."""
+"""Compares the native inverted index with a model made of Python dicts, under random writes."""
 
 import random
 import re
@@ -43,7 +43,11 @@ def edit_distance(word, other):
 
 @pytest.mark.parametrize("seed", range(2))
 def test_postings_and_stems_match_the_model(seed):
-    """Frequent words make their posting lists split into blocks and get a bitmap, then shrink."""
+    """The documents indexed under each word and stem match a model, as documents come and go.
+
+    Some words are so frequent that their posting lists split into blocks and get a bitmap. Removing
+    documents then shrinks those lists again.
+    """
     rng, vocabulary, model = random.Random(seed), create("TEXT", bool(seed), not seed), {}
     common = [b"running", b"runs", b"run", b"the", b"kinder"]
     for chance in (0.95, 0.2, 0.6, 0):
@@ -76,9 +80,10 @@ def test_postings_and_stems_match_the_model(seed):
 
 @pytest.fixture(params=[False, True], ids=["plain", "suffix trie"])
 def thinned(request):
-    """Return a vocabulary from which most words were deleted, and its remaining words, sorted.
+    """Return a TEXT field's index with most words deleted, and its remaining words, sorted.
 
-    The deletions leave free term IDs and merged pages. The empty word is not in the list.
+    The deletions free term IDs, and merge pages of the sorted term list. The returned words exclude
+    the empty word.
     """
     rng, vocabulary = random.Random(0), create(suffix_trie=request.param)
     words = [random_word(rng) for _ in range(1500)]

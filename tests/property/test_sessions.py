@@ -165,7 +165,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.tick()
 
     def bring(self, shard: int) -> None:
-        """Deliver the next message on a shard's bulk link."""
+        """Deliver the next message queued on the link that `shard` uses for large values."""
         data, answer, place = self.large[shard].popleft()
         self.rig.shards[shard].bulk.post(data)
         answer.pieces[place] = data

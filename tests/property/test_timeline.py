@@ -1,8 +1,8 @@
-"""Tests the timeline, which gives a request the same time on all shards.
+"""Tests the timeline, which makes all shards use the same current time for a given request.
 
-The timeline holds pins. A pin assigns a time to a position in the global order of requests (see
-docs/decisions/one-clock.md). The tests compare it with a plain list, and use it from concurrent
-processes.
+Each request has a position in a global order. A "pin" fixes the time for all positions up to its
+own that have none yet (see docs/decisions/one-clock.md). The tests compare the timeline with a
+plain list, and use it from concurrent processes.
 """
 
 import bisect

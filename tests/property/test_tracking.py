@@ -42,9 +42,10 @@ class TrackingMachine(RuleBasedStateMachine):
         self.prefixes: dict[int, set[bytes]] = {}
 
     def told(self) -> dict[int, list[Entry]]:
-        """Remove and return the pending invalidations for each of LINKS: two workers and the port.
+        """Remove and return the pending invalidations, grouped by where they are to be sent.
 
-        Disconnected clients are left out, as a worker would leave them out.
+        The destinations (LINKS) are two workers and the shard's own client port. Disconnected
+        clients are left out, as a worker would leave them out.
         """
         told: dict[int, list[Entry]] = {link: [] for link in LINKS}
         for link in LINKS:

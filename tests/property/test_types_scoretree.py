@@ -1,8 +1,9 @@
 """Compares the tree behind large sorted sets with a sorted Python list.
 
-There are few scores, so that many members share one. Some members are long or empty. The member
-index splits a bucket above two members. Most pages hold only four to eight entries, so that they
-are split and merged on several levels. Every invariant is checked after every step.
+There are few scores, so that many members share one. Some members are long or empty. The members'
+hash table grows as soon as its buckets average more than two members. In most runs, a tree node
+holds only four to eight entries, so that nodes split and merge on several levels. Every invariant
+is checked after every step.
 """
 
 from __future__ import annotations

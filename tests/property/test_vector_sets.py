@@ -369,7 +369,10 @@ def test_bad_input_changes_nothing(shard, command, error):
 
 @pytest.fixture(scope="module")
 def large():
-    """A shard with two vector sets large enough to need several load steps, and its RDB file."""
+    """A shard with two large vector sets, and the bytes of its RDB file.
+
+    The sets are large enough that the incremental RDB loader pauses partway through them.
+    """
     shard = Shard()
     fill(shard, Random(0), 200, 1024, "NOQUANT", "EF", 4)
     for command in (("COPY", "k", "j"), ("PEXPIREAT", "k", 2**42), ("SET", "other", 1)):

@@ -1,4 +1,4 @@
-"""VECTOR field indexes against a brute-force model."""
+"""Compares search indexes on VECTOR fields with a brute-force model."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Models of group members that use the real min-sync-replicas election rules.
+"""Models of a primary and its replicas that use the real min-sync-replicas election rules.
 
-A member's data is a list of writes. `Ledger` checks that each new primary starts with every write
-that was acknowledged in an earlier epoch.
+A server's data is a list of writes. `Ledger` checks that each new primary starts with every write
+that an earlier primary acknowledged.
 """
 
 from __future__ import annotations
@@ -96,8 +96,8 @@ class Node:
     def receive(self, count=1):
         """As a replica, apply and acknowledge up to `count` more of the primary's writes.
 
-        The writes count as acknowledged to clients only once this replica has everything that the
-        primary had when it was elected.
+        The model then treats all of this replica's writes as acknowledged to clients, provided that
+        the replica has everything that the primary had when it was elected.
         """
         if self.is_linked:
             self.log = self.source.log[: len(self.log) + count]

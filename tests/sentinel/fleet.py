@@ -1,4 +1,4 @@
-"""Sentinel, Redis and shardis processes on loopback."""
+"""Starts and controls Sentinel, Redis and shardis processes on the loopback interface."""
 
 from __future__ import annotations
 
@@ -17,7 +17,11 @@ FAST_TIMERS = "info-period 200 ask-period 100 publish-period 100 tilt-period 500
 
 
 class Process(Server):
-    """A sentinel (`kind` "ours" or "theirs") or a data server (`kind` "redis" or "shardis")."""
+    """A sentinel or a data server.
+
+    `kind` is "ours" for a shardis sentinel, "theirs" for a Redis sentinel, and "shardis" or "redis"
+    for a data server. `lines` are added to its config file.
+    """
 
     def __init__(self, kind: str, *lines: str) -> None:
         self.binary = oracle_binary()

@@ -61,10 +61,10 @@ class Group:
         return next(one for one in self.servers if one.port == self.sentinel.primary_port())
 
     def write(self, line, replicas=None):
-        """Run a write on the primary, and wait until the servers record that they have it.
+        """Run the write command `line` on the primary, and wait until the servers have it.
 
-        That is, the replication position that each has stored must cover the write. Waits for the
-        servers in `replicas`, or by default for all of them.
+        A server has it once the replication position that it has stored covers the write. Only the
+        servers in `replicas` are awaited, or by default all of them.
         """
         primary = next(one for one in self.servers if one.port == self.sentinel.primary_port())
         before = int(info(primary)["master_repl_offset"])

@@ -57,10 +57,10 @@ class Member(Redis):
 
     @property
     def position(self):
-        """The replication position, whose offset is the time of the last write.
+        """This member's replication position, or None if its disk was lost.
 
-        It is None if the disk was lost. The epoch is always 1: real epochs never overlap in time,
-        so the times alone give the same order.
+        The time of the last write stands in for the replication offset. The election epoch is
+        always 1: real epochs never overlap in time, so the times alone order positions correctly.
         """
         at = self.data[-1][0] if self.data else 0
         return Position(1, at, at, "id") if self.has_volume else None

@@ -88,9 +88,9 @@ def test_a_schedule_loses_a_write_only_without_its_rule(rule, skip):
 
 
 def walk(seed, members=3):
-    """Run random writes, replication, elections and crashes on a model group, and return it.
+    """Return a model group after a random series of writes, replication, elections and crashes.
 
-    A member loses data only while all the others are up to date.
+    A member crashes or loses data only at times when all the other members are up to date.
     """
     rng, group = Random(seed), Trio(members)
     for _ in range(150 * (members - 2)):

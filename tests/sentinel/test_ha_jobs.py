@@ -1,4 +1,7 @@
-"""RQ and BullMQ on `shardctl demo ha` finish every acknowledged job through routine operations."""
+"""RQ and BullMQ lose no acknowledged job during failovers, restarts, upgrades and resizes.
+
+They run against the servers that `shardctl demo ha` starts.
+"""
 
 from __future__ import annotations
 

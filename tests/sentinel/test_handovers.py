@@ -1,6 +1,7 @@
-"""Restarts and upgrades of a Sentinel group's primary fail over first, to avoid stalling clients.
+"""Before a Sentinel group's primary restarts or is upgraded, it fails over to a replica.
 
-An operation that would stall the primary and cannot fail over is refused.
+This avoids stalling clients. If no failover is possible, an operation that would stall the primary
+is refused.
 """
 
 from __future__ import annotations

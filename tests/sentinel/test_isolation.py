@@ -19,8 +19,9 @@ CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-repl
 
 
 class Server(SimpleNamespace):
-    """A fake server for IsolationMonitor. It acts as both its `Replication` and its `Queries`.
+    """A fake server for IsolationMonitor, which closes `primary-port` on an isolated server.
 
+    It supplies both the server's replication status and the answers of sentinels and other servers.
     By default, it is a replica whose primary died at time 0.
     """
 

@@ -1,4 +1,4 @@
-"""A mix of our sentinels and Redis's fails over shardis servers."""
+"""Failover of shardis servers that are monitored by both shardis and Redis sentinels."""
 
 from __future__ import annotations
 

@@ -48,7 +48,10 @@ def test_a_lost_volume_empties_nobody_where_any_address_can_be_bound():
 
 
 def test_starts_compare_positions(tmp_path):
-    """This is one long scenario, because forming the group is slow."""
+    """Restarted servers compare replication positions, so the newest data survives.
+
+    Several cases share this one long test, because forming the Sentinel group is slow.
+    """
     with Fleet() as fleet:
         group = Group(fleet, lines=[["enable-debug-command local"]] * 3)
 

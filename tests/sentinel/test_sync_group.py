@@ -182,7 +182,11 @@ def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
 
 
 def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fleet):
-    """Redis stands in for shardis 0.3.0, which also announces no capability and no member ID."""
+    """The primary keeps accepting writes while its old replicas are upgraded one by one.
+
+    Redis plays the shardis 0.3.0 replicas. Like that version, it sends no `REPLCONF capa sync`, and
+    has no `member_id` in INFO.
+    """
     first = free_ports(4)
     ports = range(first, first + 3)
     member = *SERVER, *ON, "sentinel-group main", f"sentinel-addresses 127.0.0.1:{first + 3}"

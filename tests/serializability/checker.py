@@ -277,9 +277,11 @@ class _Check:
         return targets
 
     def _worst_cycle(self, component: list[int]) -> tuple[str, list[int]]:
-        """Return the name and the nodes of the most severe anomaly in `component`.
+        """Return the anomaly name and the nodes of the most severe cycle in `component`.
 
-        The order is G0, G1c, G-single, G2, and then the same with real-time edges allowed.
+        `component` is a strongly connected component of the dependency graph. From most to least
+        severe, the names are G0, G1c, G-single and G2 (see the module docstring), and then the same
+        four with real-time edges allowed.
         """
         among = set(component)
         for suffix, more in (("", 0), ("-realtime", 1 << RT)):

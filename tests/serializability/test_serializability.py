@@ -81,7 +81,10 @@ def test_nothing_is_torn_lost_or_out_of_order(
 
 @pytest.mark.usefixtures("ours_only")
 def test_without_multi_the_checker_finds_what_is_wrong(server_pool: ServerPool) -> None:
-    """Negative control: without MULTI, clients interleave wherever a pipeline changes shard."""
+    """Negative control: the checker finds anomalies if the commands are sent without MULTI.
+
+    Other clients can then run between two pipelined commands that go to different shards.
+    """
     server = server_pool.get(Configuration(shards=4, extra=("--pipeline-order", "strict")))
     for seed in range(120):  # anomalies are rare when the processes seldom run in parallel
         server.flush()
@@ -145,7 +148,10 @@ class Troublemaker:
             self.moves += reply.startswith(b":")
 
     def _processes(self, role: str) -> list[int]:
-        """Return a role's PIDs by process name, since a stopped process would stall INFO."""
+        """Return the PIDs of the server's processes that have `role`, such as "shard".
+
+        They are found by process name, because INFO would hang while a process is stopped.
+        """
         found = map(processes.process, self.server.pids())
         return [one.pid for one in found if one and one.name.startswith(f"shardis-{role[0]}")]
 

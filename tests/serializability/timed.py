@@ -14,7 +14,10 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A command, or the commands of an EXEC or script. `replies` is None if WATCH aborted it."""
+    """One request in a history: a command, or all the commands of an EXEC or script.
+
+    `replies` has the commands' replies, or is None if WATCH aborted the EXEC.
+    """
 
     commands: tuple[tuple[Any, ...], ...]
     replies: tuple[Any, ...] | None
@@ -131,10 +134,10 @@ def outcomes(request, entries, times, watched):
 
 
 def unexplained(clients: list[list[Request]]) -> list[Request]:
-    """Return [] if some serial order explains all replies, or else the stuck requests.
+    """Return [] if some serial order explains all replies, or else the requests that do not fit.
 
-    `clients` has each client's requests in sequence. The search orders as many requests as it can.
-    The stuck requests are the next one of each client at the furthest point that it reached.
+    `clients` has each client's requests in sequence. On failure, the longest valid partial order is
+    taken, and the result holds each client's first request that is not in it.
     """
     furthest = start = (0,) * len(clients)
     failed = {}  # state -> the key times already tried with it; later times cannot do better

@@ -47,7 +47,10 @@ def in_multi(calls: Sequence[Call]) -> list[Call]:
 
 @dataclass
 class Workload:
-    """The clients of one test run. `transactions` says whether they may use MULTI and EXEC."""
+    """Base class for a test workload: what its clients send, and how the results are checked.
+
+    `transactions` says whether the clients may use MULTI and EXEC.
+    """
 
     shards: int
     seed: int
@@ -262,10 +265,10 @@ class Pipelines(Appends):
 
 
 class Scripts(Appends):
-    """Appends and reads in EVAL, with all, some or none of the keys declared, mixed with MULTI.
+    """A workload that appends to lists and reads them, mostly in EVAL and sometimes in MULTI.
 
-    The server remembers which keys each script has needed. The script's text varies, so that some
-    calls are new to the server.
+    A script declares all, some or none of its keys. The server remembers which keys each script has
+    needed, so the script's text is varied to make some calls new to the server.
     """
 
     texts = 200

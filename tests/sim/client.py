@@ -50,8 +50,9 @@ class Client:
     def close_session(self, session: Any) -> None:
         """Handle a disconnect by the server, and fail the run unless a shard crash justifies it.
 
-        A crash justifies it if the client may have lost a write or a large reply. It also does if
-        the client's request was part of a batched transaction that lost a shard while committing.
+        A disconnect is justified if the crash may have lost one of the client's writes or large
+        replies. It is also justified if a shard died while committing a transaction that batched
+        this client's request with others.
         """
         session.closed_by_driver()
         self.world.note(f"{self.name} is disconnected")

@@ -72,9 +72,9 @@ class DeafeningNetwork(Network):
 
 
 class BabblingNetwork(Network):
-    """A network that corrupts one reply, so that it names a client that does not exist.
+    """A network that corrupts one reply from a shard by addressing it to a nonexistent client.
 
-    It does so at a random time after the test sets `babbles`.
+    It picks the reply at random, once the test has set `babbles` to True.
     """
 
     babbles = False

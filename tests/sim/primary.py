@@ -48,7 +48,7 @@ class Script(Sharer):
         return self.pipelines.pop(0)
 
     def flush_session(self, session: Any) -> None:
-        """Handle the complete replies in the session's output, and buffer any partial one."""
+        """Pass the session's complete replies to `heard`, and buffer a partial one for later."""
         splitter = self.splitters.setdefault(session, ReplySplitter())
         splitter.feed(session.take_output())
         whole = b"".join(iter(splitter.take, None))
@@ -79,9 +79,9 @@ class Primary(MovingWorld):
         self.full_sync()
 
     def topology(self) -> Topology:
-        """Return the topology, with a replicator process added to its workers.
+        """Return the topology, with the replicator listed as an extra worker.
 
-        With a replicator present, cross-shard writes take the locks that are needed to merge the
+        Its presence makes cross-shard writes take extra locks. These are needed to merge the
         shards' writes into one replication stream.
         """
         topology = super().topology()

@@ -1,6 +1,6 @@
-"""A simulated server with the real replicator, role changes, FAILOVER and WAIT.
+"""A simulated server that runs the real code for replication, role changes, FAILOVER and WAIT.
 
-Only files are replaced: a snapshot or an AOF is a dict of the counters in database 0.
+It uses no files: a dict of the counters in database 0 stands in for a snapshot or an AOF.
 """
 
 from __future__ import annotations
@@ -174,7 +174,10 @@ class Server(World):
         self.sockets.cleanup()
 
     def published(self, shard: int, name: str) -> int:
-        """Return a shard's key count, which a real router reads from shared memory."""
+        """Return a shard's statistic `name`, which a real router reads from shared memory.
+
+        Only "keys", the key count, is supported.
+        """
         assert name == "keys"
         return self.shards[shard].keyspace.total_size
 
@@ -291,8 +294,8 @@ class Server(World):
     async def _snapshot(self, *, on_cut: Any, record: bool, **_: Any) -> AsyncIterator[Rdb]:
         """Yield a JSON snapshot for a full sync. No write may be in flight when it starts.
 
-        `on_cut` is called at the snapshot point. `record` starts the replication stream there, if
-        it is not running.
+        `on_cut` is called at the moment that the snapshot captures. If `record` is true, the
+        replication stream is started first, unless it is already running.
         """
         await self.replicator.stream._at_cut(on_cut, record)
         data = json.dumps(self.data).encode()

@@ -1,7 +1,8 @@
-"""Cross-shard batches send little data between shards, yet give the same results as one shard.
+"""Batched cross-shard requests send little data between shards, yet act as on one shard.
 
-A value that is copied back and forth is sent at most once. For a union such as PFMERGE or BITOP OR,
-each shard sends one combined value instead of all its source keys.
+A batch runs the requests of several clients as one transaction. A value that they copy back and
+forth is sent at most once. For a union such as PFMERGE or BITOP OR, each shard sends one combined
+value instead of all its source keys.
 """
 
 from random import Random

@@ -127,10 +127,11 @@ class OneShard:
 
 
 def cases(line):
-    """Yield (args, keys) for each variant of a command template in CHEAP, such as "SINTER S! S".
+    """Yield (args, keys) for each variant of a command template such as "SINTER S! S".
 
-    The keys marked "!" are large, first one at a time and then all together. `keys` maps each key
-    to (its type letter, whether it is large).
+    A lone capital letter stands for a key of that type, such as S for a set. The keys marked "!"
+    are large, first one at a time and then all together. `keys` maps each key to (its letter,
+    whether it is large).
     """
     words = line.split()
     places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXTJE")]

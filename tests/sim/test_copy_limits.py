@@ -1,6 +1,7 @@
-"""Tests how much data batched cross-shard scripts and commands copy between shards.
+"""Tests how much data cross-shard scripts and commands copy between shards.
 
-They copy no value that they do not read. Speculative execution gives up after a few copies.
+One shard runs them speculatively, on copies of the other shards' keys. A value that is not read
+must not be copied. If a script keeps needing more keys, speculation must stop after a few copies.
 """
 
 import pytest

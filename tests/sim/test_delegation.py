@@ -1,7 +1,7 @@
-"""Tests delegation: one shard serves a client blocked on several shards, without its worker.
+"""Tests delegation, a shortcut for clients that are blocked on keys of several shards.
 
-Without delegation, the shard reserves the keys, and the client's worker completes the command under
-locks.
+With delegation, the shard that receives an element completes the blocked command itself. Without
+it, the shard only reserves the keys, and the client's worker completes the command under locks.
 """
 
 from __future__ import annotations

@@ -113,9 +113,10 @@ def test_replicas_do_not_sort_by_what_has_expired(world: Primary, tag: bytes, fi
 def test_a_target_of_the_wrong_type_expires_between_its_lock_and_its_read(
     world: Primary, fill: str, move: Call, count: str
 ) -> None:
-    """The shard of the destination key B is the last to grant its lock and report its clock.
+    """A move from key A to key B, which expires midway, either completes or leaves A unchanged.
 
-    It is preempted right afterwards, for long enough that B expires.
+    B has the wrong type until it expires. Its shard is the last to grant its lock and report its
+    clock, and then stalls until B has expired.
     """
     world.call((fill, A, "x"), ("SET", B, "wrong", "PX", 50))
     shard = world.shards[1]

@@ -68,7 +68,8 @@ def test_script_cache_commands_do_not_overtake_each_other():
 def test_a_script_that_locks_late_is_not_seen_by_halves():
     """DBSIZE counts both of the keys that a script creates, or neither.
 
-    DBSIZE has already run on a shard when the script first uses an undeclared key there.
+    The test arranges for DBSIZE to run on a shard before the script first writes an undeclared key
+    on that shard.
     """
     world = calm_world(1, CALM)
     script = "redis.call('SET', KEYS[1], 1) redis.call('SET', ARGV[1] .. ARGV[2], 1)"

@@ -57,10 +57,11 @@ def block(*calls):
 
 
 def behind_a_pin(world, calls):  # noqa: F811
-    """Run `calls` after a three-second wait for a busy shard. Return the decoded replies.
+    """Send `calls` to a shard that is stalled for three seconds. Return the decoded replies.
 
-    During the wait, another client sends a cross-shard MGET. That freezes the time by which `calls`
-    decide whether a key has expired (see docs/decisions/one-clock.md).
+    Just after them, another client sends a cross-shard MGET, which fixes ("pins") its own time. So
+    `calls` run three seconds late, but use that earlier time to decide which keys have expired (see
+    docs/decisions/one-clock.md).
     """
     client, _ = behind_a_busy_shard(world, [*calls, ("GET", C)], ("MGET", B, C))
     return [parse(reply).value for reply in replies(client.replies)][:-1]
@@ -203,10 +204,10 @@ class History:
 
 
 class Observer(Connection):
-    """A connection that sends one pipeline and checks which keys its replies show as expired.
+    """A connection that sends one pipeline, and checks that its replies show consistent expiry.
 
-    Both keys of a pair get the same TTL, and only the first is ever renewed. So the first must
-    never be gone while the second exists. No expired key may reappear.
+    Keys come in pairs that start with the same TTL, and only the first key's TTL is ever extended.
+    So the first key must never be gone while the second exists. No expired key may reappear.
     """
 
     def __init__(self, history, requests):

@@ -1,4 +1,7 @@
-"""As in Redis, a command that follows a push sees the result of a BLMOVE that the push woke."""
+"""As in Redis, a BLMOVE that a push wakes takes effect before the commands after that push.
+
+For example, while `BLMOVE a b ...` is blocked, the pipeline `RPUSH a x`, `LLEN b` finds x in b.
+"""
 
 from __future__ import annotations
 

@@ -109,10 +109,10 @@ def test_writes_wait_on_while_something_takes_too_long(
 
 
 class Busy(MovingWorld):
-    """A MovingWorld in which a process stalls for three seconds, twice, while slots are paused.
+    """A slot migration simulation with two 3-second stalls while the slots are paused.
 
-    `operation` is the control message that each stall delays. `pauses_us` collects the durations of
-    the pauses.
+    Each stall delays a control message of the type `operation`. `pauses_us` collects how long the
+    slots stayed paused each time.
     """
 
     def __init__(self, seed: int, directory: Path, operation: str) -> None:
@@ -141,7 +141,11 @@ class Busy(MovingWorld):
 
 @pytest.mark.parametrize("operation", ["heartbeat", "slots-read", "slots-put"])
 def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
-    """Regression: a busy shard prolonged a migration's pause of slots, EXECs and scripts."""
+    """A migration keeps its pause short even if a shard is slow to answer.
+
+    The pause holds up EXECs, scripts and commands on the migrating slots. Regression: it lasted for
+    as long as the shard was busy.
+    """
     for seed in seeds(5):
         world = Busy(seed, tmp_path, operation)
         world.run()
@@ -152,9 +156,10 @@ def test_nobody_waits_for_a_busy_shard(operation: str, tmp_path: Path) -> None:
 
 
 class Unasked(Busy):
-    """A Busy simulation, in which processes stall, with its slot migration marked as optional.
+    """A simulation in which processes stall during an optional slot migration.
 
-    An optional migration, such as one that auto-unite starts, fails rather than delay clients.
+    An optional migration fails rather than delay clients. The server starts such migrations by
+    itself, for example to co-locate keys that are used together (`auto-unite`).
     """
 
     def some_slots(self) -> list[int]:

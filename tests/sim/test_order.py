@@ -28,7 +28,10 @@ WORLDS = {
 
 
 def as_script(calls):
-    """Return an EVAL that runs `calls`, and declares only the first key."""
+    """Return an EVAL command whose script runs `calls`.
+
+    Only the first call's key is passed in KEYS. Any other keys are undeclared.
+    """
     return (
         "EVAL",
         "return {" + ", ".join(f"redis.call{call}" for call in calls) + "}",
@@ -149,11 +152,11 @@ def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, la
 
 
 def test_a_shard_that_takes_a_position_does_not_move_a_waiting_script_behind_later_writes():
-    """A waiting script must not see later writes because a shard called `take_position`.
+    """A waiting script must not see later writes, even if a shard calls `take_position`.
 
-    A shard calls it to place writes that no worker has ordered in the global order of all writes.
-    That happens in recovery from a worker crash, in slot migration, and for clients of the shard's
-    own port.
+    Normally, workers give each write its position in the global order of writes. A shard takes a
+    position itself for writes that no worker has ordered: in recovery from a worker crash, in slot
+    migration, and for clients of the shard's own port.
     """
     world = calm_world(1, CALM)
     script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1] .. ARGV[2])}"

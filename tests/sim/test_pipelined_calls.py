@@ -1,6 +1,7 @@
-"""Tests the scripts and MULTI blocks that a worker runs because they span several shards.
+"""Tests scripts and MULTI blocks that span several shards, and therefore run in a worker.
 
-The tests cover the number of round trips, locking, discarded speculative runs, and crashes.
+The tests cover the number of round trips, locking and crashes. To save round trips, the worker may
+guess a call's reply and continue the script. A run with a wrong guess must leave no trace.
 """
 
 import hashlib

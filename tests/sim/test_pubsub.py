@@ -66,8 +66,7 @@ class Papers:
     def mix(self) -> Call:
         """Return a SET, PUBLISH or SPUBLISH, so that messages travel through all shards.
 
-        The payload of each message is an odd number. Subscribers check the order of even numbers
-        only.
+        Each message's payload is an odd number, which tells subscribers not to check its order.
         """
         chance = self.world.random
         self.number += 2

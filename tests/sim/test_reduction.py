@@ -16,7 +16,10 @@ from tests.support.soak import scaled
 
 
 class Pair:
-    """A server with three shards and no batching, and one reference shard with the same data."""
+    """Runs commands on a three-shard server and on a single reference shard, to compare them.
+
+    The server's batching of several requests into one transaction is turned off.
+    """
 
     def __init__(self):
         self.world, self.reference = MeteredWorld(), OneShard()

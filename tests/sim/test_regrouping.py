@@ -58,10 +58,11 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 class RegroupingWorld(MovingWorld):
-    """A simulated server that can move slots and change the key group rules.
+    """A simulated server that can move slots and change its key groups.
 
-    The rules can change only on a single shard, so the regrouping code is told of shard 0 only. The
-    other shards keep running, but own no slots at that time.
+    A key group is a rule that keeps keys with a common prefix in one slot. Only a single-shard
+    server may change these rules, so the code that does so sees only shard 0. The other shards keep
+    running, but own no slots during the change.
     """
 
     def __init__(self, seed: int, directory: Path) -> None:

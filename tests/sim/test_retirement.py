@@ -18,7 +18,7 @@ LONGER_US = int(UNUSED_SECONDS + 2) * 1_000_000
 
 @pytest.fixture
 def idle(tmp_path: Path) -> Iterator[Server]:
-    """A primary whose replication process has been unused for so long that it may be stopped."""
+    """A primary whose replicator process has been idle long enough for the router to end it."""
     with Server(1, tmp_path) as server:
         server.supervisor.end_replicator = AsyncMock()
         server.sleep(LONGER_US)

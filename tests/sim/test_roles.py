@@ -147,7 +147,11 @@ def test_a_promotion_inside_exec_drops_the_stream_that_arrives_during_the_block(
 def test_a_save_goes_without_a_position_if_a_round_waits_for_the_held_shards(
     following: tuple[Server, ModelPrimary],
 ) -> None:
-    """Regression: a save deadlocked with replicated writes that waited for the paused shards."""
+    """A replica's save gets no replication offset while a replicated write is still pending.
+
+    Regression: the save waited for such writes, which waited for the shards that the save had
+    paused, so they deadlocked.
+    """
     server, primary = following
     server.shards[0].stop(server.clock.now_us + 10 * SECOND_US)
     primary.transport.write(write := encode("INCR", A))
@@ -229,7 +233,7 @@ def test_a_wait_fails_if_the_history_ends_while_it_drains_the_rings(
 
 
 def test_a_flush_waits_for_every_replica(server: Server, replica: ModelReplica) -> None:
-    """The Flush order succeeds only once every replica has acknowledged all writes.
+    """`orders.Flush`, which waits for replicas to catch up, succeeds only once all have.
 
     A lagging replica counts too, because the sentinels may promote it.
     """

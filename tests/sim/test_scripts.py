@@ -153,7 +153,10 @@ def test_a_script_is_whole_or_absent(options: Options, count: int) -> None:
 
 
 def test_scripts_are_rehearsed_together() -> None:
-    """Check that the Scripts workload really gets several scripts batched into one transaction."""
+    """The random script workload used by these tests really does exercise batching.
+
+    That is, several scripts often run together in one transaction.
+    """
     seen = sum((stats(world_of(seed, replace(CALM, workers=1))) for seed in seeds(5)), Counter())
     assert seen["batched"] > max(100, seen["batches"])
 
@@ -286,7 +289,8 @@ class Alternating(Ordered):
 def test_scripts_for_one_shard_after_another_keep_their_order(workers: int) -> None:
     """A client's pipelined scripts run in order, although they go to different shards.
 
-    Single-shard scripts share batches with cross-shard ones, and a few cannot be batched.
+    The worker may batch single-shard and cross-shard scripts into one transaction. A few of the
+    scripts cannot be batched, and run separately.
     """
     totals = Counter()
 

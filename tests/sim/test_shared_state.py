@@ -133,9 +133,10 @@ return redis.call('RPUSH', ARGV[1] .. time, time)"""
 
 @pytest.mark.parametrize("where", ["shard", "worker"])
 def test_times_increase_on_undeclared_keys_that_differ_in_every_attempt(world, monkeypatch, where):
-    """The script names a key after TIME, so every retry needs a different key.
+    """The script builds a key name from the result of TIME, so each retry needs a new key.
 
-    Each time it reads TIME, a rival request first pushes a timestamp to the key that it will use.
+    Whenever the script reads TIME, a rival request pushes a timestamp to that key before the script
+    can.
     """
     prefix, keys, executor = b"{%b}" % C, [], world.shards[2].executor
     call = "EVAL", UNBATCHABLE + STAMP_NAMED_BY_TIME, 1, B, prefix

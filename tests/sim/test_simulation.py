@@ -102,10 +102,10 @@ def test_a_shard_waits_for_its_replies_to_be_read() -> None:
 
 
 def test_a_network_that_swaps_messages_is_noticed() -> None:
-    """Few keys are used, because swapping two messages only matters if they share a key.
+    """Negative control: the simulation's checks fail if the network reorders messages.
 
-    Workers also send each message without waiting for the previous reply, so that two can be in
-    flight.
+    Few keys are used, because swapping two messages only matters if they share a key. Workers also
+    send each message without waiting for the previous reply, so that two can be in flight.
     """
     options = Options(deaths=0, hang_ups=0, tags=2, batch_bytes_kept_max=0)
     planted, found = detected(SwappingNetwork, options)

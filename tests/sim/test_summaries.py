@@ -1,6 +1,6 @@
 """A cross-shard PFCOUNT takes no locks, and still behaves as it does on one shard.
 
-This applies unless it is batched into one transaction with other clients' requests.
+It does take locks when the worker batches it into one transaction with other clients' requests.
 """
 
 from random import Random

@@ -1,7 +1,7 @@
-"""Clients blocked on keys of several shards are woken sparingly, and delay few other clients.
+"""Clients blocked on keys of several shards are not woken needlessly, and delay few others.
 
-A "turn" is a wake-up for which a shard reserves the client's keys. The tests count turns, because
-each one costs a cross-shard transaction.
+To wake such a client, a shard reserves the ready key for it and notifies its worker. This is called
+a "turn". The tests count turns, because each one costs a cross-shard transaction.
 """
 
 from __future__ import annotations

@@ -94,7 +94,10 @@ def only(index: int) -> bytes:
 
 
 class SimShard:
-    """A simulated shard process. A restart creates a new instance with the next epoch."""
+    """A simulated shard process.
+
+    A restart creates a new instance with the next `epoch`, which counts the shard's starts.
+    """
 
     def __init__(self, world: World, index: int, epoch: int) -> None:
         self.world = world
@@ -240,7 +243,7 @@ class SimHost(Host):
 
 
 class SimWorker:
-    """A simulated worker process. A restart creates a new instance with the next epoch."""
+    """A simulated worker process. A restart creates a new instance, with `epoch` one higher."""
 
     def __init__(self, world: World, index: int, epoch: int = 1) -> None:
         self.world = world
@@ -279,7 +282,10 @@ class SimWorker:
                 session.driver.lost()
 
     def stop(self, until_us: int) -> None:
-        """Suspend the worker until `until_us`. It still receives topology updates meanwhile."""
+        """Stop the worker from handling requests and replies until the time `until_us`.
+
+        Unlike a process stopped by SIGSTOP, it still receives topology updates.
+        """
         self.stopped_until_us = until_us
 
     def tick(self) -> None:

@@ -32,9 +32,10 @@ def message(number: int) -> bytes:
 
 
 def listen(port: int, subscribers: int, messages: int) -> int:
-    """Open `subscribers` subscriptions, and return how many received all `messages` in order.
+    """Connect `subscribers` subscribers, and return how many received every message in order.
 
-    Stops at the first unexpected data. Returns -1 if more data arrives after the last message.
+    `messages` is the number of messages to expect. Stops at the first unexpected data. Returns -1
+    if more data arrives after the last message.
     """
     expected = b"".join(encode("message", CHANNEL, message(number)) for number in range(messages))
     places: dict[int, int] = {}
@@ -63,9 +64,10 @@ def listen(port: int, subscribers: int, messages: int) -> int:
 
 @dataclass
 class Audience:
-    """What the context manager `audience` yields.
+    """The result of running many subscribers with the context manager `audience`.
 
-    After its block has ended, `complete` is the number of subscribers that got all messages.
+    `complete` is the number of subscribers that got all messages. It is set when the `with` block
+    ends.
     """
 
     complete: int = 0

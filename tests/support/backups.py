@@ -24,7 +24,10 @@ def run(*words, code=0, answer=None):
 
 
 def use_s3_endpoint(monkeypatch, port):
-    """Keep boto3 on loopback, with dummy credentials."""
+    """Point boto3 at an S3 server on 127.0.0.1:`port`, with dummy credentials.
+
+    Existing AWS and proxy settings are removed, so that no request leaves this machine.
+    """
     for name in list(os.environ):
         if name.startswith("AWS_") or name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
@@ -78,8 +81,8 @@ def covered_second(destination):
 
 
 def all_marks(archive):
-    """Return all (time, replication ID, offset) marks that a backup has recorded, oldest first.
+    """Return every (time, replication ID, offset) point recorded in a backup, oldest first.
 
-    This downloads every backup segment that was merged from smaller ones.
+    Segments that were merged from smaller ones have to be downloaded to read their points.
     """
     return sorted(mark for segment in archive.segments for mark in archive.marks_of(segment))

@@ -68,7 +68,11 @@ def chunks(call, key):
 
 
 def rounded_header(call):
-    """Return the dump header of a filter from before RedisBloom 2.2, with layers of 2**n bits."""
+    """Return a Bloom filter dump header in the style of RedisBloom before 2.2.
+
+    Those versions round each layer's size to 2**n bits. The header is adapted from that of a new
+    filter, "model", which is created by sending commands through `call`.
+    """
     call("BF.RESERVE", "model", "0.01", 20)
     shape = unpack(next(chunks(call, "model"))[1])
     layer = shape.layers[0]._replace(log_bits=8)

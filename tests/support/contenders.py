@@ -1,4 +1,7 @@
-"""Rate limiters and locks from real libraries, with the properties that their users rely on."""
+"""Helpers that use the rate limiters of `limits` and the locks of redis-py.
+
+They let a test check that a rate limit holds, and that no lock has two holders at once.
+"""
 
 from __future__ import annotations
 

@@ -24,9 +24,10 @@ QUIET_SECONDS = 0.02
 
 
 class Conversation:
-    """One connection for each client in a script, opened after flushing the server.
+    """Flushes `server`, then opens a connection for each client that appears in `script`.
 
-    `places` maps a client number to the server that it connects to instead of `server`.
+    `script` is a sequence of (client number, command). `places` maps a client number to the server
+    that it connects to instead of `server`.
     """
 
     def __init__(
@@ -47,7 +48,11 @@ class Conversation:
 
 
 def listen(server: Server, script: Script, resp: int) -> Heard:
-    """Play a script, and return the bytes that each client received after each command."""
+    """Send the commands in `script`, and return what each client received after each one.
+
+    `script` lists (client number, command) pairs. The result has one dict per command, from client
+    number to the bytes received.
+    """
     conversation = Conversation(server, script, resp, {})
     heard: Heard = []
     try:

@@ -245,9 +245,10 @@ class Tester:
         return log
 
     async def agree(self, message: dict[str, Any]) -> dict[str, Any] | None:
-        """Return the router's answer to a shard's request during AOF recovery.
+        """Act as the router, and answer a shard that asks how to recover its AOF.
 
-        The answer is for a server with two shards, where the other shard's AOF is empty.
+        A real router makes the shards agree on which cross-shard transactions to keep. These
+        answers are for a server with two shards, where the other shard's AOF is empty.
         """
         if message["op"] == "recover":
             return {"lead": 2, "debts": []}

@@ -148,7 +148,10 @@ def read_requests(data: bytes) -> tuple[int, list[Run]]:
 
 
 def requests(epoch: int, runs: Sequence[Run]) -> bytes:
-    """Encode a worker's message to a shard. Each of `runs` is a batch of one client's commands."""
+    """Encode a worker's message to a shard. Each of `runs` is a batch of one client's commands.
+
+    `epoch` is the shard's start count. A shard drops messages that are meant for another epoch.
+    """
     head = REQUEST_HEADER.pack(MESSAGE_RUNS, epoch, len(runs))
     return head + b"".join(run.packed() for run in runs)
 
@@ -219,6 +222,9 @@ def flushed(transaction: int) -> Part:
 
 
 def forward(epoch: int, channel: bytes, message: bytes) -> bytes:
-    """Encode the message by which a shard forwards a pub/sub message to a worker."""
+    """Encode the message by which a shard forwards a pub/sub message to a worker.
+
+    `epoch` identifies the shard process that sends it, and changes when the shard restarts.
+    """
     entry = FORWARD.pack(0, len(channel), len(message), 0, 0)
     return FORWARD_HEADER.pack(MESSAGE_FORWARD, epoch) + entry + channel + message

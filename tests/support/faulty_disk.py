@@ -1,4 +1,4 @@
-"""Slow disks, hung disks, power failures and live copies for real server processes.
+"""Simulates slow disks, hung disks and power failures for real server processes.
 
     disk = FaultyDisk(tmp_path / "disk")
     with started(disk.attach(ours(data, *LOGGED))) as server:
@@ -10,6 +10,8 @@
 
 A power failure here loses only unsynced appends. Renames, deletions and overwrites all survive;
 power.py models their loss too, for AOFs loaded in the test process.
+
+`copy_live` copies a data directory while its server is running.
 """
 
 from __future__ import annotations
@@ -175,7 +177,10 @@ class FaultyDisk:
         return lost
 
     def reboot(self) -> None:
-        """Change the boot ID, end any delay and mark all files synced. The server must be down."""
+        """Simulate a reboot of the machine. The server must be down.
+
+        The kernel's boot ID changes, syncs are no longer delayed, and all files count as synced.
+        """
         (self._control / "boot_id").write_text(f"{uuid.uuid4()}\n")
         (self._control / "journal").write_bytes(b"")
         self.set_delay(0)

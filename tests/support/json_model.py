@@ -19,9 +19,10 @@ class RefusedError(Exception):
 
 @dataclass(frozen=True)
 class Below:
-    """The recursive descent `..step` in a path.
+    """JSONPath's recursive descent, which applies `step` at every depth: `Below("a")` is `..a`.
 
-    Other path steps are names, indexes, slices, tuples (unions), `...` (for `*`) and Where.
+    Other path steps are names, indexes, slices, tuples (unions), `...` (for `*`) and `Where`
+    filters.
     """
 
     step: object

@@ -41,7 +41,10 @@ def rules_of(server: Server) -> str:
 
 
 def random_groups(chance: Random) -> KeyGroups:
-    """Return up to three random key group rules for keys such as q:1:2, q.1.2 and user_1_2."""
+    """Return up to three random rules that put keys with a common prefix in one slot.
+
+    The rules apply to keys such as q:1:2, q.1.2 and user_1_2.
+    """
     rules = [
         *(Rule(b"q:", depth) for depth in (1, 2)),
         Rule(b"q.", 2, b"."),

@@ -1,8 +1,8 @@
-"""Start server processes. Imports dominate the startup of shardis, so it is forked if possible.
+"""Start server processes. To save import time, shardis is forked from a preloaded process.
 
-`python -m router.main`, with or without an `env NAME=VALUE ...` prefix, is forked from
-fork_server.py. Any other command is executed normally. So is a server with an environment variable
-that this module does not know, and every server of a test marked `fresh_interpreter` or `slow`.
+That process is fork_server.py. It handles `python -m router.main`, with or without an `env
+NAME=VALUE ...` prefix. Other commands run as ordinary subprocesses. Shardis does too if the test
+sets an environment variable unknown to this module, or is marked `fresh_interpreter` or `slow`.
 """
 
 from __future__ import annotations
@@ -162,7 +162,10 @@ Process = subprocess.Popen[bytes] | Forked
 
 
 class Launcher:
-    """A pytest plugin that starts servers. Outside pytest, it never uses a fork server."""
+    """A pytest plugin that starts servers, by forking a preloaded process where possible.
+
+    When used outside pytest, it always starts them as ordinary subprocesses.
+    """
 
     def __init__(self) -> None:
         self._usual: dict[str, str] | None = None  # the environment before any test changes it

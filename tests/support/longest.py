@@ -60,7 +60,7 @@ def text(n: int) -> bytes:
 
 
 def word(n: int) -> bytes:
-    """Return the nth 8-byte member that is not an integer."""
+    """Return a unique 8-byte string for `n` that is not a number, such as b"m0000042"."""
     return b"m%07d" % n
 
 
@@ -109,16 +109,20 @@ class Driver(Shard):
 
 
 def stages(count: int) -> Iterator[tuple[int, bool]]:
-    """Yield (size, whether to run extra test commands at that size) for each size below `count`."""
+    """Yield (size, whether to call `probe` at that size) for each size below `count`.
+
+    Small sizes are probed densely, and larger ones at about STAGES evenly spaced points.
+    """
     step = max(count // STAGES, 1)
     for n in range(count):
         yield n, n % step == 0 or (n < SMALL and n % SMALL_STEP == 0) or n == count - 1
 
 
 def probe(probes: list[bytes | Callable[[bytes], Life]]) -> Life:
-    """Yield (request message, True) for each request in `probes`. True means that it is timed.
+    """Yield (encoded request, True) for each request in `probes`. True marks it as timed.
 
-    A probe is either an encoded request, or a function from `scan` that generates several.
+    Each item is either an encoded request, or a generator function returned by `scan()`, which
+    yields one request per page.
     """
     for one in probes:
         if isinstance(one, bytes):
@@ -172,10 +176,10 @@ ENDINGS: list[list[Word]] = [
 
 
 def endings(driver: Driver, several: bool) -> Life:
-    """Yield steps that copy the collection at "key" and free the copy, in different ways.
+    """Yield commands that repeatedly copy "key" and free the copy, each time by another method.
 
-    The ways include deletion, overwriting and expiry. Each needs a new copy, which is slow for the
-    largest collections. If `several` is false, only a few ways are used.
+    UNLINK, expiry and FLUSHDB ASYNC are always used. `several` adds DEL and various overwrites.
+    They are optional because each needs a new copy, which is slow for the largest collections.
     """
     for ending in ENDINGS if several else ENDINGS_OF_ALL:
         yield message("COPY", "key", "{key}2", "REPLACE"), False
@@ -433,9 +437,10 @@ def stream_life(driver: Driver, count: int) -> Life:
 
 
 def bitmap_life(driver: Driver, count: int) -> Life:
-    """Yield the commands that grow a string by 8 bytes `count` times, by SETBIT and APPEND in turn.
+    """Yield commands that grow a string by 8 bytes `count` times, alternating APPEND and SETBIT.
 
-    Other string commands run at various sizes on the way. At the end, copies of it are freed.
+    Other string commands run at various sizes along the way. The last commands copy the full-size
+    string and free the copies (see `endings`).
     """
     for n, staged in stages(count):
         if n & 1:
@@ -580,11 +585,11 @@ def live(name: str, count: int, threshold_us: float,
 
 def longest(name: str, count: int,
             threshold_us: float = LIMIT_US) -> dict[int, tuple[float, str]]:  # fmt: skip
-    """Repeat the command sequence `LIVES[name]`, and return the steps that were always slow.
+    """Run a command sequence several times, and return the commands that were slow every time.
 
-    The sequence grows a collection to `count` elements. A step is slow if it exceeds
-    `threshold_us`. The result maps each step's number to its shortest time in microseconds and its
-    command.
+    `name` selects the sequence in LIVES, such as "hash", which grows a collection to `count`
+    elements. Slow means over `threshold_us`. The result maps each slow command's position in the
+    sequence to (its fastest time in microseconds, the command).
     """
 
     def once(*args: int) -> dict[int, tuple[float, str]]:

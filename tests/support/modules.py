@@ -1,4 +1,7 @@
-"""The built-in modules as clients see them. The Redis 7.2 oracle has none."""
+"""Helpers for the replies that mention our built-in modules, such as JSON and search.
+
+The Redis 7.2 server that tests compare with has no modules, so these replies differ from its own.
+"""
 
 from __future__ import annotations
 

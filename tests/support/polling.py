@@ -1,6 +1,6 @@
-"""Wait for a descriptor with poll().
+"""Wait for a file descriptor with poll(), because select() fails for descriptors from 1,024 up.
 
-select() fails for descriptors from 1,024 up, which uncollected sockets and files can cause.
+Tests can reach such numbers when many sockets and files have not been garbage-collected yet.
 """
 
 import select

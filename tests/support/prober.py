@@ -1,7 +1,8 @@
 """Measure the latency of PING and GET from a separate process, until standard input closes.
 
-Run as `python -m tests.support.prober PORT KEY`. It prints a JSON list of seconds. A test process
-that is busy transferring large values would measure its own delays as well.
+Run as `python -m tests.support.prober PORT KEY`. It prints the latencies in seconds, as a JSON
+list. It is a separate process because the test may be busy transferring large values, which would
+inflate the measurements.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Random scripts and MULTI blocks, for comparing results with Redis.
 
-They are built so that the server cannot batch them into one transaction with other requests.
+The server usually batches several cross-shard requests into one transaction. These are built to
+prevent that, so that each runs by itself.
 """
 
 from random import Random

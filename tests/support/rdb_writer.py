@@ -195,7 +195,7 @@ class Writer:
     # Values
 
     def kind(self, *kinds: int) -> int:
-        """Choose one of these RDB types that exists in the current version."""
+        """Return a random one of the RDB types `kinds` that exist in RDB version `self.version`."""
         return self.chance.choice([kind for kind in kinds if SINCE.get(kind, 1) <= self.version])
 
     def words(self) -> list[bytes]:
@@ -307,7 +307,10 @@ class Writer:
         return self.listpack(node), live
 
     def signed(self, true: int) -> int:
-        """Return `true`, or with probability `lies` a wrong number, as a signed 64-bit integer."""
+        """Return the correct value `true`, or a wrong one with probability `self.lies`.
+
+        Either is wrapped to a signed 64-bit integer.
+        """
         number = self.number(true)
         return number - (1 << 64) if number >> 63 else number
 

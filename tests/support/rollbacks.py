@@ -1,4 +1,4 @@
-"""Scripts that a shard rolls back, and the state that a rollback must restore."""
+"""Helpers for testing script rollbacks: run a script on a shard, and capture the shard's data."""
 
 from __future__ import annotations
 

@@ -69,11 +69,11 @@ def tag_frequency(tag):
 
 
 def term(text, test, names, stemmed=None):
-    """Return the query clause `text`, which matches documents with a word that passes `test`.
+    """Return a Clause that models the search query `text`.
 
-    Only the fields `names` are searched, and only the alphabetically first matching word is scored.
-    For a search with stemming, `stemmed` is the query word. Each of its forms, such as "run" and
-    "runs", is then scored.
+    It matches a document if, in one of the fields `names`, some word passes `test(word)`. Only the
+    alphabetically first such word counts toward the score. For a search with stemming, pass the
+    query word as `stemmed`. Each of its forms, such as "run" and "runs", then counts.
     """
 
     def terms(document, weight=1):

@@ -136,7 +136,7 @@ def oracle_binary(release: str = "redis72") -> str:
 
 
 def uses_stand_in() -> bool:
-    """True when SHARDIS_TEST_COMMAND replaces our server."""
+    """Return whether SHARDIS_TEST_COMMAND is set, so that tests run another server, not shardis."""
     return bool(os.environ.get("SHARDIS_TEST_COMMAND"))
 
 
@@ -196,10 +196,10 @@ class Server:
 
     @property
     def slowness(self) -> float:
-        """A factor for time limits, estimated from this server's startup time and the system load.
+        """A factor of at least 1 by which to multiply time limits on a slow machine.
 
-        It is capped at SLOWNESS_MAX, or a limit could grow with the very slowness that it should
-        detect.
+        It is estimated from this server's startup time and the system load. It is capped at
+        SLOWNESS_MAX, so that a server that really is too slow still fails the test.
         """
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
         usual = USUAL_FORK_SECONDS if isinstance(self.process, Forked) else USUAL_START_SECONDS
@@ -297,7 +297,10 @@ class Server:
         return client
 
     def wait_until_loaded(self) -> None:
-        """Wait until all shards have loaded their data. On a shard's port, wait only for it."""
+        """Wait until all shards have loaded their data.
+
+        If this server's port is a single shard's own port, wait only for that shard.
+        """
         for _ in attempts(
             LOADED_SECONDS, lambda: f"it does not get ready\n{self.log()}", pause_seconds=0.005
         ):

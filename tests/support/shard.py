@@ -83,7 +83,8 @@ def run(commands: Sequence[Sequence[Word]], **more: int) -> Run:
 class Shard:
     """An in-process shard, to which the test sends commands as if it were the workers.
 
-    `links` and `bulk` hold each worker's end of its in-memory connections to the shard.
+    Each worker has two in-memory connections to the shard. `links` holds the workers' ends of those
+    for requests and replies, and `bulk` the ends of those for large values.
     """
 
     def __init__(self, workers: int = 1, epoch: int = 1) -> None:

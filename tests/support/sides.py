@@ -108,7 +108,10 @@ class Pair:
         return len(some) == count
 
     def copy_some(self, messages: int) -> bool:
-        """Copy `messages` batches of keys to the target. Return False if the copy must restart."""
+        """Copy the next batches of keys to the target shard. `messages` is how many batches.
+
+        Return False if the migration must start over, for example after a flush or SWAPDB.
+        """
         for _ in range(messages):
             found = self.source.read()
             if found["void"] or not self.target.ask("slots-put", **found):

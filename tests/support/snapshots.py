@@ -28,5 +28,5 @@ def load(data: bytes, **options: object) -> Shard:
 
 
 def digest(shard: Shard) -> bytes:
-    """Return a raw reply with a digest of each of the shard's databases."""
+    """Return the shard's reply to SHARDIS.DIGEST: a RESP array with one hash per database."""
     return shard.call("SHARDIS.DIGEST")

@@ -27,7 +27,10 @@ Replies = list[list[tuple[int, bytes]]]
 
 
 class Room:
-    """Several clients of one server. `waiting` has the indexes of those that await a reply."""
+    """Several clients of one server, driven one step at a time to test blocking commands.
+
+    `waiting` holds the indexes of the clients that have not received their reply yet.
+    """
 
     def __init__(
         self, server: Server, clients: int, resp: int = 2, port: int | None = None

@@ -1,6 +1,7 @@
-"""Server features that a swarm step uses, or switches on or off. To add one, decorate a function.
+"""Actions of the randomized swarm test that use a server feature, or switch it on or off.
 
-The function receives the group of servers, the step's target server, and the step's own RNG.
+To add one, decorate a function with `@feature`. When a test step picks the function, it passes the
+group of servers, the server to act on, and an RNG of its own.
 """
 
 from __future__ import annotations
@@ -47,7 +48,11 @@ def failover(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def switchover(group: Group, node: Node, random: Random) -> None:
-    """Swap roles as failover tools do, with CLIENT PAUSE and then REPLICAOF inside MULTI."""
+    """Swap the roles of the primary and a replica, as external failover tools do.
+
+    Pause the primary's writes and promote the replica. Then send the old primary REPLICAOF and
+    CLIENT UNPAUSE in one MULTI block.
+    """
     if not (isinstance(group, Standalone) and group.replicas):
         failover(group, node, random)
         return

@@ -1,4 +1,4 @@
-"""The swarm's search indexes, and a brute-force check of their results against the keyspace."""
+"""Search indexes for the randomized swarm test, and a brute-force check of their results."""
 
 from __future__ import annotations
 

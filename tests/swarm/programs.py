@@ -27,10 +27,10 @@ tokens: set[bytes] = set()
 
 @contextlib.contextmanager
 def library_client(client: Client) -> Iterator[redis.Redis]:
-    """Yield a redis-py connection to the primary.
+    """Yield a redis-py connection to the primary, turning expected failures into RefusedError.
 
-    An error reply inside the `with` block is raised as RefusedError. If a fault or role change
-    happened during the block, failed assertions and disconnects are raised as RefusedError too.
+    An error reply inside the `with` block is always expected. A failed assertion or a disconnect is
+    expected only if a fault or role change happened during the block.
     """
     group = client.group
     disruptions = group.disruptions

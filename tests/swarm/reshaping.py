@@ -76,7 +76,8 @@ def interrupted_reshape(group: Group, node: Node, random: Random) -> None:
 def _prepare(group: Group, random: Random) -> int:
     """Enable `shards auto` on all servers, and return a new shard count for the primary.
 
-    The count is at most four, so that a replica can resize to match even with only two CPUs.
+    The count is at most four, so that replicas can match it on a machine with two CPUs. A replica
+    runs at most two shards per CPU.
     """
     group.await_replication()
     with group.load.suspended("maintenance"):  # a manual slot move would turn it off again
@@ -94,7 +95,7 @@ def _force(node: Node, count: int) -> bool:
 def _begin(node: Node, count: int) -> bool:
     """Request a resize to `count` shards, and return whether it has started.
 
-    This disconnects without waiting for the resize to finish, which does not cancel it.
+    This does not wait for the resize to finish. It closes its connection, and the resize continues.
     """
 
     def is_begun() -> bool:

@@ -1,6 +1,7 @@
-"""Swarm actions that test storage: power failures, bad disks, copies and backups.
+"""Storage actions for the randomized swarm test: power failures, bad disks, copies and backups.
 
-The data that a server loads afterwards may lack the newest writes, but must have no gaps.
+A server that loads the data afterwards may lack the newest writes. But if it has a write, it must
+also have the earlier ones.
 """
 
 from __future__ import annotations
@@ -166,9 +167,9 @@ def restored_from_follower(group: Group, random: Random) -> Iterator[None]:
 
 
 def _persist(group: Group, random: Random) -> float:
-    """Get the writes so far onto the primary's disk, with SAVE or WAITAOF, and return a time.
+    """Persist the writes so far on the primary, with SAVE or WAITAOF.
 
-    Every write that was acknowledged before that time is on disk.
+    Return a `time.monotonic()` value: every write acknowledged before it is on disk.
     """
     primary = group.primary
     replicated = group.await_replication()

@@ -1,4 +1,4 @@
-"""Negative controls: the swarm's checks notice damage that is done on purpose."""
+"""Negative controls: the checks of the randomized swarm test detect deliberately damaged data."""
 
 from __future__ import annotations
 
@@ -47,7 +47,11 @@ def test_lost_writes_and_wrong_indexes_are_noticed() -> None:
     [("a", ""), ("ab", ""), ("ac", ""), ("abcd", ""), ("", "lost: a"), ("abd", "gap .*: c")],
 )
 def test_only_a_prefix_of_the_history_may_survive(present, problem):
-    """Write a is durable, writes b and c are concurrent, and write d follows them."""
+    """The ledger's check rejects data that lacks a durable write or has a gap in its history.
+
+    Write a is durable, writes b and c are concurrent, and write d follows them. `present` lists the
+    writes that survived. `problem` matches the expected error, or is empty if there is none.
+    """
     ledger = Ledger()
     for token, sent, answered in (("a", 0, 1), ("b", 2, 4), ("c", 3, 5), ("d", 6, 7)):
         ledger.writes.append(Write(token, (("key",),), Outcome.ACKNOWLEDGED, sent, answered))

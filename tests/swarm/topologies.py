@@ -22,7 +22,7 @@ FAILOVER_SECONDS = 5  # the server abandons a manual cluster failover after this
 
 
 class Group(contextlib.ExitStack):
-    """The servers of a run, and what the clients know about them."""
+    """The primary and replicas of one swarm test, with a ledger of the writes that clients sent."""
 
     load: Load
 

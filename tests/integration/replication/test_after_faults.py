@@ -78,7 +78,8 @@ def test_a_replica_replaces_an_aof_that_it_cannot_load(shards: int) -> None:
 def test_a_replica_replaces_a_snapshot_that_it_cannot_load(shards: int, saves: bool) -> None:
     """A replica sets a corrupt snapshot aside, and resyncs from its primary.
 
-    If `saves` is false, the snapshot is the RDB file of the full sync, which all shards load.
+    If `saves` is true, the test corrupts a snapshot that the replica wrote with SAVE. Otherwise it
+    corrupts the RDB file from the full sync, which all shards load.
     """
     options = "--health-grace-period", "1", "--save", ""
     with running() as primary, running(*options, shards=shards) as replica:

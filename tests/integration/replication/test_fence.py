@@ -49,8 +49,9 @@ def primary(pair):
 def await_fence(primary):
     """Wait until shard 1 is reported stuck and all workers have paused writes.
 
-    The router tells the workers to pause before it reports the shard. This then sends a CONFIG SET,
-    which reaches the workers after that message, so its reply proves that they have paused.
+    The router tells the workers to pause before it reports the shard as stuck. A CONFIG SET sent
+    after the report reaches the workers after that message, so its reply proves that they have
+    paused.
     """
     until(lambda: info(primary, "shards")["shard1"].startswith("state=stuck"))
     assert call(primary, "CONFIG", "SET", "min-replicas-max-lag", 3600) == OK

@@ -21,9 +21,10 @@ SCRIPT = "redis.call('SET', 'a', 1) redis.call('SET', 'b', 1) return redis.call(
 
 
 def run_script(server: Server) -> None:
-    """Commit a cross-shard script that records its writes for rollback.
+    """Run a script that writes to two shards.
 
-    With no AOF or replica yet, nothing else needs those writes to be recorded.
+    The shards track its writes so that they can roll it back. With no AOF or replica yet, that is
+    their only reason to track writes.
     """
     assert call(server, "EVAL", SCRIPT, 2, "a", "b").startswith(b":")
 

@@ -1,4 +1,4 @@
-"""The exact commands that a primary sends for single writes."""
+"""Tests exactly which commands a primary sends to its replicas for particular writes."""
 
 from __future__ import annotations
 

@@ -218,7 +218,10 @@ def test_a_shard_crash_with_an_aof_starts_a_new_history(ours: Shardis) -> None:
 
 @pytest.mark.parametrize("process", ["shard0", "replicator"])
 def test_a_new_history_starts_past_every_offset_of_the_old_one(ours: Shardis, process: str) -> None:
-    """Cluster elections and Sentinel compare offsets and ignore the replication IDs."""
+    """After a shard or the replicator crashes, the replication offset exceeds all earlier ones.
+
+    A new replication ID is not enough, because cluster elections and Sentinel compare only offsets.
+    """
     with ManualReplica(ours) as stale:
         stale.sync()
         pid = pid_of(ours, process)

@@ -104,7 +104,10 @@ def test_a_replica_resumes_only_within_the_backlog(
 def test_the_stream_selects_its_database_again_after_a_save(
     replica: ManualReplica, writer: RespClient
 ) -> None:
-    """Regression: a replica started from the snapshot applied later writes to database 0."""
+    """After a SAVE, the replication stream repeats its SELECT before the next write.
+
+    Regression: a replica that had loaded that snapshot applied the later writes to database 0.
+    """
     assert writer.pipeline([["SELECT", 5], ["SET", "a", 1]]) == [OK, OK]
     replica.read_through(b"SET")
     until(lambda: writer.call("SAVE") == OK)

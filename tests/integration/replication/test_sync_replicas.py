@@ -1,4 +1,7 @@
-"""min-sync-replicas with real processes. tests/sim/test_held_replies.py covers interleavings."""
+"""Tests `min-sync-replicas`, which holds replies until replicas have confirmed the write.
+
+These tests use real processes. tests/sim/test_held_replies.py covers the possible interleavings.
+"""
 
 from __future__ import annotations
 

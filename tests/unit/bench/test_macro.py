@@ -21,8 +21,8 @@ from tests.support.patience import attempts, until
 def result(rows: dict[str, float], failed: dict[str, str] | None = None) -> dict[str, Any]:
     """Return a made-up benchmark result with three rounds, each slower than the one before.
 
-    `rows` maps each row's name to a factor for its throughput, so the ratios between rows are the
-    same in every round. `failed` maps the names of failed rows to their errors.
+    A row is one server setup under test. `rows` maps each row's name to its relative throughput,
+    which is the same in every round. `failed` maps the names of failed rows to their errors.
     """
     kinds = itertools.product(rows.items(), range(3), (1, 16, 50), TESTS)
     samples = [

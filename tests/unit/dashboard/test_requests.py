@@ -1,4 +1,4 @@
-"""Which HTTP requests the dashboard accepts as coming from its own page."""
+"""Tests the dashboard's checks of an HTTP request's origin, host, credentials and body."""
 
 from __future__ import annotations
 

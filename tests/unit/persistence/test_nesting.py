@@ -1,4 +1,8 @@
-"""A crash while moving an AOF to or from appendonlydir/shards leaves one complete AOF in use."""
+"""A crash while the AOF is moved between directories leaves one complete AOF in use.
+
+The AOF moves from appendonlydir to appendonlydir/shards when a server grows beyond one shard. It
+moves back when the server starts with one shard.
+"""
 
 import itertools
 import os

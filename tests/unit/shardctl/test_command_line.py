@@ -285,7 +285,10 @@ def test_rude_answers_are_no_crash(play: Callable[..., Played], answer: bytes) -
 
 
 def test_options_may_come_before_the_subcommand(play: Callable[..., Played]) -> None:
-    """This matches redis-cli. Options after the subcommand take precedence."""
+    """As in redis-cli, options may precede the subcommand.
+
+    If an option appears both before and after the subcommand, the later one wins.
+    """
     port = play(healthy).port
     for words in (
         ("-p", str(port), "status", "--sample", "0"),

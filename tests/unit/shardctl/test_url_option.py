@@ -1,4 +1,4 @@
-"""shardctl -u."""
+"""Tests `shardctl -u`, which takes the connection options from a URL such as redis://host:6379."""
 
 import click
 import pytest

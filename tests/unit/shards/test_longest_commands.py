@@ -41,7 +41,10 @@ def grow_and_shrink(names: list[str], count: int) -> None:
 
 @pytest.mark.timed
 def test_no_small_command_stalls_a_collection() -> None:
-    """The collections grow past every encoding conversion and through many resizes."""
+    """Time each O(1) and O(log n) command while collections grow and shrink.
+
+    The collections get large enough for every encoding conversion and many resizes.
+    """
     grow_and_shrink(list(LIVES), scaled(1_500, 5_000))
 
 

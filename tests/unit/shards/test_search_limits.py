@@ -1,5 +1,6 @@
-"""Search filters match no extra documents, and limits are checked before the costly work.
+"""Tests search queries that could match too many documents, or take too much time or memory.
 
+Unusual filters must match only what they should, and limits must be checked before the costly work.
 The expected matches and errors are those of RediSearch 2.10.
 """
 

@@ -1,4 +1,7 @@
-"""Server health detection, with a simulated clock and kernel."""
+"""Tests when a stalled process or a hung disk makes the whole server count as unhealthy.
+
+The clock and the kernel are simulated.
+"""
 
 from __future__ import annotations
 

@@ -57,9 +57,9 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Pair]:
 
 
 def meet(bound: Any, connected: Any) -> None:
-    """Send a first message from the connecting end, as workers do.
+    """Send a first message from the connecting end to the bound end, as workers do.
 
-    The bound end drops its messages until it has a peer.
+    Until then the bound end has no peer, so anything that it sends is dropped.
     """
     connected.post(b"hello")
     assert fetch(bound, connected) == b"hello"

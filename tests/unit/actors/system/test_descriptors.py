@@ -94,7 +94,10 @@ def test_a_limit_that_suffices_is_left_alone(limit: Limit) -> None:
 def test_a_server_whose_router_could_not_hold_its_sockets_does_not_start(
     limit: Limit, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Such a server could serve a few clients, but could never start all of its processes."""
+    """Startup fails if the descriptor limit is too low for the router's own sockets.
+
+    The limit here would allow a few clients, but the router could never start all its processes.
+    """
     many = {**SETTINGS, "shards": 64, "io-workers": 64}
     assert reserved_descriptors(many) < 512 < router_descriptors(many)
     limit(512, 512)

@@ -1,6 +1,7 @@
-"""Tests learning key groups, the rules that keep keys with a common prefix in one slot.
+"""Tests how the server derives key groups from a sample of requests.
 
-The rules must follow from which keys are used together, whatever the keys are called.
+A key group is a rule that keeps keys with a common prefix in one slot. The derived rules must
+depend on which keys are used together, not on what the keys are called.
 """
 
 from random import Random

@@ -25,7 +25,10 @@ SIZE = 5000
     ],
 )
 def test_a_large_collection_comes_in_short_pieces(name: str, words: list[Word]) -> None:
-    """Regression: a shard's clients were blocked while a whole collection was being converted."""
+    """Converting an RDB to AOF commands yields a large collection in small chunks.
+
+    Regression: each collection was converted in one go, which blocked the shard's clients.
+    """
     shard, copy = Shard(), Shard()
     shard.call(name, "large", *(str(word) for word in words))
     shard.call("PEXPIREAT", "large", shard.now_ms + 1000)

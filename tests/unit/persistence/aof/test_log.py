@@ -16,7 +16,7 @@ from tests.support.shard import Shard
 def test_each_file_begins_with_the_time_of_its_cut(tmp_path: Path) -> None:
     """A new AOF file starts with a timestamp, even if the previous file has the same one.
 
-    Regression: `restore --at` assumed that a file without an initial timestamp had none at all.
+    Regression: if a file did not start with one, `restore --at` assumed that it had no timestamps.
     """
     disk = Disk()
     log = Log(Shard().keyspace, disk)

@@ -1,6 +1,6 @@
-"""Tests the shared records of how a dead shard must resolve its unfinished transactions.
+"""Tests "debts": records that tell a restarted shard how to resolve its unfinished transactions.
 
-A worker writes these records ("debts"), and they must survive that worker's own death.
+A worker writes them to shared memory when the shard dies. They must survive if the worker dies too.
 """
 
 from __future__ import annotations
@@ -41,9 +41,10 @@ def test_what_a_process_noted_before_its_death_is_there_and_nothing_half_noted()
 
 
 def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_not() -> None:
-    """Regression: a shard redid a subtransaction that it had already applied.
+    """Regression: a shard applied its part of a cross-shard transaction twice.
 
-    This happened when it died again after an AOF rewrite, while a worker was stopped.
+    The shard had died, and redone that part on restart. It then died again after an AOF rewrite.
+    The redo record was still there, because the worker that should have removed it was stopped.
     """
     settlement = InDoubtResolver([], [], kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
     debts = settlement.debts[0]

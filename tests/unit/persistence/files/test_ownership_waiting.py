@@ -67,9 +67,10 @@ def test_a_killed_shard_is_exiting_until_its_last_thread_has_ended(tmp_path, mon
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_root_in_a_container_sees_the_idle_aof_of_another_user(tmp_path, monkeypatch) -> None:
-    """Root detects an open AOF without CAP_LEASE, which Docker withholds.
+    """Even without CAP_LEASE, root detects that another user's AOF is open.
 
-    The check takes a file lease (F_SETLEASE), which only the file's owner may do in that case.
+    The check takes a file lease (F_SETLEASE). Without CAP_LEASE, which Docker withholds, only the
+    file's owner may do that.
     """
 
     def without_cap_lease(file, command: int, argument: int) -> int:

@@ -33,7 +33,10 @@ def test_files_that_are_read_together_are_of_one_snapshot(
     plain_open = Path.open
 
     def open_slowly(path: Path, *args: str, **more: str) -> object:
-        """Commit another save just before the second file is opened."""
+        """Act as `Path.open`, but commit a new snapshot just before shard 1's file is opened.
+
+        This happens only once.
+        """
         if path.parent.name == "shard-1" and not opened:
             opened.append(path)
             snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 3))

@@ -1,4 +1,4 @@
-"""ACL rules, their description as in Redis 7.2, and loading them from files."""
+"""Tests ACL rules: applying them, printing them as Redis 7.2 does, and loading them from files."""
 
 from __future__ import annotations
 

@@ -601,9 +601,10 @@ def test_what_a_file_says_of_saving_stays(tmp_path: Path) -> None:
 
 
 def test_a_shard_begins_with_the_defaults_of_the_directives() -> None:
-    """Settings duplicates the defaults, because the shard layer cannot import the directives.
+    """The defaults in a shard's `Settings` equal those of the config directives.
 
-    Tests and tools rely on them when they create shards without a config file.
+    `Settings` has its own copy, because shard code cannot import the directives. Tests and tools
+    rely on that copy when they create shards without a config file.
     """
     defaults = {one.name: one.default_value() for one in DIRECTIVES}
     begun, configured = Settings({}), Settings(defaults)

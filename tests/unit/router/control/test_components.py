@@ -1,4 +1,8 @@
-"""mypy cannot see the calls that `inject` makes, so their parameters are checked here."""
+"""Checks the parameter names and types of the functions that are called through `inject`.
+
+`inject` passes the router's components as arguments by matching parameter names at run time, so
+mypy cannot check these calls.
+"""
 
 import inspect
 from types import SimpleNamespace

@@ -18,7 +18,10 @@ OWN, OTHER = ("10.0.0.1", 6379), ("10.0.0.2", 6379)
 
 
 class Primary:
-    """A StallFence in a healthy fake primary that has no child processes."""
+    """A healthy fake primary that has no child processes, with a real StallFence.
+
+    A StallFence pauses the primary's writes while one of its processes is stalled.
+    """
 
     def __init__(self, *, in_group=True):
         self.pause, self.standing, self.asked = ClientPause(), Standing(), asyncio.Queue()

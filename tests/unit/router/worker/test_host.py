@@ -27,7 +27,7 @@ LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 
 
 class PlayedHost(Host):
-    """A Host (worker context) whose shards are simulated by the test."""
+    """A worker's logic for multi-shard commands (`Host`), with shards that the test plays."""
 
     def __init__(self) -> None:
         self.virtual = VirtualLoop(Clock())  # type: ignore[abstract]
@@ -157,18 +157,19 @@ def array(*items: bytes) -> bytes:
 
 
 def with_reply(reply: bytes, used: bytes = b"*0\r\n", *given: bytes) -> bytes:
-    """Encode a shard's reply to SHARDIS.WITH, which runs a command on borrowed keys.
+    """Encode a shard's reply to SHARDIS.WITH, which runs a command on copies of remote keys.
 
-    `reply` is the command's own reply, and no keyspace misses are reported. `used` and `given`
-    report the borrowed keys that were accessed (see `with_keys` in shards/commands/internal.py).
+    `reply` is the command's own reply, and no keyspace misses are reported. `used` and `given` list
+    the copies that the command accessed: `used` for those sent earlier by SHARDIS.BORROW, and
+    `given` for those sent with it (see `with_keys` in shards/commands/internal.py).
     """
     return array(bulk(reply), used, b":0\r\n", *map(bulk, given))
 
 
 def hop(host: PlayedHost, shard: int, *data: bytes) -> list[list[list[bytes]]]:
-    """Act as `shard`: answer its pending requests in order, each with the next item of `data`.
+    """Answer the requests pending at `shard` in order, with the raw replies in `data`.
 
-    Return a list of commands for each request, where a command is a list of arguments.
+    Return the commands that were requested, indexed as [request][command][argument].
     """
     runs = host.runs(shard)
     for run, reply in zip(runs, data, strict=True):
@@ -395,7 +396,10 @@ def test_who_leaves_while_it_begins_to_track_is_no_tracker(host: PlayedHost) -> 
 
 
 def is_changed(host: PlayedHost, client: Client) -> bool:
-    """Return whether an EXEC aborts even though no shard reports a change to a watched key."""
+    """Run MULTI/EXEC, and return whether the worker itself treats a watched key as changed.
+
+    All shards report no change here, so EXEC aborts only if the worker knows that a WATCH was lost.
+    """
     client.session.push(encode("MULTI") + encode("CLIENT", "INFO") + encode("EXEC"))
     for _ in range(3):
         host.tick()
@@ -439,9 +443,10 @@ def test_a_watched_key_that_has_moved_is_not_watched_by_the_next_watch(host: Pla
 
 
 def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedHost) -> None:
-    """If the worker crashes, such a shard writes nothing to its AOF for the transaction.
+    """A shard that only locks keys for a transaction is not sent the COMMIT.
 
-    Recovery must therefore not expect an AOF record from it.
+    If the worker crashes, that shard writes nothing to its AOF for the transaction. Recovery must
+    therefore not expect an AOF record from it.
     """
     client = client_of(host)
     watch(host, client, 1)

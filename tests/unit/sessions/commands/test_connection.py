@@ -33,7 +33,7 @@ def accounts_without_log() -> Accounts:
 
 @dataclass
 class FakeSession:
-    """The parts of a session that these handlers use."""
+    """A fake session with only what the handlers of connection commands need."""
 
     id: int = 7
     slot: int = 0

@@ -144,7 +144,10 @@ def test_a_query_buffer_beyond_the_limit_closes_the_connection(rig: Rig) -> None
 def test_the_read_that_completes_an_argument_counts_towards_the_limit(
     rig: Rig, length: int, is_closed: bool
 ) -> None:
-    """The argument's CRLF counts, but the commands that follow in the same read do not."""
+    """An argument and its CRLF must fit in the query buffer limit, here 1000 bytes.
+
+    Later commands that arrive in the same read do not count toward the limit.
+    """
     rig.dispatcher.set_limits(512 << 20, 1000)
     client, data = rig.client(), encode("ECHO", b"x" * length) + encode("PING") * 100
     client.session.push(data[:500])

@@ -1,4 +1,7 @@
-"""The reactor, over real sockets. The test acts as the shards."""
+"""Tests the reactor, a worker's native epoll loop, over real sockets.
+
+The test acts as the shards.
+"""
 
 from __future__ import annotations
 
@@ -108,9 +111,10 @@ def test_what_a_pause_holds_back_is_forgotten_when_the_client_goes(
 def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
     rig: Rig, connection: socket.socket
 ) -> None:
-    """The event loop must not spin while a reply waits behind a large one in flight.
+    """The event loop must not spin while the worker waits for a shard's large reply.
 
-    The socket is writable during that time, but nothing can be sent.
+    The reply to the client's next command is ready and the socket is writable. But replies go out
+    in order, so nothing can be sent yet.
     """
     connection.sendall(encode("GET", rig.key(0)) + encode("PING"))
     rig.tick()

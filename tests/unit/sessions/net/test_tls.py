@@ -1,4 +1,4 @@
-"""TLS connections in the reactor, over socket pairs. The test acts as the event loop."""
+"""Tests the server side of TLS connections, over socket pairs. The test acts as the event loop."""
 
 from __future__ import annotations
 

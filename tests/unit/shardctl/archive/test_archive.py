@@ -268,7 +268,7 @@ def test_a_spool_is_bounded_private_and_inherited(tmp_path):
 
 @pytest.fixture
 def inherited(tmp_path, pieces):
-    """Return the spool directory left by a dead `backup --follow` of version 0.3.0.
+    """Return the upload queue directory that a crashed `backup --follow` of 0.3.0 left behind.
 
     It holds the backup's last segment (the last of `pieces`), which is not yet uploaded.
     """

@@ -1,7 +1,7 @@
-"""Tests how a continuous backup and a restore judge whether their information is current.
+"""Tests how a continuous backup and a restore decide whether the backup is up to date.
 
-The backup must not trust the replication offset of a stalled server. A restore must not mistake a
-slow listing of the backup's files for a backup process that has stopped.
+The backup must not trust the replication offset of a stalled server. A restore must not conclude
+that the backup process has stopped just because listing its files was slow.
 """
 
 from __future__ import annotations

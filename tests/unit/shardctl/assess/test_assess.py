@@ -1,4 +1,4 @@
-"""shardctl assess on MONITOR files."""
+"""Tests `shardctl assess` with files of recorded MONITOR output as its input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The escaping of untrusted text."""
+"""Tests how shardctl escapes untrusted text, such as key names, before it prints it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The digests that a live migration compares."""
+"""Tests how `shardctl migrate` compares source and target values, using digests for strings."""
 
 from __future__ import annotations
 

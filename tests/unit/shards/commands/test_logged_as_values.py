@@ -1,4 +1,4 @@
-"""The result of a cross-shard command is written to the AOF as values.
+"""For a cross-shard command, the AOF records the new values of the keys, not the command.
 
 The command itself cannot be replayed, because it reads temporary copies of other shards' keys.
 """

@@ -122,7 +122,10 @@ def test_pairs_are_flat_in_resp2_and_nested_in_resp3(call: Call) -> None:
 
 
 def test_a_skip_list_may_stand_where_its_listpack_stood(call: Call) -> None:
-    """One ZADD reallocates the listpack and then converts it, so the old address may be reused."""
+    """Converting a sorted set works even if the skip list gets the listpack's old address.
+
+    That can happen when one ZADD first reallocates the listpack, and then converts it.
+    """
     for size in range(1, 60):
         key = f"z{size}"
         call("ZADD", key, 0, "first")

@@ -73,7 +73,7 @@ class Logged:
                 disk.collect()
 
     def do(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run the coroutine `work` in an event loop that collects finished disk jobs."""
+        """Run the coroutine `work` in an event loop where it can await background disk I/O."""
 
         async def done() -> None:
             disk = self.log.files.disk
@@ -156,7 +156,7 @@ def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> Non
 
 
 def test_a_log_that_is_off_refuses_no_writes(logged: Logged) -> None:
-    """The last fsync may fail after the AOF has been switched off."""
+    """Writes are not refused if the last fsync fails after the AOF has been switched off."""
     logged.answered("SET", "a", 1)
     logged.log.log.start_sync()
     logged.set("appendonly", False)
@@ -202,9 +202,10 @@ def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) ->
 
 
 def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logged) -> None:
-    """A record that is still unwritten when the AOF switches files gets its SELECT again.
+    """A record that is carried over to a new AOF file is preceded by a SELECT of its database.
 
-    Such records exist although clients are paused for the switch, because keys can still expire.
+    Records can still be unwritten when the AOF switches files. Clients are paused for the switch,
+    but keys can still expire.
     """
     logged.fill_disk()
     logged.answered("SET", "a", 1, database=3)
@@ -213,7 +214,10 @@ def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logge
 
 
 def test_a_log_that_is_off_begins_no_file(logged: Logged) -> None:
-    """Regression: with the AOF off, a rewrite switched to an aborted rewrite's incr file."""
+    """A rewrite must not start logging while `appendonly` is off.
+
+    Regression: it started logging to the incr file that an earlier, aborted rewrite had prepared.
+    """
     logged.do(logged.log.rewrite.prepare(log=True, root=logged.log.files.root))
     logged.set("appendonly", False)
     logged.do(logged.log.rewrite.prepare(log=False, root=logged.log.files.root))
@@ -228,9 +232,10 @@ def test_a_log_that_is_switched_off_while_it_is_loaded_stays_off(logged: Logged)
 
 
 def test_a_part_that_is_owed_finds_no_expired_key(logged: Logged) -> None:
-    """A subtransaction that is redone after a crash treats an expired key as missing.
+    """When a shard redoes its part of a transaction after a crash, expired keys are missing.
 
-    Regression: a redone INCR used the expired value, and its result expired with it.
+    Regression: a redone INCR incremented the expired value and kept its TTL, so the new value was
+    lost.
     """
     shard = logged.shard
     shard.call("SET", "n", 5, "PXAT", shard.now_ms + 10)
@@ -287,9 +292,10 @@ def test_a_rewrite_that_fails_leaves_no_file_open(logged: Logged, tmp_path: Path
 def test_a_manifest_names_no_file_that_a_power_failure_takes(
     logged: Logged, tmp_path: Path
 ) -> None:
-    """Regression: the AOF's new directory was not fsynced, so the incr file could be lost.
+    """When the AOF moves to a new directory, its incr file is durable before a manifest lists it.
 
-    The manifest is in the old directory, so syncing it did not cover the new one.
+    Regression: the new directory was not fsynced, so a power failure could lose that file. Only the
+    old directory was synced, because the manifest is still there.
     """
     trace, root = tmp_path / "trace", tmp_path / "new"
     trace.mkdir()
@@ -312,7 +318,10 @@ def test_a_manifest_names_no_file_that_a_power_failure_takes(
 def test_a_backup_has_the_files_that_are_in_two_directories(
     logged: Logged, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
 ) -> None:
-    """Regression: the backup only had a symlink to one of the files, which was later deleted."""
+    """A backup has real files, not symlinks, even if the AOF is split over two directories.
+
+    Regression: one file was backed up as a symlink, and its target was later deleted.
+    """
 
     def refuse(*_: object) -> None:
         raise OSError(errno.EXDEV, "")
@@ -360,10 +369,10 @@ def test_a_shard_that_cannot_load_its_log_again_ends(
 
 @pytest.mark.parametrize("is_installed", [True, False])
 def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) -> None:
-    """A shard can finish its first AOF rewrite if the router has already installed the manifest.
+    """A shard commits its first AOF rewrite, but the pending manifest (`*.next`) is gone.
 
-    The router does that on `CONFIG SET appendonly no`. If the new manifest was deleted instead, the
-    shard must raise an error.
+    If the router has already renamed it into place, as on `CONFIG SET appendonly no`, the commit
+    succeeds. If the file was deleted, the shard must raise an error.
     """
     logged.begin_anew()
     logged.log.rewrite.begin_base().write_bytes(b"base")
@@ -382,7 +391,10 @@ def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) 
 def test_the_fsync_lag_counts_from_the_start_of_the_last_sync(
     logged: Logged, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: counting from one fsync earlier showed a lag of 1 to 2 s under steady writes."""
+    """`unsynced_ms` is measured from the start of the last completed fsync.
+
+    Regression: it was measured from the fsync before that, and showed 1 to 2 s under steady writes.
+    """
     now = 100.0
     monkeypatch.setattr("shards.durability.aof_writer.time", SimpleNamespace(monotonic=lambda: now))
     lags = []

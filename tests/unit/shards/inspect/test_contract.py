@@ -1,4 +1,4 @@
-"""The debug check that detects a key change that was not reported through `Effects`."""
+"""Tests the debug check that catches a command that changes a key without reporting the change."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ from shards.views.zset import ZsetView
 
 
 class Watched:
-    """A keyspace with the debug check that detects changes not reported through `Effects`.
+    """A keyspace with the debug check that detects keys that were changed without notice.
 
-    The violations that it finds are collected in `complaints`.
+    Code that changes a key must call both `before_change` and `changed`. Violations are collected
+    in `complaints`.
     """
 
     def __init__(self) -> None:

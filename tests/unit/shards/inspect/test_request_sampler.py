@@ -24,10 +24,11 @@ class Sampled(Shard):
         self.runner.sample_requests(self.sampler)
 
     def sample(self, *runs):
-        """Execute `runs`, and return a tuple for each request that was sampled.
+        """Execute `runs`, each a batch of one client's commands, and return the samples taken.
 
-        It holds (command names, is an EXEC, command count, weight, keys). An extra GET is sent
-        last, because a request's sample is complete only when the next one begins.
+        A sample is (command names, is an EXEC, command count, weight, keys), where the weight is
+        the number of requests that it stands for. An extra GET is sent last, because a request's
+        sample is complete only when the next request begins.
         """
         self.send(*runs, run([["GET", "end"]]))
         self.parts()

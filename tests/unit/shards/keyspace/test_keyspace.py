@@ -1,6 +1,7 @@
 """The keyspace's Python API: stats, encodings, expiry, LRU, LFU, large values and random keys.
 
-The property tests compare whole histories with a model. These tests state individual facts.
+Each test here checks one specific behavior. The property tests compare whole sequences of
+operations with a model.
 """
 
 from __future__ import annotations

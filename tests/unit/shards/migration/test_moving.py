@@ -375,10 +375,10 @@ def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
 
 
 def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
-    """The migrating list is popped by a cross-shard RPOPLPUSH.
+    """A cross-shard RPOPLPUSH from a list that is being migrated does not restart its copy.
 
-    Replicas get the whole command instead of the pop. The pop still has its own AOF record, which
-    the target shard can replay.
+    The source shard runs only the pop. It sends replicas the whole RPOPLPUSH, but the pop still has
+    its own AOF record, which the migration's target shard can replay on its copy.
     """
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
@@ -538,9 +538,10 @@ def test_a_large_key_that_was_evicted_does_not_come_back_as_a_part(pair: Pair) -
 
 @pytest.mark.parametrize("shrinks", [False, True])
 def test_a_large_key_that_is_found_twice_is_sent_once(pair: Pair, shrinks: bool) -> None:
-    """A scan may return a key twice if the table shrinks.
+    """A migration sends a large key only once, even if its scan returns the key twice.
 
-    Regression: the migration then waited forever for the key's queued changes.
+    A scan can do so when the hash table shrinks. Regression: the migration then waited forever to
+    forward the writes that were queued for that key.
     """
     source = pair.source
     for side in (source, pair.target):

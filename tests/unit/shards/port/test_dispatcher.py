@@ -258,8 +258,8 @@ def test_a_client_over_its_limit_is_executed_for_no_longer(
 ) -> None:
     """Once a client exceeds its output buffer limit, its remaining commands do not run.
 
-    `behind` is the last one. It is a command for the shard (INCR), for the session (RESET), or for
-    the server as a whole (CONFIG GET).
+    The pipeline has many GETs of a `size`-byte value, followed by the command `behind`. That
+    command is for the shard (INCR), the session (RESET), or the whole server (CONFIG GET).
     """
     hard = 500_000
     port.dispatcher.set_output_limits([(hard, 0, 0)] * 3)

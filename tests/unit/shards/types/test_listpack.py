@@ -160,10 +160,11 @@ def test_what_is_no_listpack_is_refused(data: bytes) -> None:
 
 
 def test_an_element_that_reaches_into_its_back_length_is_refused() -> None:
-    """An element's back-length field must not extend into the element itself.
+    """A listpack is invalid if an element's back-length field overlaps the element's data.
 
-    Here 0x81 has its continuation bit set, so reading backward also consumes the element 0x00. The
-    result is the correct length, 1, but it would become wrong if the element changed.
+    Here the data is 0x00, and the back-length is 0x81 instead of 0x01. Its high bit tells a
+    backward reader to take the preceding byte too. That still decodes to the correct length, 1, but
+    would not once the element changed.
     """
     assert validate_listpack(b"\x09\0\0\0\x01\0\x00\x01\xff")
     assert not validate_listpack(b"\x09\0\0\0\x01\0\x00\x81\xff")

@@ -21,8 +21,8 @@ from router.control.supervisor.child import Child, Role
 class Shard:
     """A fake shard that is slow to pause for a snapshot, because requests are still queued.
 
-    It answers each of the router's polls with the next item of `progress`, where None means no
-    answer. It pauses when the items run out.
+    The router keeps polling it for progress. Each poll gets the next number from `progress`, or no
+    answer if that item is None. Once the items run out, the shard confirms that it has paused.
     """
 
     def __init__(self, progress: Iterable[int | None]) -> None:

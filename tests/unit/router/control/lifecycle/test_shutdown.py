@@ -22,9 +22,9 @@ CONFIG: Any = {"appendonly": True, "save": "", "shutdown-timeout": 10}
 
 
 def server(settle: Callable[[Rewriter], None]) -> tuple[Rewriter, Mock]:
-    """Return a Rewriter and a mock server with one shard.
+    """Return a real Rewriter (the AOF rewrite coordinator) and a mock server with one shard.
 
-    When that shard gets the control message "settle-log", it calls `settle` with the Rewriter.
+    When that shard is asked to flush its AOF ("settle-log"), it calls `settle(rewriter)`.
     """
 
     async def ask(message: dict[str, Any]) -> None:
@@ -58,7 +58,10 @@ def cannot_write(rewriter: Rewriter) -> None:
 
 
 def cannot_sync(rewriter: Rewriter) -> None:
-    """Simulate a shard that reports a failed fsync, and then answers "settle-log" normally."""
+    """Simulate a shard whose fsync fails when it is asked to flush its AOF.
+
+    The shard reports the failure separately, and answers the request itself without an error.
+    """
     rewriter.fsync_failed()
 
 
@@ -75,7 +78,11 @@ def cannot_sync(rewriter: Rewriter) -> None:
 def test_a_server_ends_when_its_log_has_all(
     settle: Callable[[Rewriter], None], flags: list[str], ends: bool
 ) -> None:
-    """Regression: the server exited after a failed fsync, although the AOF might lack writes."""
+    """Regression: the server exited after a failed fsync, although the AOF might lack writes.
+
+    `settle` simulates the result of the last AOF write and fsync. `flags` are SHUTDOWN's options,
+    and `ends` is whether the shutdown should go ahead.
+    """
 
     async def end() -> bool:
         rewriter, admin = server(settle)

@@ -1,4 +1,7 @@
-"""Which maintenance operations the scheduler lets overlap. Its real callers cannot deadlock."""
+"""Tests which maintenance operations, such as saves and slot moves, may run concurrently.
+
+Also checks that the real operations make their scheduler requests in an order that cannot deadlock.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Using a container's process tree to detect whether the container exits when the server does."""
+"""Tests how the server tells from the process tree whether its container will exit with it."""
 
 from __future__ import annotations
 

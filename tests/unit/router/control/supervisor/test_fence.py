@@ -12,9 +12,10 @@ from router.control.supervisor.fence import Report, end_transactions, verdict
 
 
 class Shard:
-    """A fake control link to a shard that replies with `report`.
+    """A fake control link to a shard, which answers every request with `report`.
 
-    The shard dies on request number `dies_at`, counting from 0.
+    `report` maps each open transaction's ID to its commit number, or to 0 if the shard has not
+    executed it. The shard dies on request number `dies_at`, counting from 0.
     """
 
     def __init__(self, report: Report, dies_at: int = 9) -> None:

@@ -55,7 +55,7 @@ def words(run: Run) -> list[bytes]:
 
 
 def take(rig: Rig, shard: int, flags: int) -> Run:
-    """Return the only run (batch of one client's commands) sent to `shard`, checking its flags."""
+    """Assert that `shard` received exactly one request, with these `flags`, and return it."""
     (run,) = rig.shards[shard].runs()
     assert run.flags == flags
     return run
@@ -138,9 +138,10 @@ def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> Non
 
 
 def order_all(rig: Rig) -> Journal:
-    """Give every command a place in one global order, as in a server without shard ports.
+    """Make the worker put every command in one global order, and return its new intent log.
 
-    Return the new intent log that this attaches to the worker.
+    A real worker orders commands like this unless clients can connect to the shards directly. The
+    intent log records cross-shard transactions for recovery from a worker crash.
     """
     journal = Journal(1 << 12)
     rig.dispatcher.coordinator.orders_all = True
@@ -525,7 +526,8 @@ def test_a_shard_that_dies_before_its_large_value_has_come(rig: Rig) -> None:
 def test_a_part_of_less_than_a_mebibyte_stays_on_the_main_link(rig: Rig) -> None:
     """A command with under 1 MiB for each shard is sent without using the link for large values.
 
-    Regression: it took the worker's slow path, which is far slower for thousands of keys.
+    Regression: the worker treated such a command as large, which is far slower for thousands of
+    keys.
     """
     client = rig.client()
     keys = [key for shard in (0, 1) for key in islice(rig.keys(shard), 5000)]
@@ -685,7 +687,7 @@ def test_a_commit_whose_answer_cannot_be_right(rig: Rig, data: bytes) -> None:
 
 
 def strangers() -> list[tuple[int, int]]:
-    """Return pairs to add to a reply's client ID and sequence number, so no request matches it."""
+    """Return (client ID, sequence number) offsets that make a reply match no request."""
     return [(0, 1), (0, 2), (0, 4), (1, 0), (1000, 0)]
 
 

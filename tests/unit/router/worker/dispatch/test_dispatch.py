@@ -508,8 +508,8 @@ def test_a_shard_hears_what_was_read_of_its_replies_on_both_links(rig: Rig) -> N
 def half_answered(rig: Rig, shard: int, behind: int | None = None) -> Client:
     """Return a client that is waiting for the body of a large reply from `shard`.
 
-    The shard has only sent notice that the reply follows on the bulk link. If `behind` is a shard
-    index, the client first sends that shard a GET that stays unanswered.
+    The shard has only announced the reply, which will follow on a separate link for large values.
+    If `behind` is a shard index, the client first sends that shard a GET that stays unanswered.
     """
     client = rig.client()
     if behind is not None:
@@ -566,10 +566,10 @@ def test_bulk_numbers_begin_anew_with_an_incarnation(rig: Rig) -> None:
 
 
 def give_back(rig: Rig, client: Client, *commands: Sequence[bytes | str | int]) -> Part:
-    """Send a GET and then `commands`, one of which shard 1 returns to the worker unexecuted.
+    """Send a GET to shard 0, then `commands`, one of which shard 1 declines to execute.
 
-    The GET goes to shard 0. Return that shard's reply without delivering it, so that the caller
-    can.
+    Shard 1 hands that command back for the worker to run. Return shard 0's reply to the GET, which
+    is left for the caller to deliver.
     """
     rig.send(client, ["GET", rig.key(0)], *commands)
     (read,), (run,) = rig.shards[0].runs(), rig.shards[1].runs()

@@ -10,7 +10,7 @@ SYNC_NS = 1_000_000
 
 
 class Disk:
-    """A fake shard that fsyncs before each reply, and its clients."""
+    """A test rig with one worker, its clients, and a fake shard that replies after each fsync."""
 
     def __init__(self, clients: int) -> None:
         self.now = 0

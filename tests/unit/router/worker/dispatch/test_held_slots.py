@@ -1,4 +1,4 @@
-"""Tests that a worker pauses the commands that may use a slot while it changes owner.
+"""Tests that while a slot moves to another shard, a worker pauses commands that may use the slot.
 
 The test acts as the shards.
 """

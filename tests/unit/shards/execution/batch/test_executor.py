@@ -1,4 +1,7 @@
-"""The executor: request and reply messages over in-memory links, with a fake clock."""
+"""Tests the executor, which runs the requests that workers send to a shard and replies to them.
+
+The tests use in-memory links and a fake clock.
+"""
 
 from __future__ import annotations
 
@@ -196,7 +199,11 @@ def test_only_very_large_replies_take_the_bulk_link(size: int, is_inline: bool) 
 
 @pytest.mark.parametrize("count", [1, 6])
 def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
-    """Regression: a shard crash between them gave the client half a reply and then an error."""
+    """The reply bytes before and after a large value are sent to the worker in one message.
+
+    The value itself travels separately. Regression: if the shard crashed between two such messages,
+    the client got half a reply and then an error.
+    """
     shard = Shard()
     shard.executor.answers.inline_bytes_max = INLINE_BYTES
     # Just above the size of the inline replies when `count` is 6.
@@ -711,7 +718,10 @@ def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
 
 
 def test_a_very_large_reply_leaves_room_for_those_of_others() -> None:
-    """A huge reply counts as only 2 MiB of the 8 MiB limit on unread replies."""
+    """One huge unread reply does not stop a shard from serving other clients.
+
+    A shard stops at 8 MiB of unread replies, but a huge reply counts as only 2 MiB.
+    """
     shard = Shard()
     shard.call("SET", "small", "v")
     shard.call("SETRANGE", "large", 20 << 20, "v")

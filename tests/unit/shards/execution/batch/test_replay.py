@@ -37,7 +37,11 @@ def test_what_needs_a_client_a_worker_or_the_router_is_passed_over(line: str) ->
 
 
 def test_an_approximate_trim_is_logged_as_an_exact_one_with_its_limit() -> None:
-    """redis-server logs this form. Regression: replaying such an XADD failed and lost its entry."""
+    """AOF replay accepts an exact trim (`=`) with LIMIT, although clients may not send one.
+
+    redis-server logs approximate trims that way. Regression: replaying such an XADD failed and lost
+    its entry.
+    """
     shard = Shard()
     lines = [f"XADD s MAXLEN = 3 LIMIT 100 {number}-1 f v" for number in range(1, 6)]
     assert replay(shard, *lines, "XTRIM s MINID = 4-1 LIMIT 1").errors == 0

@@ -36,9 +36,9 @@ def answers(shard: Shard, worker: int = 0) -> list[tuple[int, bytes]]:
 
 
 def push(shard: Shard, *words: object, worker: int = 0) -> None:
-    """Send the push command `words` as client 9, through `worker`.
+    """Send a push command such as RPUSH, given as `words`, from client 9 on `worker`.
 
-    The push's reply comes before the replies to the clients that it wakes on the same worker.
+    If it wakes blocked clients on the same worker, their replies come after its own.
     """
     shard.send(run([list(words)], client=9), worker=worker)  # type: ignore[arg-type]
 

@@ -91,9 +91,10 @@ def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list
 
 
 def test_old_logs_go_on_leading_to_the_new_ones(directories: list[Path]) -> None:
-    """A former `dir` that holds an outdated AOF keeps its pointer to the current AOF.
+    """After CONFIG SET dir, a former `dir` keeps the pointer file that leads to the AOF.
 
-    Without the pointer, a server started in that directory would load stale data.
+    That directory also holds an outdated AOF. Without the pointer file, a server started there
+    would load stale data.
     """
     a, b, c = directories
     values = config(a)

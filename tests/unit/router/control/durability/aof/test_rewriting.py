@@ -123,11 +123,11 @@ class Shards:
 @pytest.mark.parametrize("at", ["rewrite-prepare", "hold", "settle-log"])
 @pytest.mark.parametrize("is_back", [False, True])
 def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> None:
-    """If a shard dies while an AOF rewrite is starting, no new AOF generation begins.
+    """If a shard dies while an AOF rewrite is starting, no shard switches to new AOF files.
 
-    Regression: only the restarted shard entered the new generation, so the next startup dropped its
-    parts of cross-shard transactions. If the shard restarted immediately (`is_back`), it did not
-    switch to a new incr file, and the writes in the old one were applied twice.
+    Regression: only the restarted shard began a new AOF generation, so the next startup dropped its
+    parts of cross-shard transactions. A shard that restarted immediately (`is_back`) kept its old
+    incr file instead, and the writes in that file were applied twice.
     """
     shards = Shards()
     shards.dies_at, shards.is_back = at, is_back
@@ -138,7 +138,10 @@ def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> No
 
 
 def test_a_log_that_is_switched_off_before_the_cut_has_none() -> None:
-    """Regression: the shards kept appending to AOF files that were no longer wanted."""
+    """An AOF rewrite fails if the AOF is switched off just before the shards open new files.
+
+    Regression: the shards kept appending to AOF files that were no longer wanted.
+    """
     shards = Shards()
     shards.switched_at = "hold"
     with pytest.raises(SaveError):
@@ -276,7 +279,10 @@ def test_a_backup_in_a_transaction_does_not_wait_for_a_rewrite(tmp_path: Path) -
 
 
 def test_a_start_deletes_a_backup_that_was_never_copied(tmp_path: Path) -> None:
-    """A killed tool leaves its temporary backup behind. Directories made by the operator stay."""
+    """Startup deletes a temporary AOF backup, such as one that a killed shardctl left behind.
+
+    Other directories in backups/, which an operator may have created, are kept.
+    """
     for name in ("temp-20260101T000000-1", "monday"):
         make_directory(tmp_path / "backups" / name / "appendonlydir")
     Shards(tmp_path).rewriter.settle()
@@ -303,7 +309,8 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
 ) -> None:
     """If the first AOF rewrite never finished, startup loads the newer of the old AOF and the RDB.
 
-    Regression: with no RDB file, the server started empty and deleted the old AOF.
+    The AOF dates from time 1500, and the RDB from `saved` (None for no RDB). `is_log` says whether
+    the AOF should win. Regression: with no RDB, the server started empty and deleted the old AOF.
     """
     log, manifest = tmp_path / "appendonlydir", Manifest("appendonly.aof")
     log.mkdir()
@@ -320,10 +327,10 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
 
 
 def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Path) -> None:
-    """The marker file for an unfinished first rewrite is removed once the AOF exists.
+    """Loading an AOF removes the marker file that flagged it as incomplete.
 
-    Regression: it was left behind. When a change of the shard count moved the AOF, the marker made
-    the AOF look unfinished again.
+    The marker is created when the AOF's first rewrite starts. Regression: it was left behind. When
+    a change of the shard count later moved the AOF, the marker made it look incomplete again.
     """
     manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
     manifest.parent.mkdir()

@@ -86,7 +86,10 @@ def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPa
     ],
 )
 def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: str) -> None:
-    """Regression: a cancelled save left the shards paused, so writes and the SIGTERM save hung."""
+    """Regression: a cancelled save left the shards paused, so writes and the SIGTERM save hung.
+
+    The operation `what` is cancelled while it waits for a shard to answer the message `at`.
+    """
     told: list[str] = []
 
     async def scenario() -> None:
@@ -137,9 +140,10 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
 
 
 class OneIsDown:
-    """A Saver with two fake shards, of which shard 1 fails.
+    """A Saver with two fake shards, of which shard 1 is unavailable.
 
-    It dies when it gets the control message named `dies_at`. If that is empty, it is still loading.
+    Shard 1 dies when it gets the control message named `dies_at`. Without `dies_at`, shard 1 is
+    still loading its data.
     """
 
     def __init__(self, directory: Path, dies_at: str = "") -> None:
@@ -253,7 +257,10 @@ class Moving:
         self.saver._scheduler.end(Operation.REWRITE)
 
     async def move(self, batches: int) -> int:
-        """Migrate `batches` batches of slots. Return the total of saves and rewrites begun."""
+        """Simulate the migration of `batches` batches of slots.
+
+        Return how many saves and AOF rewrites have started so far.
+        """
         for _ in range(batches):
             async with self.saver._scheduler.run(Operation.MOVE_SLOTS):
                 await asyncio.sleep(0)
@@ -264,7 +271,10 @@ class Moving:
 def test_slots_that_move_do_not_keep_all_from_being_written(
     monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    """Regression: nothing was saved during a slot migration, which can take hours."""
+    """A scheduled RDB save or AOF rewrite gets its turn during a long slot migration.
+
+    Regression: nothing was saved until the migration ended, which can take hours.
+    """
 
     async def scenario() -> None:
         moving = Moving(monkeypatch)

@@ -68,7 +68,10 @@ def test_a_node_that_the_file_cannot_name_has_no_port(
 def test_a_node_that_has_gone_is_no_member_though_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: the write error skipped the rest of the removal, so workers kept the shard."""
+    """A shard is removed from the cluster even if the cluster config file cannot be written.
+
+    Regression: the write error aborted the removal halfway, so the workers kept the shard.
+    """
     config = configured(tmp_path)
     plan: Any = Mock(slots=[(0, 16383, 1)], shard_listeners={1: []})
     members, successor = ShardNodes(), ShardNodes()

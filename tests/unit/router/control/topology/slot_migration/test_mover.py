@@ -95,7 +95,7 @@ def test_others_may_save_while_slots_are_copied_slowly(
 
 
 class Copying(Idle):
-    """A SlotMover whose fake source shard has data for `last` reads, of 1000 bytes each."""
+    """A SlotMover whose fake source shard returns 1000 bytes per read, and ends at read `last`."""
 
     def __init__(self, last: int) -> None:
         super().__init__()
@@ -136,9 +136,10 @@ def test_copying_is_as_slow_as_it_is_to_be() -> None:
 
 
 def test_what_is_left_is_known_at_once_however_slowly_it_is_copied() -> None:
-    """Regression: the rate limiter slept after the last keys instead of before the next ones.
+    """A rate-limited slot migration sleeps before it copies more keys, not after the last ones.
 
-    Keys that changed during that sleep were copied while clients were paused.
+    Regression: it slept at the end. Keys that changed during that sleep then had to be copied in
+    the final phase, while clients were paused.
     """
 
     async def copy() -> None:
