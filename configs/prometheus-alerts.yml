@@ -125,7 +125,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The continuous backup is more than a minute behind, or has no restorable state.
+          summary: The continuous backup is more than a minute behind.
       - alert: ShardisBackupMissing
         # The second line keeps it firing after the last sample has left the range.
         expr: (max by (job) (max_over_time(shardis_backup_age_seconds[1d]))

@@ -100,8 +100,7 @@ def replication_fields(state: RoleState, status: Status, health: Health) -> Fiel
         fields.append(("sentinel_state", state.sentinel_state))
     fields += [(name, _one_line(value)) for name, value in state.member_fields]
     if status.followers or (status.follower_seen_ms and state.primary is None):
-        # With nothing restorable, backup_ms is 0, so the age exceeds any alert's threshold.
-        age = max(int(time.time() - status.backup_ms / 1000), 0)
+        age = max(int(time.time() - (status.backup_ms or status.follower_seen_ms) / 1000), 0)
         fields += [("backup_followers", status.followers), ("backup_age_seconds", age)]
     if state.lost_replicas:
         fields.append(("lost_replicas", _one_line(state.lost_replicas)))

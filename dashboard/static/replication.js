@@ -5,7 +5,6 @@ import { element, fill, find, say } from "./dom.js";
 import { bytes, count, duration, known, percent } from "./format.js";
 import { History, seconds } from "./history.js";
 
-const NO_BACKUP_AGE = 1e9; // with nothing to restore, the age counts from 1970
 const LEVELS = { syncing: "warning", down: "critical", stopped: "critical" };
 
 function progress({ received, total }) {
@@ -38,7 +37,7 @@ export function update({ replication }) {
   const age = replication.backup_age_seconds;
   find("#replication").hidden = !peers.length && !known(age);
   if (find("#replication").hidden) return;
-  const backup = known(age) ? `. Backup age: ${age > NO_BACKUP_AGE ? "no restorable state" : duration(age)}` : "";
+  const backup = known(age) ? `. Backup age: ${duration(age)}` : "";
   say(find("#replication-summary"), `This server is a ${replication.role} at offset ${count(replication.offset)}${backup}`);
   fill(find("#replication table"), COLUMNS, replication.links, (row) => `${row.address} ${row.state} ${row.line}`);
   find("#replication .nothing").hidden = replication.links.length > 0;

@@ -114,7 +114,7 @@ SOMETIMES = {
         "sync_guarantee": "`active` if [no write can be lost](../availability.md#no-lost-writes).",
         "sync_guarantee_reason": "Why the guarantee is `inactive`.",
         "backup_followers": "Connected followers of a continuous backup.",
-        "backup_age_seconds": "The age of the latest restorable state, or the Unix time if none.",
+        "backup_age_seconds": "The age of the latest state that the backup can restore.",
     },
     "cluster": {
         "cluster_member": "`server` on a node of a cluster across machines.",

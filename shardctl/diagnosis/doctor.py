@@ -43,8 +43,6 @@ OUTSIDE_SHARDS: Final = frozenset(
 )
 """Commands that run in the router or a worker, and so never block a shard."""
 BACKUP_AGE_SECONDS_MAX: Final = 60
-NO_BACKUP_AGE_SECONDS: Final = 10**9
-"""A higher age counts from 1970, which means that no follower has reported a restorable state."""
 UNEVEN_FACTOR: Final = 2
 UNEVEN_BYTES_MIN: Final = 64 << 20
 WASTED_RATIO: Final = 1.5
@@ -303,9 +301,7 @@ def continuous_backup(facts: Facts) -> Iterator[Finding]:
     age = facts.status.replication.backup_age_seconds or 0
     if age > BACKUP_AGE_SECONDS_MAX:
         yield risk(
-            "The continuous backup has reported no restorable state."
-            if age > NO_BACKUP_AGE_SECONDS
-            else f"The continuous backup is {render.duration(age)} behind.",
+            f"The continuous backup is {render.duration(age)} behind.",
             "The follower is connected. Its log says if the store is unreachable or a snapshot is "
             "in progress."
             if facts.count("backup_followers")

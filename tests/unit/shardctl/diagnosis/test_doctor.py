@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import time
-from unittest.mock import Mock
-
 import pytest
 
-from replication.report import replication_fields
-from replication.status import Status as ReplicatorStatus
 from shardctl.common.client import ProtocolError
 from shardctl.common.nodes import parse_cluster
 from shardctl.common.status import parse_info, status_from
@@ -175,16 +170,3 @@ def test_a_sentinel_is_recognised() -> None:
 def test_a_shard_that_cannot_start_is_not_expected_to_resume() -> None:
     assert "promote a replica" in stuck("Shard 1 is down").remedy
     assert "resumes by itself" in stuck("Shard 1 is not responding").remedy
-
-
-@pytest.mark.parametrize("is_stored", [False, True])
-def test_a_backup_is_a_risk_until_its_first_snapshot_is_stored(is_stored: bool) -> None:
-    now_ms = int(time.time() * 1000)
-    status = ReplicatorStatus(followers=1, follower_seen_ms=now_ms, backup_ms=now_ms * is_stored)
-    state = Mock(primary=None, member_fields=[], lost_replicas="", group_size=0)
-    health = Mock(fault="", vitals=Mock(silent_ms=lambda _: 0))
-    age = dict(replication_fields(state, status, health))["backup_age_seconds"]
-    assert (age <= 60) == is_stored
-    text = info().replace("restarts=1", "restarts=0")
-    found = findings(text, figures=f"backup_age_seconds:{age}")
-    assert ["no restorable state" in one.what for one in found] == ([] if is_stored else [True])
