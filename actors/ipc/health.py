@@ -1,16 +1,17 @@
 """Decides whether the server as a whole is healthy, and keeps the result in shared memory.
 
-A replicated server has a *fault* while any of these is true:
+A server that uses replication has a *fault* while any of these is true:
 
-- Its router, its replicator or a shard has been inactive (see actors/ipc/vitals.py) for longer than
-  the grace period.
+- Its router, its replication process or a shard has been inactive (see actors/ipc/vitals.py) for
+  longer than the grace period.
 - A shard keeps failing to load its data.
 - A worker is stuck, and its replacement is overdue.
 
-A fault affects PING, the acceptance of writes, a replica's acknowledgements and the cluster bus.
+During a fault, PING and writes fail, a replica sends no acknowledgements, and the cluster bus is
+silent. This lets another server take over.
 
-Without replication no other server can take over, so healthy shards keep serving and writes keep
-waiting. The only fault is then a hung disk, and it affects only PING and the health reports.
+Without replication there is no failover, so healthy shards keep serving, and writes to an unhealthy
+shard wait. Only a hung disk then counts as a fault. It fails PING and shows in the health reports.
 
 Every process checks the health on its own timer and publishes the result, so fault detection does
 not depend on any one process.
@@ -80,10 +81,11 @@ class Health:
 
     @property
     def faults(self) -> int:
-        """A counter that signals processes to disconnect clients that have a write in flight.
+        """A count of the times that writes in flight have had to be abandoned.
 
-        They do so each time it increases: when a server that uses replication becomes unhealthy,
-        and with each call to `abandon_writes`.
+        It increases when a server that uses replication becomes unhealthy, and on each call to
+        `abandon_writes`. A process that sees an increase disconnects its clients that have a write
+        in flight.
         """
         return self.state[0] >> CULPRIT_BITS
 
@@ -141,10 +143,10 @@ class Health:
         self._fields[_OLD_MEMBERS] = has_some
 
     def has_old_members(self) -> bool:
-        """Return whether another server in this failover group runs an older shardis version.
+        """Return whether another server in this sentinel group runs an older shardis version.
 
-        That happens during a rolling upgrade. Every replica then counts towards min-sync-replicas,
-        even one that takes no part in failover elections.
+        That happens during a rolling upgrade. Normally, only replicas that take part in failover
+        elections count towards min-sync-replicas. While this returns True, all replicas count.
         """
         return bool(self._fields[_OLD_MEMBERS])
 

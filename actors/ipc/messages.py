@@ -318,12 +318,12 @@ class Reload(Op[Literal["reload"]]):  # DEBUG RELOAD, while paused -> {"error"}
 
 
 class SaveStep(Op[Literal["seek-hold", "hold-progress", "saved", "changes"]]):
-    """A request to a shard about a snapshot. None of these ops takes arguments.
+    """A request to a shard about a snapshot. It has no fields other than "op".
 
     For a snapshot, all shards pause ("hold") at the same position in the global request order.
 
     "seek-hold": run the requests up to that position, even if no more commands arrive.
-    "hold-progress": return a value that keeps changing while the shard is on its way there.
+    "hold-progress": return a value that keeps changing while the shard advances to that position.
     "saved": wait for the snapshot; return {"error", "bytes", "copied" (copy-on-write bytes)}.
     "changes": return the dirty counter.
     """

@@ -1,12 +1,11 @@
 """Passes large data between processes in shared memory, to avoid repeated copies over sockets.
 
-The buffer has two halves ("places"). The router tells one process which half to write, and then
-tells another to read it. No other process uses that half in between.
+The buffer has two halves, called places. The router tells one process which half to write, and then
+tells another process to read that half. No other process uses it in between.
 
-There is also a shared "sealed" flag per shard, which the router can read even while the shard is
-busy. It shows that the shard is in the cutover of a slot migration. The source shard sets its flag
-when it stops serving the slots, and the target shard sets its own when it starts serving them
-(shards/migration/moving.py).
+This module also keeps a "sealed" flag for each shard. The flag is set on both the source and the
+target shard while slots change owner at the end of a migration (shards/migration/moving.py). It is
+in shared memory so that the router can read it even while the shard is busy.
 """
 
 from __future__ import annotations
@@ -49,9 +48,10 @@ class Passage:
         return self._memory[at : at + length]
 
     def publish_sealed(self, shard: int, is_sealed: bool) -> None:
-        """Record in shared memory whether `shard` has sealed slots. O(1)
+        """Record in shared memory whether any slots of `shard` are sealed. O(1)
 
-        A slot is sealed while it changes owner at the end of a migration.
+        Slots are sealed at the end of a migration, while they change owner. The source shard then
+        refuses commands on them, and the target accepts them.
         """
         self._sealed[shard] = is_sealed
 

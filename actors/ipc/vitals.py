@@ -1,13 +1,12 @@
 """Keeps process heartbeats in shared memory, so that any process can check another's liveness.
 
-A process records heartbeats from its event loop. When one is overdue, an observer asks the kernel
-whether the process is still *active*: it is running, is waiting for a CPU, or has used CPU time
-since the last check. So a long command or a saturated machine delays the heartbeat, but the process
-stays active.
+A process records heartbeats from its event loop. A long command or a saturated machine can delay
+them. So when a heartbeat is overdue, the observer asks the kernel whether the process is still
+*active*: running, waiting for a CPU, or having used CPU time since the last check.
 
-A process is *stalled* while its loop or its requests wait for disk I/O and no disk call completes.
-It then counts as inactive, even if it records heartbeats or uses CPU. On a disk that is merely
-slow, each completed call ends the stall.
+A process is *stalled* if it is waiting for the disk and none of its disk calls completes. The wait
+may block its event loop or only some requests. A stalled process counts as inactive, even if it
+records heartbeats or uses CPU. Each completed call ends the stall, so a merely slow disk is fine.
 
 Contract
 1. Times are CLOCK_MONOTONIC milliseconds. Every field is one aligned word, and there are no locks,

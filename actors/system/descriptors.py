@@ -63,7 +63,8 @@ def router_descriptors(settings: Settings) -> int:
 def descriptors_per_client(settings: Settings) -> int:
     """Return how many file descriptors each client needs.
 
-    That is 1, or 2 with `primary-port`, where a client also needs a socket to the primary.
+    That is normally 1. It is 2 if `primary-port` is set, because that port forwards each client to
+    the primary over a second socket.
     """
     return 2 if settings.get("primary-port") else 1
 
