@@ -36,8 +36,8 @@ class Case:
     `__rand_int__` in the command stands for a random number below `span`.
 
     `drain` is the number of items that each request consumes, such as 1 for LPOP. If it is nonzero,
-    the data is reloaded before every run, and each `Fill` whose `count` is 0 loads as many items as
-    the run will consume. That number of items then replaces `span`.
+    the data is reloaded before every run. The number of items that the run will consume is then
+    used in place of `span`, and in place of any `Fill.count` that is 0.
     """
 
     name: str
@@ -64,9 +64,10 @@ def encode(words: list[bytes]) -> bytes:
 def wire(fill: Fill, count: int, batch: int = 1000) -> tuple[tuple[bytes, int], ...]:
     """Encode the commands that load test data, as chunks of (RESP bytes, number of replies).
 
-    Without `fill.item`, `fill.command` is repeated `count` times, `batch` times per chunk. With it,
-    the commands add `count` items to one collection, many at a time, as in `RPUSH list a b c`. The
-    result is cached, because building the requests is O(count) and takes longer than running them.
+    If `fill.item` is empty, `fill.command` is repeated `count` times, with `batch` commands per
+    chunk. Otherwise, the commands add `count` items to one collection, as in `RPUSH list a b c`.
+
+    The result is cached, because building the commands is O(count) and slower than running them.
     """
     words = fill.command.encode().split()
     if not fill.item:

@@ -220,7 +220,10 @@ def hit_rates(server: Server, options: Options) -> dict[str, float]:
 
 
 def at_the_limit(server: Server) -> dict[str, float]:
-    """Measure writes of new keys at maxmemory, where each write has to evict."""
+    """Measure writes of new keys at maxmemory, where each write has to evict.
+
+    Return the SETs per second, and the peak percentage by which memory use exceeded maxmemory.
+    """
     ask(server, "FLUSHALL")
     limit = server.used_memory() + LIMIT_BYTES
     ask(server, "CONFIG", "SET", "maxmemory", str(limit))

@@ -161,8 +161,9 @@ def drive_script(
     Each client pipelines `depth` operations. `prefix` is a wrapper command to run the generator
     with.
 
-    On emulated CPUs (virtual_cores.c), the run continues until at least `pipelines` pipelines have
-    completed. It ends early, with an empty result, once `until` returns true.
+    Two parameters apply only on emulated CPUs (virtual_cores.c). `pipelines` is the minimum number
+    of pipelines to complete. `until` is polled during the run: if it returns True, the run ends
+    early and the result is empty.
     """
     script = "".join("\t".join(shlex.split(command)) + "\n" for command in commands)
     arguments = map(str, (server.port, clients, depth, seconds, keys, pipelines))

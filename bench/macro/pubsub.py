@@ -1,8 +1,8 @@
-"""Benchmarks of PUBLISH fan-out, keyspace events, tracked reads and ACL checks.
+"""Benchmarks of PUBLISH fan-out, keyspace events, CLIENT TRACKING and ACL checks.
 
-Runs are interleaved with redis-server's, and measured as in bench/macro/transactions.py.
-Subscribers only read. With many of them the load generator limits the rate, but the CPU time is
-still meaningful.
+Runs on shardis alternate with runs on redis-server, and are measured as in
+bench/macro/transactions.py. With many subscribers, the load generator becomes the bottleneck,
+although subscribers do nothing but read messages. The server's CPU time is still meaningful then.
 """
 
 from __future__ import annotations

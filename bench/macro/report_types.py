@@ -114,10 +114,10 @@ class Cases:
 
 
 def by_depth(result: dict[str, Any], goals: dict[int, Goal]) -> str:
-    """Return Markdown tables of each test case's throughput at each pipeline depth.
+    """Return a Markdown report of each test case's throughput at each pipeline depth.
 
-    They are followed by the commands that each case ran, and by whether the `goals` (keyed by
-    depth) were met.
+    After the tables, the report lists each case's commands, and says whether the `goals` were met.
+    `goals` is keyed by depth.
     """
     cases = Cases(result)
     parts = []

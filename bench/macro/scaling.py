@@ -130,10 +130,11 @@ def measure(
     reference: str,
     threaded: Sequence[str],
 ) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Run the workloads with the servers confined to the CPUs of `point`, without emulation.
+    """Run the workloads at one CPU count, on real rather than emulated CPUs.
 
-    Return the samples, and the error of each server that failed. `reference` is the Redis release
-    to compare with. The releases in `threaded` run with I/O threads.
+    `point` says which CPUs the servers and the load generators may use. `reference` is the Redis
+    release to compare with. The releases in `threaded` run with I/O threads. Return the samples,
+    and the error of each server that failed.
     """
     with (
         tempfile.TemporaryDirectory() as folder,

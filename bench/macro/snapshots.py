@@ -58,9 +58,10 @@ def restart(server: Server) -> float:
 
 
 def imprecise(part: dict[str, Any]) -> list[str]:
-    """Return which of "save" and "restart" have too large a margin of error.
+    """Return the timings ("save", "restart") whose margin of error is still too large.
 
-    `part` is the "snapshots" entry of a result.
+    `part` holds the snapshot benchmark's results. The margin is that of the ratio of shardis's time
+    to Redis's, and its limit is MARGIN_MAX.
     """
     return [
         field

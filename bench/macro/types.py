@@ -87,9 +87,10 @@ class Comparison:
                 self._broke(name, case, failure)
 
     def calibrate(self, case: Case, depth: int) -> None:
-        """Choose a case's request count at pipeline depth `depth`, by timing redis-server.
+        """Choose how many requests of `case` to send per run, at pipeline depth `depth`.
 
-        Then warm up the other servers with a short run.
+        The count is chosen so that a run on redis-server takes about `options.seconds`. The other
+        servers are then warmed up with a short run.
         """
         baseline = self.opened.servers.get(BASELINE)
         if baseline is None:
@@ -153,12 +154,11 @@ def rounds_of_all(
     cases: Sequence[Case],
     prepare: Callable[[Server], object] | None = None,
 ) -> dict[str, Any]:
-    """Benchmark `cases` on each server in `variants`, and return the comparison.
+    """Benchmark `cases` on each server in `variants`. Return the samples and failures in a dict.
 
-    Each case is measured `options.rounds` times at every pipeline depth, which gives precise
-    results for a small number of cases. The data of all cases stays loaded, so cases that load
-    different data must use different keys. `prepare` is called for each server once the data is
-    loaded.
+    Each case is measured `options.rounds` times at every pipeline depth. This is precise but slow,
+    so it suits a small number of cases. All cases' data is loaded up front, so cases with different
+    data must use different keys. `prepare` is then called once for each server.
     """
     with session() as opened:
         comparison = Comparison(opened, options)

@@ -74,9 +74,11 @@ class Tools:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The operations per second and the number of busy server CPUs in one emulated run.
+    """The result of one benchmark run on emulated CPUs.
 
-    Time is measured on the emulation's clock, as if each process had a CPU of its own.
+    `rate` and `background_rate` are the operations per second of the main and background clients.
+    `cpus_used` is the average number of CPUs that the server kept busy. All use emulated time,
+    which passes as if each process had a CPU of its own.
     """
 
     rate: float
@@ -88,10 +90,11 @@ class Outcome:
 def emulated(
     tools: Tools, cpus: int, keys: int, start: Callable[[Prefix], Server]
 ) -> Iterator[Machine]:
-    """Start a server on `cpus` virtual cores, and yield the Machine that drives it.
+    """Start a server on `cpus` emulated CPUs, and yield a Machine that runs workloads on it.
 
-    `start` launches the server, and must put the given prefix before its command line. `keys` is
-    the number of distinct keys that the workloads use.
+    `start(prefix)` must launch the server with `prefix` before its command line. The prefix is an
+    `env` command that turns the emulation on. `keys` is the number of distinct keys that the
+    workloads use.
     """
     with tempfile.NamedTemporaryFile(prefix="virtual-cores-", dir="/dev/shm") as shared:
         preload = " ".join([*os.environ.get("LD_PRELOAD", "").split(), str(tools.library)])

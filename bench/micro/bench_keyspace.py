@@ -3,9 +3,10 @@
     python -m bench.micro.bench_keyspace [keys ...]        (default: 100000 2000000)
 
 The loops are in Cython (keyspace_loops.pyx, built into a temporary folder). Lookups and overwrites
-report the best of several rounds. RSS is read before and after filling an empty keyspace. The last
-lines are the slowest single operations, in CPU time, on a million keys in one slot. Resizing the
-hash table must not cause a spike there.
+report the best of several rounds. RSS is read before and after filling an empty keyspace.
+
+A final test inserts and deletes a million keys in one slot, and prints the CPU time of the slowest
+operations. This shows whether resizing the hash table causes a latency spike, which it must not.
 """
 
 from __future__ import annotations

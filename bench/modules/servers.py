@@ -1,4 +1,4 @@
-"""The servers that a module's benchmark compares."""
+"""Starts the servers for benchmarks that compare shardis with a Redis or Valkey module."""
 
 from __future__ import annotations
 
