@@ -44,13 +44,13 @@ def make_plan(
 ) -> Plan:
     """Plan slot moves from overloaded shards to underloaded ones. O(slots + shards^2)
 
-    `owners` and `loads` give each slot's shard and load. Each shard's share of the total load is
-    proportional to its entry in `weights`. A shard with weight 0 loses all its slots.
+    `owners` and `loads` give each slot's shard and load. Each shard should get a share of the total
+    load that is proportional to its entry in `weights`. A shard with weight 0 loses all its slots.
 
-    Slots are taken from the end of a shard's range and go to one target until it has its share, so
-    that ranges stay contiguous where possible. A slot that is too heavy to improve the balance
-    stays. A short run of empty slots may move along with the loaded slot next to it, but only if
-    that evens out the slot counts too or keeps a range whole.
+    To keep ranges contiguous, slots are taken from the end of a shard's range, and go to the same
+    target until that target has its share. A slot is skipped if it is too heavy to improve the
+    balance. A few empty slots may move along with a loaded neighbour, in order to even out the slot
+    counts or to avoid splitting a range.
 
     With `striped`, blocks of slots are taken from all over the slot space instead, so that any
     large range of slots stays spread evenly over the shards.

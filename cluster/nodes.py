@@ -65,9 +65,11 @@ class Identity:
 def resized(identities: Sequence[Identity], size: int, going: int | None = None) -> list[Identity]:
     """Return the shards' cluster node identities (IDs and ports) after a resize to `size` shards.
 
-    Identities are added or dropped at the end. If the list shrinks by exactly one, `going` may give
-    the index of the identity to drop instead. The last identity then takes its place. A new node
-    gets the lowest free offset from the server's own ports.
+    Identities are normally added or dropped at the end. When exactly one is dropped, `going` may
+    choose it by index, and the last identity fills the gap. For example, [A, B, C, D] with
+    `going=1` becomes [A, D, C].
+
+    A node's ports are the server's ports plus an offset. A new node gets the lowest unused offset.
     """
     found = list(identities[:size])
     if going is not None and size == len(identities) - 1 > going:
@@ -269,9 +271,11 @@ class NodesFile:
     def resize(self, ports: Sequence[tuple[int, int]], slots: Slots) -> None:
         """Change the number of nodes to `len(ports)`, and save the file. Raises OSError.
 
-        `ports` has each node's (port, bus port). Nodes are normally added or removed at the end of
-        the list. If exactly one node is removed and `let_go` has marked one, the marked node is
-        removed instead, and the last node moves to its index.
+        `ports` has each node's (port, bus port), and `slots` has the slot owners to save.
+
+        Nodes are normally added or removed at the end of the list. But when the count drops by one,
+        a node that was marked for removal (see `let_go`) is removed instead. The last node then
+        takes its index.
         """
         self.identities = resized(self.identities, len(ports), self.going)
         self.going = None

@@ -5,7 +5,8 @@ are two kinds of candidate rule:
 
 - If a request's keys have a common prefix, as `user:7:cart` and `user:7:name` do, a rule can hash
   only the part up to a separator (`user:7:`).
-- Otherwise, rules can give one tag to different prefixes (stems), such as `pending` and `working:`.
+- If they have different prefixes, such as `pending` and `working:`, rules can give all of those
+  prefixes the same tag. The code calls such prefixes *stems*.
 
 Candidates are added greedily, best first. A rule also applies to future keys, so it is made as
 narrow as the sample allows.
@@ -91,9 +92,11 @@ def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
     """Return the key group rules `groups` plus the best new rules, or None if none help enough.
 
-    The best rules turn the most multi-slot requests into single-slot ones. `requests` maps each set
-    of keys to the number of requests that use it. Rules that give different prefixes one hash tag
-    are tried only if no rule for a common prefix helps.
+    Candidates are ranked by how many multi-slot requests they turn into single-slot ones.
+    `requests` maps each set of keys to the number of requests that use it.
+
+    Rules that group keys with a common prefix are tried first. If none helps, the fallback is rules
+    that give several different prefixes the same hash tag.
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
@@ -207,13 +210,13 @@ def _tag_component(
 ) -> Iterator[Rule]:
     """Yield rules that put all `keys` in one slot, by giving their prefixes one hash tag.
 
-    `keys` maps each key to its use count. `stems` maps it to the prefix that a rule would match,
-    such as `user:` for `user:7`.
+    `keys` maps each key to its use count. `stems` maps each key to the prefix that a rule would
+    match, such as `user:` for `user:7`.
 
-    To leave busy keys in their slot, the tag is the most used of the keys' current tags. A key
-    without a tag is its own tag. A current tag is considered only if it is a prefix of the key's
-    stem. That rules out `user:7`, which names just one user of many. If there is no such tag, one
-    of the stems is used.
+    To leave busy keys in their slot, reuse the most used of the tags that the keys already have. A
+    tag qualifies only if it is a prefix of its key's stem. For example, the untagged key `user:7`
+    acts as its own tag, but does not qualify: it names just one user of many. If no tag qualifies,
+    one of the stems becomes the tag.
     """
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():

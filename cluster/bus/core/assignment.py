@@ -78,8 +78,8 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
 def give_back(state: State, failed: Assignment) -> None:
     """Requeue the key deletions in `failed`, an update that the server could not apply.
 
-    The deletions are a full flush, or the keys in slots that this node has lost. The next `take`
-    returns them again. Do nothing if this node is no longer a primary.
+    The update may delete all keys, or those in the slots that this node has lost. The next update,
+    which `take` builds, retries these deletions. Do nothing if this node is no longer a primary.
     """
     if state.myself.is_primary:
         state.lost_slots |= bitmap.of(failed.lost_slots) & ~state.myself.slots

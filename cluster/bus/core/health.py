@@ -120,8 +120,8 @@ def on_pong(state: State, node: Node) -> None:
 def assess(state: State) -> None:
     """Update `State.ok`, which says whether this node considers the cluster up and may serve.
 
-    A primary that was partitioned, unable to send or not running may have been replaced. It
-    therefore waits a while before it serves again, so that it can learn of any failover.
+    A primary may have been replaced while it was partitioned, unhealthy or not running. After such
+    an outage, it waits a while before it serves again, so that it can learn of any failover.
     """
     now, settings = state.now, state.settings
     if now - state.active_at > max(settings.node_timeout_ms, settings.lease_ms):

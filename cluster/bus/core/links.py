@@ -88,7 +88,8 @@ def ping(state: State, node: Node, kind: Kind = Kind.PING) -> None:
 def pong(state: State, links: Iterable[Link | None]) -> None:
     """Send a PONG on each link, skipping any that is None.
 
-    While this node must stay out of gossip (`State.is_silent`), the PONGs are postponed instead.
+    The PONGs are postponed while this node is unhealthy, or is still switching from replica to
+    primary (`State.is_silent`).
     """
     if state.is_silent:
         state.owed_pongs.update((link, None) for link in links if link)

@@ -89,7 +89,10 @@ Body = Heartbeat | Failure | Update | Publication | None
 
 @dataclass(slots=True)
 class Packet:
-    """A decoded bus packet. A replica sends its primary's `slots` and `config_epoch`."""
+    """A decoded cluster bus packet.
+
+    If the sender is a replica, `slots` and `config_epoch` are those of its primary.
+    """
 
     kind: int
     sender: str
