@@ -25,7 +25,7 @@ STATES: Final = {"up": 0, "leaving": 0, "loading": 0, "busy": 1, "stuck": 2, "do
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """The input to the alert rules."""
+    """The current and recent server stats that the alert rules check."""
 
     now: InfoSample
     earlier: InfoSample  # a sample from about a minute ago

@@ -352,7 +352,10 @@ class Pages:
         return Response(b"".join(columns), media_type="application/octet-stream")
 
     async def slot_history(self, request: Request, session: Session) -> Response:
-        """Return the last hour of keys, bytes or operations by slot; see SlotHistory.rows."""
+        """Return the last hour's per-slot stats, in the binary format of `SlotHistory.rows`.
+
+        The URL's `measure` selects the stat: key count (0), bytes (1) or operations per second (2).
+        """
         measure = min(request.path_params["measure"], 2)
         rows = self.sampler.slot_history.rows(time.time(), measure)
         return Response(rows, media_type="application/octet-stream")

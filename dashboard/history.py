@@ -117,11 +117,11 @@ class SlotHistory:
         self._minutes[-1].add(columns)
 
     def rows(self, at: float, measure: int) -> bytes:
-        """Return the hour before the Unix time `at`, as one row of 32-bit floats per minute.
+        """Return per-slot stats for the hour before Unix time `at`, packed as 32-bit floats.
 
-        A row holds its age in minutes, then one value for each group of SLOTS_TOGETHER adjacent
-        slots. `measure` selects keys (0), bytes (1) or ops per second (2). Minutes without data
-        have no row.
+        There is one row for each minute that has data. A row holds its age in minutes, then one
+        value for each group of SLOTS_TOGETHER adjacent slots. `measure` selects keys (0), bytes (1)
+        or ops per second (2).
         """
         now = int(at // 60)
         found = []

@@ -105,9 +105,10 @@ class Sampler:
 
     @contextlib.contextmanager
     def watched(self) -> Any:
-        """Count a page as open within this context, so that a sample is taken every second.
+        """Return a context manager that counts one open dashboard page while it is active.
 
-        Raises OverflowError if VIEWERS_MAX pages are already open.
+        While any page is open, the stats are sampled every second. Raises OverflowError if
+        VIEWERS_MAX pages are already open.
         """
         if self._viewers >= VIEWERS_MAX:
             raise OverflowError("too many dashboard tabs are open")
