@@ -164,9 +164,9 @@ class Console:
     def stops(self, late: bool) -> bool:
         """Return whether the debugger should stop the script at the current line.
 
-        It stops when stepping and at breakpoints. If `late` is true, it also stops a script that
-        has run for `wait_seconds` since the last stop. Lua's periodic instruction count hook passes
-        True, to catch scripts that run too long.
+        It stops when stepping and at breakpoints. `late` turns on a timeout check as well: stop if
+        the script has run for `wait_seconds` since the last stop. Lua's instruction count hook,
+        which fires periodically, passes `late=True`.
         """
         if late and not self.steps and not self._is_at_breakpoint():
             return time.monotonic() - self.since >= self.wait_seconds

@@ -12,7 +12,7 @@ from protocol.words import bytes_of, split_words, text_of
 
 
 class ScriptFlags(IntFlag):
-    """The flags that a script declares in its shebang line, or a function when it is registered."""
+    """The flags declared in a script's shebang line, or in a function's registration."""
 
     NO_WRITES = 1
     ALLOW_OOM = 2

@@ -28,11 +28,11 @@ class ScriptSession:
         self.server_cluster: Any = None  # the Cluster to use if the whole server is a cluster node
 
     def come_by(self, client: Any) -> None:
-        """Copy the cluster state, local address and transport from the client that runs a script.
+        """Make a script's commands see the same connection details as the client that runs it.
 
-        `client` is that client's session, or None if a worker sent the script to this shard. With
-        None, use the server-wide cluster state (`server_cluster`), and keep the current address and
-        transport.
+        This copies the client's view of the cluster, its local address, and its transport (such as
+        "tcp" or "tls"). `client` is the client's session, or None if a worker sent the script to
+        this shard. With None, only the view of the cluster is set, to `self.server_cluster`.
         """
         self.cluster = self.server_cluster if client is None else client.cluster
         if client is not None:
