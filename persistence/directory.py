@@ -66,11 +66,11 @@ def validate(
 
 
 def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
-    """Return the stored dataset ID, which marks files as belonging together, or "" if none.
+    """Return the dataset ID that the data files record, or "" if they record none.
 
-    Look in the AOF files in `logs`, and then in the snapshot in `directory`. The AOF's ID takes
-    precedence even if the AOF is not loaded, because the AOF and the slot map must keep the same
-    ID.
+    Files with the same dataset ID belong together. Look first at the AOF and slot map in `logs`,
+    and then at the snapshot in `directory`. The AOF's ID wins even if the server will load the
+    snapshot, because the slot map file must always have the same ID as the AOF.
     """
     unreadable = contextlib.suppress(OSError, LayoutError, manifests.ManifestError)
     for folder in layout.shard_folders(logs):

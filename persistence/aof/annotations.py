@@ -1,8 +1,13 @@
 """Builds and decodes the infrequent comment lines of AOF format 4 (docs/formats.md).
 
-There are two kinds. A generation header starts a new period of writes in every shard's AOF. A redo
-record (a "debt") holds one shard's part of a cross-shard transaction, in case that shard missed it.
-The frequent comment lines are written by persistence/aof/log and read by persistence/aof/scanner.
+There are two kinds:
+
+- A generation header is written to every shard's AOF, to mark a common point from which recovery
+  can start. A generation is the period from one header to the next.
+- A redo record (a "debt") holds one shard's part of a cross-shard transaction, so that the part can
+  be replayed if that shard missed it.
+
+All other comment lines are written by persistence/aof/log and read by persistence/aof/scanner.
 """
 
 from __future__ import annotations
@@ -115,7 +120,10 @@ def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
 
 
 def decode_data(lines: bytes) -> bytes:
-    """Decode the commands of a redo record from its base64 #DATA lines. Raises ValueError."""
+    """Decode the commands stored in an AOF's base64 #DATA lines. Raises ValueError.
+
+    These lines hold one shard's writes in a transaction, so that recovery can redo them.
+    """
     pieces = (line.removeprefix(b"#DATA ") for line in lines.splitlines())
     return b"".join(binascii.a2b_base64(piece, strict_mode=True) for piece in pieces)
 
@@ -125,10 +133,11 @@ def joined(lines: Iterable[bytes]) -> bytes:
 
 
 def standalone(number: int) -> int:
-    """Return the transaction number `number` with its count of participating shards set to 1.
+    """Turn a cross-shard transaction's `number` into that of a single-shard transaction.
 
-    The count is in the low bits. A restarted shard uses this to redo its part of a transaction that
-    the other shards logged in an earlier AOF generation (the period between two #ERA lines).
+    The number's low bits count the participating shards, and are set to 1. A restarted shard needs
+    this to redo its part of a transaction on its own. That happens when the other shards logged
+    their parts in an earlier AOF generation (the period between two #ERA lines).
     """
     return number >> PARTICIPANT_BITS << PARTICIPANT_BITS | 1
 

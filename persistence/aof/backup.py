@@ -261,10 +261,11 @@ def cut_at(directory: Path, second: int) -> None:
 
 
 def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
-    """Return the time ranges in which every shard that owned slots has an AOF.
+    """Return the periods that a backup's AOFs cover, as ranges of Unix seconds.
 
-    The ranges are in Unix seconds, and the last ends at sys.maxsize. `counts` maps a time to the
-    shard count from then on. `begun` has the creation time of each shard's base file.
+    A moment is covered if each shard that owned slots at the time has an AOF going back that far.
+    `counts` is the history of the shard count, as {time of change: new count}. `begun` has the time
+    at which each shard's AOF begins. The last range ends at sys.maxsize.
     """
     periods: list[range] = []
     for (since, count), until in zip(counts.items(), [*counts, sys.maxsize][1:], strict=True):
@@ -278,9 +279,9 @@ def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
 def _require_covered(directory: Path, second: int) -> None:
     """Raise BackupError if the backup cannot restore the data as of Unix time `second`.
 
-    Even a time after the AOFs begin may be unrestorable. Removing a shard deletes its AOF, so the
-    period in which it held slots is lost. Adding a shard with the same number later does not bring
-    that period back.
+    That is the case if `second` is before the AOFs begin. It is also the case if a shard that owned
+    slots at that time was later removed, because its AOF was deleted with it. Adding a new shard
+    with the same number does not help.
     """
     begun = [_begun(*log) for log in logs_in(directory)]
     periods = covered_periods(shard_counts(directory), begun)
@@ -305,10 +306,10 @@ def _local_time(second: int) -> str:
 
 
 def _drop_later_shards(directory: Path, second: int) -> None:
-    """Delete the AOFs of the highest-numbered shards if they held no data yet at `second`.
+    """Delete the AOFs of shards that were added at or after the Unix time `second`.
 
-    These are the shards that own no slots and whose AOF began at or after that Unix time. The slot
-    map must already have been rolled back to `second`.
+    Work down from the highest-numbered shard, and stop at the first that owns slots or has an older
+    AOF. The slot map must already have been rolled back to `second`.
     """
     logs, slots = logs_in(directory), read_slot_map(directory) or ()
     count = len(slots)

@@ -66,9 +66,10 @@ def rewind(root: Path, logs: Sequence[ScannedLog]) -> Choice | None:
 
 
 def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
-    """Plan a repair that keeps every complete write, even if the AOFs are inconsistent.
+    """Return a repair plan that keeps every complete write in every shard's AOF.
 
-    Raises LayoutError, OSError.
+    The writes are kept even if that leaves the shards inconsistent with each other. Raises
+    LayoutError, OSError.
     """
     repairs = [Repair(log, log.end) for log in logs]
     append_unchecked_generation(repairs)

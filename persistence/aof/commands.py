@@ -1,8 +1,8 @@
 """Converts an RDB base file to commands, for `aof-use-rdb-preamble no`; see `commands_of`.
 
-The file is loaded a few keys at a time into a private keyspace. Nothing else uses that keyspace, so
-a collection cannot change while it is read, even though clients are served meanwhile. Types without
-a `commands` hook, such as streams and module types, are written as RESTORE.
+The file is loaded a few keys at a time into a private keyspace. Clients are served meanwhile, but
+they cannot change the values there. Some types, such as streams and module types, have no hook that
+converts them to commands, and are written as RESTORE.
 """
 
 from __future__ import annotations

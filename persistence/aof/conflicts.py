@@ -74,9 +74,8 @@ def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
     """Return the sequence number of the last write in `log`, the AOF of `shard`.
 
-    If the AOF does not number its writes, take the number from `newest`, the latest generation
-    header in any AOF. Such a header begins a period of writes, and records how far each shard's AOF
-    was durable at that time.
+    If the AOF does not number its writes, fall back on `newest`, the latest header in any shard's
+    AOF. That header records the sequence number of each shard's last durable write.
     """
     if log.position.is_sequenced or shard >= len(newest.checkpoint):
         return log.position.sequence
@@ -84,12 +83,15 @@ def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
 
 
 def _checkpoint_problem(shard: int, log: ScannedLog, newest: Generation) -> str:
-    """Describe why a shard's AOF does not end where generation `newest` expects, or return "".
+    """Check that an AOF which lacks the header of generation `newest` ends in the right place.
 
     A generation is a period of writes that begins with the same header in every shard's AOF. The
-    header has a checkpoint: how far each AOF was durable at that time. `log` lacks the header,
-    which a crash can cause, but it must still reach the checkpoint. If the generation began at
-    server startup, `log` must end exactly there.
+    header records a checkpoint for each AOF: the last write that was durable at that time.
+
+    A crash can lose the header, but `log` must still contain all writes up to its checkpoint. If
+    the generation began at server startup, `log` must also have no later writes.
+
+    Return "" if `log` passes, or else a phrase for the error message.
     """
     if shard >= len(newest.checkpoint) or newest.checkpoint[shard].generation != log.generation.id:
         return "is from an earlier time or another history than"
@@ -122,14 +124,14 @@ def _follows_gap(shard: int, header: Header) -> bool:
 
 
 def fitting_maps(logs: Sequence[ScannedLog], ends: Sequence[int]) -> list[int]:
-    """Return the stamps (IDs) of the slot maps with which the AOFs can be loaded.
+    """Return the IDs (stamps) of the slot maps that the AOFs can be loaded with: at most two.
 
-    Each AOF is read only up to its offset in `ends`. The list starts with the map that was in use
-    at that point, and is empty if the AOFs record no map.
+    Each AOF is read only up to its offset in `ends`. The first ID is that of the map in use at that
+    point. The list is empty if the AOFs record no map.
 
-    Before the router switches to a new map, it has every AOF record that map as proposed. If all
-    AOFs have the same proposal, the switch may have happened, so that map is listed second. Either
-    map is safe: no command uses the moved slots until the AOFs record a newer map as in use.
+    A map change is logged in every AOF twice: first as proposed, then as in use. If all AOFs end
+    with the same proposal, the change may have happened, so the proposed map is listed second.
+    Either map is safe, because no command touches the moved slots between the two records.
     """
     newest = newest_generation(logs)
     in_force, proposals = 0, set()

@@ -3,9 +3,9 @@
     one shard   dir/appendonlydir/              the same files and paths as redis-server
     more        dir/shard-N/appendonlydir/      each is a valid AOF; its manifest names its shard
 
-A manifest's owner line names the shard and any key groups (rules that give keys an implied hash tag
-by prefix): "shard 1 of 2 key-groups bull:=2". Older versions, which do not know key groups, reject
-such a line. That stops them from deleting keys that only seem to belong to another shard.
+A line in each manifest names the shard, as in "shard 1 of 2 key-groups bull:=2". The line also
+lists any key groups, which are rules that keep keys with a common prefix in one slot. Versions
+without key groups reject it. Otherwise they would delete keys that seem to be on the wrong shard.
 
 AOFs for a new shard count or new key groups are built beside the old ones
 (shards/durability/resharding), and committed atomically. Each step is a single rename, and `settle`
@@ -16,16 +16,15 @@ resumes after a crash at any step:
     dir/resharded/moving    3. `new` is renamed to this, and each AOF in it moves into place.
     dir/before-resharding   4. The old AOFs are kept here until the shard count changes again.
 
-When shards are added or removed at run time, the other shards' AOFs keep their paths and names, and
-the slot map determines the shard count (persistence/files/slot_files). The next start renames the
-AOFs to match that count (`rename_to_shard_count`), before any AOF is read.
+When shards are added or removed at run time, the existing AOFs are not renamed. The slot map then
+determines the shard count (persistence/files/slot_files). The next start renames the AOFs to match
+that count before it reads them (`rename_to_shard_count`).
 
-When the AOF is enabled, dir/log-begins exists until every shard has its first base file. Until
-then, any AOF files may be left over from long ago, while the data is in a snapshot, so the next
-start loads whichever is newer (recency.py). Once all base files are complete, the marker is renamed
-to dir/log-begun. That commits the new AOFs of all shards. AOFs from an earlier shard count then
-move to dir/before-resharding. A rewrite with `appendonly no` also commits through dir/log-begun,
-together with its slot map (`commit_detached`).
+Turning the AOF on creates the marker file dir/log-begins. While it exists, the AOF files may be
+stale, so startup loads the AOF or the snapshot, whichever is newer (recency.py). Once every shard
+has written its first base file, the marker is renamed to dir/log-begun, which commits all the new
+AOFs at once. AOFs from an earlier shard count then move to dir/before-resharding. A rewrite under
+`appendonly no` also uses dir/log-begun, to commit its AOFs and slot map (`commit_detached`).
 
 CONFIG SET dir leaves the AOFs in place, and the next rewrite moves them
 (router/control/durability/aof/location). If the AOFs are not in the current `dir`,
@@ -283,12 +282,12 @@ def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
 def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> None:
     """Commit a BGREWRITEAOF that ran under `appendonly no`, atomically with its slot map.
 
-    `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. They
-    must change together: the old AOF may have a different map, and loading a base file with the
-    wrong map deletes keys.
+    `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. The
+    manifests and the map must be replaced together. The old AOF may have a different map, and
+    loading a base file with the wrong map deletes keys.
 
-    This only records the commit. Call `install_first_rewrite` afterwards to move the files into
-    place. Raises OSError.
+    This only records the commit on disk. Call `install_first_rewrite` afterwards to move the files
+    into place. Raises OSError.
     """
     replace_file(next_of(directory / LOGGED_MAP), slots)
     replace_file(directory / BEGUN, _listing(directory, manifests))
@@ -319,10 +318,9 @@ def unmark_first_rewrite(directory: Path) -> None:
 
 
 def has_all_bases(directory: Path) -> bool:
-    """Return True unless an unfinished initial rewrite has left the AOFs without base files.
+    """Return False if the initial AOF rewrite has begun but has not been committed, else True.
 
-    The initial rewrite creates every shard's first base file. It is unfinished from when it begins
-    until it is committed. Raises OSError.
+    That rewrite creates the first base file of every shard's AOF. Raises OSError.
     """
     return not (directory / BEGINS).exists()
 
@@ -337,11 +335,11 @@ def commit_first_rewrite(directory: Path) -> None:
 
 
 def install_first_rewrite(directory: Path) -> None:
-    """Put the new manifests of a committed AOF rewrite in place, and move old AOFs aside.
+    """Finish a rewrite that starts a new AOF: install its manifests, and move old AOFs aside.
 
-    The rewrite is the first one after the AOF was enabled, or one made with `appendonly no`. Its
-    commit marker, the file log-begun, lists the manifests. Do nothing if there is no such file.
-    Raises OSError.
+    A rewrite starts a new AOF if `appendonly` has just been turned on, or is off. Such a rewrite
+    commits by writing the file log-begun, which lists its manifests. If `directory` has no such
+    file, do nothing. Raises OSError.
     """
     try:
         lines = (directory / BEGUN).read_text().splitlines()
@@ -386,9 +384,8 @@ def strays(log: Path, manifest: Manifest) -> list[Path]:
 def retire(directory: Path, log: Path) -> None:
     """Move the obsolete AOF directory `log` into `directory`/before-resharding.
 
-    The AOF is kept in case the slot map that made it obsolete turns out to be wrong. If `log` holds
-    only placeholder manifests, it is deleted instead. Those stand in for an AOF that has moved, so
-    that Redis refuses to start with no data (see signpost.py).
+    The AOF is kept in case it was wrongly judged obsolete, as with an incorrect slot map. If `log`
+    contains only placeholder manifests (see signpost.py), it has no data and is deleted instead.
     """
     kept = directory / BEFORE / log.relative_to(directory)
     if has_only_signposts(log):  # moving it would overwrite the real AOF in `kept`

@@ -109,9 +109,10 @@ class Manifest:
         self.increment_sequence = max(self.increment_sequence, other.increment_sequence)
 
     def retire(self, other: Manifest) -> None:
-        """Add the files of `other`, a manifest in the same directory, as history to be deleted.
+        """Mark the files of the manifest `other` for deletion, by adding them to `self.history`.
 
-        Files that this manifest already lists are left alone.
+        Files that this manifest already lists are skipped. Both manifests must be in the same
+        directory.
         """
         known = {part.name for part in (*self.parts, *self.history)}
         others = [part for part in (*other.parts, *other.history) if part.name not in known]

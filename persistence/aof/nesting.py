@@ -1,13 +1,14 @@
 """Keeps all AOF files inside dir/appendonlydir when a server grows from one shard to several.
 
-A backup job that copies that directory cannot know about the new shards. So before the first shard
-is added, the AOF and the slot map move to a "nested" root, dir/appendonlydir/shards, which takes
-the role of `dir`. A start with one shard moves the AOF back, so that Redis can load it again.
+An existing backup job may copy only that directory, and would miss AOFs in dir/shard-N. So before a
+second shard is added, the AOF and the slot map move to dir/appendonlydir/shards, the "nested root".
+New shards create their directories there too. If the server later starts with one shard, it moves
+the AOF back, so that Redis can load it again.
 
-Both moves hard-link the files, so an open incr file stays in use. Each move commits by replacing
-the manifest in dir/appendonlydir: with a placeholder (signpost.py) on the way in, and with the real
-manifest on the way back. `log_layout.root_in` finds the root from that manifest alone, so a copy of
-appendonlydir loads like the original.
+Both moves use hard links, so an open incr file stays in use. A move commits by replacing the
+manifest in dir/appendonlydir. Moving into the nested root writes a placeholder (signpost.py), and
+moving back writes a real manifest. That file alone tells `log_layout.root_in` where the AOF is, so
+a copy of appendonlydir loads like the original.
 """
 
 from __future__ import annotations
@@ -36,8 +37,8 @@ STATE: Final = (SLOT_MAP, MOVED_SLOTS, LOGGED_MAP, ENDED, log_layout.BEGINS, log
 def can_nest(directory: Path, name: AofName) -> bool:
     """Return whether the AOF may be moved under appendonlydir/shards.
 
-    An AOF that is already spread over dir/shard-N stays there, because backup jobs expect it there.
-    A single-file AOF from before Redis 7 is not moved either.
+    Return False if the AOF is already in per-shard directories (dir/shard-N), because backup jobs
+    expect it there. Also return False for a single-file AOF from before Redis 7.
     """
     return not (
         log_layout.has_shard_logs(directory, name.folder) or (directory / name.file).exists()
@@ -47,9 +48,9 @@ def can_nest(directory: Path, name: AofName) -> bool:
 def nest(directory: Path, name: AofName) -> None:
     """Move a single-shard server's AOF, if any, to appendonlydir/shards, before adding a shard.
 
-    No AOF manifest may change during the call. Raises OSError, possibly after the move has taken
-    effect. So in either case, ask `log_layout.root_in` whether the AOF has moved. If it has, call
-    `tidy` to delete the leftovers at the old location.
+    No AOF manifest may change during the call. Raises OSError, possibly after the AOF has moved. So
+    whether or not this raises, check the AOF's location with `log_layout.root_in`. If it has moved,
+    call `tidy` to delete the leftovers at the old location.
     """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     make_directory(log)
@@ -92,8 +93,9 @@ def nest_copy(directory: Path, name: AofName) -> Path:
 def seal(directory: Path, name: AofName) -> None:
     """Commit the AOF's move to appendonlydir/shards, so that startup loads it from there.
 
-    The manifest in appendonlydir is replaced by a placeholder that marks the move. Any AOFs in the
-    shard-N subdirectories of `directory` are moved aside first. Raises OSError.
+    `directory` is the data directory. Any old AOFs in its shard-N subdirectories are moved aside.
+    Then the manifest in appendonlydir is replaced by a placeholder that marks the move. Raises
+    OSError.
     """
     for folder in shard_folders(directory):
         log_layout.retire(directory, folder / name.folder)
@@ -117,10 +119,10 @@ def require_root(directory: Path, name: AofName) -> None:
 
 
 def tidy(directory: Path, name: AofName) -> None:
-    """Delete what `nest` left at the AOF's old location.
+    """Delete the leftovers at the AOF's old location, after a move to appendonlydir/shards.
 
-    That is the old hard links to the AOF files, and the files in STATE, such as the slot map.
-    Idempotent. Errors are ignored, since the leftovers only waste space.
+    These are the old hard links to the AOF files, and state files such as the slot map. Idempotent.
+    Errors are ignored, since the leftovers only waste space.
     """
     root = log_layout.nested_root(directory, name.folder)
     with contextlib.suppress(OSError):

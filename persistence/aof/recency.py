@@ -66,13 +66,13 @@ def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -
 
 
 def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
-    """Return text that says where a shard's AOFs end, for recording in its snapshot.
+    """Describe where a shard's AOF currently ends, as text to store in the shard's snapshot.
 
-    Each AOF gets a word, `INDEX:BASE:BYTES`: its shard index, a fingerprint of its base file, and
-    the size of its incr files. `folder` and `name` are appenddirname and appendfilename.
+    The text is `INDEX:BASE:BYTES`: the AOF's shard index, a fingerprint of its base file, and the
+    size of its incr files. `folder` and `name` are appenddirname and appendfilename.
 
-    While the AOF is off, its files may be left over from a larger shard count. So `shard` reports
-    every AOF for which `index % shards == shard`.
+    With `appendonly no`, there may be more AOFs than shards, left over from a larger shard count.
+    The text therefore has one such item for every AOF with `INDEX % shards == shard`.
     """
     words = []
     with contextlib.suppress(OSError, ManifestError):  # a broken AOF must not fail a save

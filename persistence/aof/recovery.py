@@ -85,9 +85,9 @@ def recover(
 ) -> Plan:
     """Make the shards' AOFs consistent, as startup does, and return the repair plan used.
 
-    If `slot_map` is given, it must match the AOFs. `debts` are committed writes that crashed shards
-    must redo, in addition to those that the AOFs list. Without `allow_torn`, a truncated AOF is an
-    error. Raises LogError, OSError.
+    If `slot_map` is given, it must match the AOFs. `debts` are redo records: committed writes that
+    a crashed shard may have missed. The redo records in the AOFs themselves are always used.
+    Without `allow_torn`, a truncated AOF is an error. Raises LogError, OSError.
     """
     resume_repairs(root, [directory for directory, _ in logs])
     scanned = scan_all(logs)
@@ -146,12 +146,13 @@ def plan_recovery(
 
     If `slot_map` is given and does not match the AOFs, the plan lists a conflict.
 
-    `debts` are redo records from the router. Each holds one shard's writes in a committed
-    transaction, and is redone if that shard's AOF lacks them. Redo records in the AOFs are used
-    too.
+    Each of `debts` holds one shard's writes in a committed transaction. The plan redoes these
+    writes if that shard's AOF lacks them. Such records are also read from the AOFs themselves.
 
     Pass `is_shortened` if the AOFs may have lost writes even though the machine has not rebooted.
-    It matters only for AOF formats before 4. O(commands since the last generation header)
+    It matters only for AOF formats older than version 4.
+
+    O(commands logged since the shards last wrote a common AOF header)
     """
     plan = Plan([Repair(log, log.end) for log in logs], [log.position for log in logs], [])
     plan.conflicts += log_conflicts(logs)
@@ -186,9 +187,9 @@ def plan_recovery(
 def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
     """Return the recovery plan for a single-shard server, whose AOF needs no cross-shard repair.
 
-    The plan reports a conflict if the AOF was last written while other shards owned slots, since it
-    then lacks their keys. To detect this, the AOF in `directory` is compared with the slot map (the
-    record of slot owners) in `root`. Raises LayoutError, LogError, OSError.
+    The AOF in `directory` is checked against the slot map (the record of slot owners) in `root`. If
+    other shards owned slots when the AOF was last written, the AOF lacks their keys, and the plan
+    reports a conflict. Raises LayoutError, LogError, OSError.
     """
     plan = Plan([], [], [])
     if any(has_header(directory / part.name) for part in manifest.increments):
@@ -230,10 +231,11 @@ def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
 
 
 def _kept_writing(plan: Plan, shard: int, sequence: int) -> bool:
-    """Return whether `shard` kept logging writes past sequence number `sequence`, with no restart.
+    """Return whether `shard` logged more writes after write number `sequence`, without restarting.
 
-    If so, the shard did not crash at that point, but only lost its connection. A transaction that
-    it missed then must not be redone on it, because that would overwrite newer data.
+    `sequence` numbers the shard's last write before it missed a cross-shard transaction. If the
+    shard kept writing, it had not crashed, but only lost a connection. Recovery must then not redo
+    the transaction on it, because that would overwrite newer data.
     """
     has_restarted = any(
         header.before.generation == header.generation.id and header.sequence >= sequence

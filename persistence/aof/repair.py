@@ -121,7 +121,10 @@ class FileEdit:
 
 
 def blank_lines(length: int) -> Iterator[bytes]:
-    """Yield blank comment lines that total `length` bytes, which must be 0 or at least 3."""
+    """Yield `length` bytes of filler, to overwrite part of an AOF with empty comments.
+
+    Each line is "#", spaces and CRLF, so `length` must be 0 or at least 3.
+    """
     assert length == 0 or length >= 3, "a line has at least three bytes"
     while length:
         size = min(length, BLANK_BYTES_MAX)

@@ -52,9 +52,9 @@ def choose_name(
 ) -> AofName:
     """Return the appenddirname and appendfilename of the AOF in the data directory `directory`.
 
-    If given, `folder` (an appenddirname) and `file` (an appendfilename) restrict the search. If no
-    AOF matches, return `folder` and `file`, with the value from `default` in place of a None.
-    Raises LayoutError if several AOFs match.
+    Pass `folder` or `file` to consider only AOFs with that appenddirname or appendfilename. If no
+    AOF is found, return `default`, overridden by `folder` and `file` where given. Raises
+    LayoutError if several are found.
     """
     with contextlib.suppress(LayoutError):  # a restore must work despite a broken log-elsewhere
         directory = log_layout.place_of(directory)

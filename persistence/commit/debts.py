@@ -117,23 +117,24 @@ class Debts:
     def doubt(self, shard: int, number: int) -> None:
         """Record that the dead `shard` may or may not have run its part of transaction `number`.
 
-        This is for when no copy of its commands is available to redo them. The other shards keep
-        the transaction's keys locked.
+        Use this when the shard's commands cannot be redone, because no copy of them was kept. The
+        other shards keep the transaction's keys locked until the outcome is known.
         """
         self._note(shard, DOUBTED, number)
         self._has_new_doubt = True
 
     def take_new_doubt(self) -> bool:
-        """Return whether a transaction's outcome has been recorded as unknown since the last call.
+        """Return whether this process has marked any transaction as in doubt since the last call.
 
-        Only records made by this process count, including any that have since been removed.
+        The result is True even if that transaction has been resolved in the meantime.
         """
         found, self._has_new_doubt = self._has_new_doubt, False
         return found
 
     def forget(self, shard: int) -> None:
-        """Drop a shard's unfinished transactions, once it has resolved them and is serving again.
+        """Delete the records of the transactions that `shard` left unfinished when it died.
 
+        Call this once the restarted shard has redone or discarded them, and is serving again.
         O(total size of all shards' records)
         """
         if not os.fstat(self._file).st_size:

@@ -50,7 +50,8 @@ class LayoutError(Exception):
 class Manifest:
     """The content of dir/shards.manifest: each shard's slots, and the last snapshot's number.
 
-    A slot map file has the same format, and is also represented by this class.
+    This class also represents a slot map file, which records the shard that owns each slot in the
+    same format.
     """
 
     shards: tuple[Ranges, ...]

@@ -45,7 +45,10 @@ SAMPLE_BYTES: Final = 64 << 10
 
 
 class Standing(Enum):
-    """How dir/dbfilename relates to the snapshot in the shard-N directories."""
+    """The origin and age of dir/dbfilename, compared with the snapshot in the shard-N directories.
+
+    For example, the file may have been merged from that snapshot, or put there by an operator.
+    """
 
     ABSENT = auto()
     CURRENT = auto()  # our merged copy of that snapshot
@@ -89,11 +92,11 @@ def _layout(manifest: Manifest) -> str:
 
 
 def describes(manifest: Manifest, name: str) -> bool:
-    """Whether `manifest` has the layout with which the shards saved their RDB files `name`.
+    """Whether `manifest` applies to the shards' RDB files that have the dbfilename `name`.
 
-    `name` is a dbfilename. The layout decides which shard has each key: it consists of the slot
-    ranges and the key groups (prefix rules). Return True for a manifest from an older version,
-    which does not record file names.
+    It does if they were saved with the manifest's slot ranges and key groups (prefix rules), which
+    decide the shard of each key. Return True for a manifest from an older version, which does not
+    record file names.
     """
     if not _is_maintained(manifest):  # older versions do not record the name
         return True
@@ -104,10 +107,10 @@ def describes(manifest: Manifest, name: str) -> bool:
 
 
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
-    """Return the manifest's extra lines (`others`), with the "copy" line for `name` updated.
+    """Return the new value of `manifest.others`, with the "copy" line for `name` replaced.
 
-    Each recent dbfilename has one such line, with the fingerprints of the RDB files that have had
-    that name. `record` is the new content of the line, or None to remove it.
+    `others` holds the manifest's extra lines. A "copy" line lists the fingerprints of the RDB files
+    that have had the dbfilename `name`. `record` is that line's new content, or None to remove it.
     """
     records = _records(manifest) if _is_maintained(manifest) else {}
     records.pop(name_key(name), None)
@@ -198,11 +201,10 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
 def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Record:
     """Return the shards.manifest entry that marks the RDB file `name` as out of date.
 
-    `saving` is the number of the new snapshot, and `before` is the manifest before that snapshot.
+    `saving` is the number of the new snapshot, and `before` is the previous manifest.
 
-    The entry holds the file's fingerprint, if the file exists. It goes in the field `older` if
-    `before` lists the file as this server's own merge of the shards' files. For any other file, it
-    goes in `superseded`.
+    If the file exists, the entry records its fingerprint (a hash). The fingerprint goes in the
+    field `older` if `before` shows that this server wrote the file, and otherwise in `superseded`.
     """
     found = fingerprint(directory / name)
     known = _records(before).get(name_key(name), _Record(0))
@@ -216,9 +218,8 @@ def lines_for_commit(
 ) -> tuple[str, ...]:
     """Return the extra lines (`Manifest.others`) for the manifest of snapshot number `saving`.
 
-    They are copied from `before`, the previous manifest, with one change. The "copy" line, which
-    tracks the merged RDB file `directory`/`name`, now records that the new snapshot makes that file
-    obsolete.
+    The lines are those of `before`, the previous manifest, with one update: they mark the RDB file
+    `directory / name` as out of date, because the new snapshot supersedes it.
     """
     before = before or Manifest(())
     try:

@@ -1,8 +1,10 @@
 """Locks a data directory, so that only one server or tool uses it at a time.
 
-The lock is a flock(2) on the directory itself, so it needs no file, holds across users and
-containers, and ends with its process. Only servers without persistence take a shared lock. Servers
-that take no lock are found by other means (persistence/files/other_servers).
+The lock is a flock(2) on the directory itself. It needs no lock file, works across users and
+containers, and is released when its process exits. It is exclusive, except that servers without
+persistence take a shared lock.
+
+Some servers, such as Redis, take no lock. persistence/files/other_servers detects those.
 """
 
 from __future__ import annotations

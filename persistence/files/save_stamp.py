@@ -56,11 +56,12 @@ def new_save_id() -> str:
 def stamp_fields(
     save: str, index: int = 0, shards: int = 0, aof: str = ""
 ) -> list[tuple[bytes, bytes]]:
-    """Return the RDB aux fields that identify a file's dataset, save and shard.
+    """Return the RDB aux fields that say which dataset, save and shard a file belongs to.
 
-    `save` is the save ID, and `index` and `shards` are the shard's index and the shard count. `aof`
-    says where the shard's AOFs ended at the time of the save (see `recency.aof_ends`). For an AOF
-    base file, pass only `save`, since the AOF manifest names the shard.
+    `save` is the save's ID. The file is from shard `index` out of `shards`. `aof` records where
+    that shard's AOFs ended at the time of the save (see `recency.aof_ends`).
+
+    An AOF base file needs only `save`, because the AOF manifest already names the shard.
     """
     return [
         (DATASET_FIELD, active_dataset().encode()),

@@ -56,8 +56,8 @@ def read_slot_map(directory: Path, name: str = SLOT_MAP) -> tuple[Ranges, ...] |
 def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
     """Return the text of a slot map file, given each shard's slot ranges.
 
-    After an online resize, pass the shard count that the server started with as `began`. The file
-    records it, because the AOF paths still depend on that count.
+    If the shard count has changed while the server was running, pass the count at startup as
+    `began`. Otherwise pass 0. The file records that count because the AOF paths still depend on it.
     """
     if not began:
         return Manifest(tuple(slots), others=identity_lines()).text()
@@ -93,7 +93,7 @@ def read_began(directory: Path, name: str = SLOT_MAP) -> int:
 
 
 def record_moves(directory: Path, second: int, slots: Iterable[Sequence[int]]) -> None:
-    """Append the slot moves of Unix time `second` to the slot history.
+    """Append to the slot history file that `slots` changed owner at Unix time `second`.
 
     Each item of `slots` is (first slot, last slot, previous owner). Raises OSError.
     """
@@ -224,9 +224,10 @@ def stored_map(directory: Path) -> str:
 
 
 def restore_logged_map(directory: Path) -> None:
-    """Replace the slot map with shards.logged, the map that the AOFs need, if that file exists.
+    """Restore the slot map that the AOFs were written with, if a copy of it was saved.
 
-    Call it before loading the AOFs. Raises OSError.
+    The copy is the file shards.logged (see `keep_logged_map`). Call this before loading the AOFs.
+    Raises OSError.
     """
     kept = directory / LOGGED_MAP
     if not kept.exists():

@@ -169,10 +169,11 @@ def _problem(directory: Path, name: str, manifest: Manifest) -> str:
 
 
 def require_accounted(directory: Path, name: str) -> None:
-    """Raise LayoutError if startup would ignore shard RDB files and load stale or no data.
+    """Raise LayoutError if shards.manifest does not account for the shards' RDB files.
 
-    `name` is the files' dbfilename. They would be ignored if shards.manifest is missing or omits
-    their shard. It is also an error if that manifest may have been written for other files.
+    `name` is the files' dbfilename. If the manifest is missing or omits a shard, startup would
+    ignore files and load stale or no data. If it was written for another dbfilename, it may list
+    the wrong slots. Nothing is checked if an operator has restored a backup to dir/dbfilename.
     """
     if is_restored(directory, name):
         return

@@ -1,9 +1,9 @@
-"""Marks an imported or restored RDB snapshot or AOF, so that startup can warn if it skips it.
+"""Marks imported or restored data files, so that the server can warn if it does not load them.
 
-Startup loads either the snapshot or the AOF, depending on `appendonly`. File times cannot show that
-the skipped one is the wanted data, since a backup may be old. So shardctl import and restore write
-the marker file dir/unloaded-data. It holds "rdb" or "aof" and a fingerprint of the data files, and
-applies until those files are loaded, overwritten or deleted.
+Startup loads either the RDB snapshot or the AOF, depending on `appendonly`, and so may skip the one
+that was just restored. File times cannot reveal this, since a backup may be old. So shardctl import
+and restore write the marker file dir/unloaded-data. It holds "rdb" or "aof" and a fingerprint of
+the data files. The marker is valid until those files are loaded, overwritten or deleted.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Packs and unpacks "definitions": the function libraries and search indexes that every shard has.
 
-Definitions are passed around as one list. Each library is an item that holds its source code. All
-indexes share one more item: a marker, then the commands that recreate them. An RDB file stores
-those commands in an aux field.
+Definitions are passed around as a list of byte strings. Each library is one item: its source code.
+The search indexes together are one more item: SEARCH_MARKER, followed by the serialized commands
+that recreate them. An RDB file stores those commands in an aux field.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SEARCH_MARKER: Final = b"\0search\0"  # unambiguous, because a library begins wi
 
 
 class Head(Protocol):
-    """The header data that has been read from an RDB file."""
+    """An object that holds the aux fields and function libraries read from an RDB file."""
 
     @property
     def aux(self) -> list[tuple[bytes, bytes]]: ...
