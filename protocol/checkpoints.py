@@ -1,6 +1,7 @@
 """Lets a long computation yield to the event loop by calling `checkpoint`.
 
-The call does nothing unless the code that started the computation has set ON_CHECKPOINT.
+The code that starts the computation opts in by putting a callback, which does the yielding, in the
+context variable ON_CHECKPOINT. Otherwise `checkpoint` does nothing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Helpers for the clock that an EXEC or a script freezes while it runs.
+"""Helpers for the frozen clock: time stands still while an EXEC or a script runs.
 
-They compute TIME's reply under that clock, and list the commands that take a relative TTL.
+This module computes the reply to TIME under that clock. It also lists the commands that set a
+relative TTL, because such a TTL starts at the frozen time.
 """
 
 from __future__ import annotations

@@ -61,10 +61,10 @@ class Rule(NamedTuple):
         )
 
     def form(self) -> bytes:
-        """Return the part of the rule's config line that follows the key prefix.
+        """Return the rule in config syntax, without its key prefix.
 
-        `2` hashes a key up to its second colon, `2x_` up to its second underscore, and `{jobs}`
-        gives it the hash tag `jobs`.
+        For example, `2` means "hash the key up to its second colon", `2x_` means "hash it up to its
+        second underscore", and `{jobs}` means "use the hash tag `jobs`".
         """
         if self.tag:
             return b"{%b}" % self.tag
@@ -203,9 +203,9 @@ class KeyGroups:
         return cls.of(Rule.parse(*map(unquote_to_bytes, pair)) for pair in pairs)
 
     def rule_for(self, key: bytes) -> Rule | None:
-        """Return the key group rule with the longest prefix of `key`, or None. O(rules)
+        """Return the rule with the longest prefix that matches `key`, or None. O(rules)
 
-        The rule is returned even if the key has an explicit hash tag, which would override it.
+        The rule is returned even if the key has an explicit hash tag, which overrides any rule.
         """
         for rule in reversed(self.rules):  # a prefix sorts before its extensions
             if key.startswith(rule.prefix):

@@ -1,8 +1,9 @@
 """Finds a command's keys and their flags from its key specs, for COMMAND GETKEYS.
 
-The native (Cython) command table does the same on the hot path, without flags. Both follow the key
-specs of COMMAND INFO. Like redis-server's two implementations, they disagree about stream keys
-whose IDs are missing: this module reports those keys, and the native table does not.
+On the hot path, the native (Cython) command table finds the keys instead, without flags. Both
+follow the key specs of COMMAND INFO, but they differ in one case, as redis-server's two
+implementations do. If a command such as XREAD lists stream keys but omits their IDs, only this
+module reports those keys.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ def _compares(options: Sequence[bytes]) -> bool:
 
 
 def _delex(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return the position of DELEX's key and its key spec flags. The result is never None.
+    """Return [(position, key spec)] for DELEX's key.
 
     The key is flagged RW (read and write) if DELEX has a condition, and otherwise RM (remove).
     """
@@ -118,9 +119,9 @@ def _set(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _bitfield(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return the position and flags of BITFIELD's key: RO if the call only reads, otherwise RW.
+    """Return the position and flags of BITFIELD's key: RO for a read-only call, otherwise RW.
 
-    A call only reads if every operation is a GET or OVERFLOW, and none lacks an argument.
+    A call is read-only if every operation is a GET or OVERFLOW with all of its arguments.
     """
     spec = command.keys[0]
     following = {b"GET": 2, b"OVERFLOW": 1}

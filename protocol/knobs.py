@@ -55,10 +55,11 @@ class Setting:
         return rng.choice([default, default, lowest, small])
 
     def markers(self, name: str) -> list[bytes]:
-        """Return the paths of the two files that tell tests which sides of a threshold have run.
+        """Return the paths of the marker files `name`.below and `name`.above, for test coverage.
 
-        They are `name`.below and `name`.above. Each is created when the code path on that side of
-        the threshold `name` first runs. The list is empty unless SHARDIS_KNOBS has `report=`.
+        `name` is a threshold that selects one of two code paths. Each file is created when its code
+        path first runs. Return [] unless the environment variable SHARDIS_KNOBS has
+        `report=FOLDER`.
         """
         return [os.fsencode(f"{self._report}/{name}.{side}") for side in SIDES if self._report]
 

@@ -75,21 +75,21 @@ def module_category(command: str) -> str | None:
 
 
 def index_bits(name: bytes) -> int:
-    """Return the bit mask that represents a search index name or alias in a Bloom filter.
+    """Return the bits that a search index name or alias sets in a Bloom filter.
 
-    The filter holds the indexes that are being built. Shards publish it in shared memory
-    (actors/ipc/page).
+    Shards publish that filter in shared memory (actors/ipc/page), to show which indexes they are
+    still building.
     """
     code = hash(name)  # equal in all processes, which are forked from one
     return sum({1 << (code >> shift) % BUILD_MASK_BITS for shift in (0, 16, 32, 48)})
 
 
 def field_bits(name: bytes, field: bytes) -> int:
-    """Return the bits that mark `field` of the search index `name` as still being built.
+    """Return the bit mask that represents `field` of the search index `name` in a Bloom filter.
 
-    Like `index_bits`, they go into a Bloom filter that shards publish. They apply when only some
-    fields are not ready, as after FT.ALTER. `field` may also be one of the wildcards ANY_FIELD and
-    ANY_TEXT_FIELD.
+    Shards publish that filter to show what they are still indexing (see `index_bits`). They list
+    single fields when the rest of the index is ready, as after FT.ALTER. `field` may also be the
+    wildcard ANY_FIELD or ANY_TEXT_FIELD.
     """
     return index_bits(b"%b\0%b" % (name, field))
 

@@ -85,10 +85,11 @@ class Reduction:
         return results
 
     def final(self, indexes: Sequence[int], partials: Container[int]) -> Args:
-        """Return the command that combines the source keys at `indexes` into the final result.
+        """Return the command that computes the final result from some of the source keys.
 
-        `partials` has the indexes of the sources that now hold a shard's partial result. If the
-        command has WEIGHTS, these get weight 1, because their weights have already been applied.
+        `indexes` are the positions of those keys in `self.sources`. `partials` are the positions
+        whose key now holds a shard's partial result. If the command has WEIGHTS, a partial result
+        gets weight 1, because it is already weighted.
         """
         count = [b"%d" % len(indexes)] if self.is_counted else []
         return [*self.head, *count, *self._operands(indexes, partials), *self.tail]

@@ -103,9 +103,9 @@ class FirstNonEmpty:
 class Move:
     """The cross-shard strategy that moves one element from one key to another (LMOVE, SMOVE).
 
-    Only the element travels between the shards, not the keys' whole values. `peek`, `take` and
-    `give` each build a single-key command from the original arguments, and raise CommandError if
-    those are invalid.
+    Only the element travels between the shards, not the keys' whole values. Three functions turn
+    the original arguments into single-key commands: `peek` reads the element, `take` removes it,
+    and `give` adds it to the target. They raise CommandError if the arguments are invalid.
     """
 
     type: bytes
@@ -238,11 +238,13 @@ class Rounds:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """An extra query that all shards answer before a FanOut command runs.
+    """A preliminary query that all shards answer before they run a FanOut command.
 
-    Each shard then sees all the answers, and can return less data for the command itself. This must
-    not change the client's reply. The shards stay locked from the survey until the command has run.
-    In a MULTI block that does not otherwise need such a lock, the survey is skipped.
+    Each shard is given all the answers, which lets it return less data. In FT.SEARCH, for example,
+    it can omit matches that rank too low overall. The client's reply must stay the same.
+
+    The shards stay locked from the survey until the command has run. A MULTI block skips the survey
+    unless it needs such a lock anyway.
     """
 
     when: Predicate

@@ -29,9 +29,10 @@ def check_strategy(command: Command) -> None:
 
 
 def check_references(command: Command, table: Mapping[str, Command]) -> None:
-    """Check that the commands named by `command`'s strategy are in `table`, with suitable flags.
+    """Check the helper commands that `command` relies on to run across shards.
 
-    Raises DeclarationError.
+    Its cross-shard strategy names them. Raise DeclarationError if one is missing from `table`, or
+    has unsuitable flags.
     """
     _enforce(command, _references(command, table))
 
