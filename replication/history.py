@@ -1,11 +1,11 @@
 """Tracks the replication IDs, offset and backlog, which together are called the history.
 
-A history is *resumable* while every change to the dataset is accounted for in the offset. Only then
-is there a backlog, and only then may the ID and offset be saved or offered to another server.
+A history is *resumable* as long as the offset has counted every change to the dataset. Only a
+resumable history has a backlog, and may have its ID and offset saved or offered to another server.
 
-The cluster bus and Sentinel compare offsets without their replication IDs. So a new history starts
-at a higher offset than the old one ever reached. A replica that is still on the old history then
-cannot look caught up, or outrank a replica that has resynced.
+A new history starts at a higher offset than the old one ever reached, because the cluster bus and
+Sentinel compare offsets and ignore replication IDs. Otherwise, a replica that is still on the old
+history could look caught up, or outrank a replica that has resynced.
 """
 
 from __future__ import annotations

@@ -67,7 +67,10 @@ class Follow(Order):
 
 @dataclass(frozen=True)
 class Detach(Order):
-    """Disconnect from the primary and all replicas, so that the offset is fixed for an election."""
+    """A request to disconnect from the primary and from all replicas.
+
+    This keeps the replication offset from changing while a new primary is elected.
+    """
 
 
 @dataclass(frozen=True)

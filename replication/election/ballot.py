@@ -37,8 +37,9 @@ class Mode(IntEnum):
 class Ballot:
     """One server's report of its replication state, for the election of a new primary.
 
-    `is_current` means that the server has every write that it has ever acknowledged. Otherwise
-    `epoch` and `offset` come from its disk, and `offset` is only a lower bound.
+    `epoch` (an election number) and `offset` show how recent its data is. `is_current` is true if
+    the server still has every write that it has ever acknowledged. If it is false, `epoch` and
+    `offset` were read from disk, and `offset` is only a lower bound.
     """
 
     members: int

@@ -38,12 +38,14 @@ class Offer(NamedTuple):
 
 
 class Elector:
-    """Tracks the latest election that a server has joined, and the epoch of its data.
+    """Decides how one server takes part in the elections that choose a primary.
 
-    An epoch is an election's number. The data has the epoch of the primary that it came from.
+    Each election has a number, its epoch. This class tracks the latest epoch that the server has
+    joined, and the epoch of the primary that its data came from.
 
-    This class does no I/O and saves nothing. The caller must carry out each decision before the
-    next call: for example, stop accepting writes when `promise` returns True.
+    It does no I/O and saves nothing. The caller must act on each result before the next call. For
+    example, if `promise` returns True, the server has joined an election and must stop accepting
+    writes.
     """
 
     def __init__(self) -> None:
@@ -58,10 +60,11 @@ class Elector:
         self._is_own = False  # it was the primary, and has not followed another since
 
     def learn(self, epoch: int) -> None:
-        """Learn that election number `epoch` exists, and refuse all earlier ones from now on.
+        """Record that election number `epoch` exists, and refuse all earlier ones from now on.
 
-        This has the same effect as promising to take part in that election. Promises are not saved
-        to disk, so a restarted server must assume that it made one for the latest known epoch.
+        A server does the same when it promises to take part in an election. Such promises are not
+        saved to disk. So after a restart, the server must assume that it has made a promise for the
+        latest election that it knows of.
         """
         if epoch > self.promised and Rule.REMEMBER not in SKIPPED:
             self.promised, self._leader = epoch, ""
@@ -82,7 +85,7 @@ class Elector:
         return True
 
     def report(self, epoch: int, at: Point) -> None:
-        """Record that this server has reported its position `at` for the election of `epoch`."""
+        """Record the replication offset (`at`) that this server reported in election `epoch`."""
         self._report = epoch, at.offset
 
     def lead(self, epoch: int) -> bool:

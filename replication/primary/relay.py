@@ -38,9 +38,10 @@ UNSAFE: Final = re.compile(r"[^!-~]|[,=]")
 
 
 async def relay_replica(host: Barriers, session: Session, args: list[bytes], path: str) -> bytes:
-    """Hand a client that sent SYNC or PSYNC to the replicator, which listens at `path`.
+    """Pass a replica that sent SYNC or PSYNC to the replication process.
 
-    Return b"" when the connection ends, or an error reply if the sync could not begin.
+    `path` is that process's Unix socket. Return b"" when the replica's connection ends, or an error
+    reply if the sync could not begin.
     """
     handshake = session.handshake = session.handshake or Handshake()
     if handshake.only_functions and not handshake.eof:

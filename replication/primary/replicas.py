@@ -245,10 +245,10 @@ class Replicas:
         replica.put_online(awaits_ack=False)
 
     def _stop_buffering_for_snapshot(self, follower: Replica) -> None:
-        """Stop buffering writes for the connection on which a backup client receives its snapshot.
+        """Stop buffering writes for a backup client's first connection, now that it has a second.
 
-        A backup client opens two connections. The first receives the snapshot. The second,
-        `follower`, receives the writes made in the meantime, so the first no longer needs them.
+        The first connection receives the snapshot. The second, `follower`, receives the writes made
+        since the snapshot began, so the first no longer needs them.
         """
         for first in self.all:
             handshake = first.request.handshake

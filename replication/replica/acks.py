@@ -57,8 +57,8 @@ class Acks:
     def send_ahead(self, offset: int) -> None:
         """Acknowledge `offset` early, while a shard is still applying the commands before it.
 
-        This does nothing without min-sync-replicas. With it, the primary's clients wait for the
-        ACK, so sending it early saves them this replica's round trip to the shard.
+        This does nothing unless min-sync-replicas is set. That setting makes the primary's clients
+        wait for the ACK, so an early ACK lowers their latency.
 
         The early ACK is safe for two reasons. Later reads run after those commands. And in a
         failover election, this server waits for the commands to finish before it reports its

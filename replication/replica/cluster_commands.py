@@ -23,10 +23,11 @@ Notice = list[bytes]
 
 
 def translate(args: list[bytes]) -> tuple[list[bytes] | None, Notice | None]:
-    """Convert a primary's CLUSTER or TRIMSLOTS command to a (command, notice) pair.
+    """Convert a replicated CLUSTER or TRIMSLOTS command into work for the shards or the bus.
 
-    One of the two is None. The command is to run in every shard, and the notice is for the cluster
-    bus. Raises BadData.
+    TRIMSLOTS and CLUSTER FLUSHSLOT return (command to run on every shard, None). CLUSTER SETSLOT
+    and SYNCSLOTS return (None, subcommand to pass to the cluster bus). Anything else raises
+    BadData.
     """
     match [*map(bytes.upper, args[:2]), *args[2:]]:
         case [b"TRIMSLOTS", b"RANGES", count, *ends] if ends and _is_half(count, len(ends)):

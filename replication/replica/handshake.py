@@ -75,12 +75,14 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def _json_rules() -> Generator[bytes, bytes, int]:
-    """Detect the primary's version, and return its JSON compatibility flags (protocol/json_rules).
+    """Return the flags for replaying JSON writes as the primary's version runs them.
 
-    This sends two commands which, unlike INFO, need no ACL permission. The first is HELLO, whose
-    reply has the RedisJSON version. The second is a bare `SHARDIS` command, which always fails. Its
-    error marks the end of HELLO's reply, and is "wrong number of arguments" only if the primary is
-    shardis 0.2.0.
+    The flags are defined in protocol/json_rules. This yields bytes to send, and receives reply
+    lines.
+
+    INFO would need an ACL permission, so the RedisJSON version is read from HELLO. A bare `SHARDIS`
+    command follows. It always fails, so its error marks the end of HELLO's reply. The error also
+    identifies shardis 0.2.0, which replies "wrong number of arguments".
     """
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):

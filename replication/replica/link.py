@@ -187,10 +187,10 @@ class PrimaryLink:
     async def _seek_admission(self, resync: handshake.Resync | None) -> None:
         """Ask the router whether this server may follow the primary. Raises LinkError if not.
 
-        This does nothing unless sentinel-group is set. It is called before PSYNC with None, and
-        again afterwards with the primary's answer as `resync`. The first call also exchanges the
-        group's shared configuration with the primary. With min-sync-replicas, both calls check that
-        the primary was elected.
+        This does nothing unless sentinel-group is set. It is called twice: before PSYNC with None,
+        and afterwards with the primary's answer as `resync`. The first call also syncs the group's
+        shared configuration with the primary. If min-sync-replicas is set, both calls check that
+        the primary has won an election.
         """
         host, history = self._host, self._history
         is_due = resync is None or host.settings.get("min-sync-replicas")

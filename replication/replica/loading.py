@@ -67,11 +67,13 @@ def check_metadata(host: Host, rdb: RdbLoader) -> int:
 
 
 class Loading:
-    """Loads the primary's RDB file into a second set of databases on each shard (staging).
+    """Loads the primary's RDB file into temporary databases on the shards, during a full sync.
 
-    Create it only after the router has run the full sync's "begin" step, which stops slots from
-    moving between shards. `total_bytes` is the file's size for progress reports, or 0 if unknown.
-    `checked` says whether to verify the file's checksum. Methods raise LinkError.
+    Slots must not move between shards meanwhile. So create this object only after the router has
+    run the sync's "begin" step, which prevents such moves.
+
+    `total_bytes` is the file's size for progress reports, or 0 if unknown. `checked` says whether
+    to verify the file's checksum. Methods raise LinkError.
     """
 
     def __init__(self, host: Host, total_bytes: int, *, checked: bool) -> None:

@@ -57,9 +57,9 @@ async def run_as_on_primary(shards: Shards, command: Command, args: list[bytes])
 
 
 async def run_beside_source(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Run a command such as SORT BY on the shard of its source key, and return the raw reply.
+    """Run a command such as SORT on the shard of its first key, and return the raw reply.
 
-    Keys that the command's patterns refer to are copied from other shards on demand.
+    Keys that match its BY or GET patterns are copied from other shards on demand.
     """
     first, *others = shards.positions(command, args)
     source, home = args[first], shards.of(args[first])

@@ -1,4 +1,4 @@
-"""Delays cancellation until a task has finished, so that the dataset is not left half changed."""
+"""Protects async work from cancellation, so that a replica's data is not left half changed."""
 
 from __future__ import annotations
 

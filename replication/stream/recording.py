@@ -30,9 +30,9 @@ EXIT_POLL_SECONDS: Final = 0.001
 class Recording:
     """Records a shard's writes in a shared ring buffer, for the replication process to read.
 
-    If `published` is true, PUBLISH messages are recorded too. `board` holds write counters in
-    shared memory. With min-sync-replicas, they are used to wait until replicas have confirmed a
-    write.
+    If `published` is true, PUBLISH messages are recorded too. The writes are also counted in
+    `board` (shared memory), so that min-sync-replicas can hold back a reply until replicas have
+    confirmed its write.
     """
 
     def __init__(

@@ -93,11 +93,13 @@ async def _chunks(
 async def _forward(
     reader: asyncio.StreamReader, turn: asyncio.Lock, queue: asyncio.Queue[bytes | SyncError | None]
 ) -> None:
-    """Put one shard's snapshot chunks on `queue`, followed by None at the end or a SyncError.
+    """Copy one shard's snapshot from `reader` to `queue`, in chunks.
+
+    The last item queued is None on success, or a SyncError on failure.
 
     All shards share `queue` and the `turn` lock. A shard holds the lock until it has queued a whole
-    value, so that values are never interleaved. If its snapshot fails partway through a value, the
-    lock is never released.
+    value, so that values are never interleaved. After a failure in the middle of a value, the lock
+    stays held, so that no other shard's data follows the partial value.
     """
     ending = None
     try:

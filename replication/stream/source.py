@@ -82,10 +82,11 @@ class Stream:
             self._break(f"can't start the replication stream: {error}")
 
     async def take_over(self, cursors: Cursors | None) -> bool:
-        """Take over the shards' ring buffers from a crashed replicator, at its saved `cursors`.
+        """Continue reading the shards' ring buffers after the replication process has crashed.
 
-        Return True on success. The stream then stays paused until `resume` is called. If `cursors`
-        is None or the takeover fails, make the shards discard their buffers and return False.
+        `cursors` are the read positions that the crashed process saved. Return True on success; the
+        stream then stays paused until `resume` is called. If `cursors` is None or the takeover
+        fails, make the shards discard their buffers and return False.
         """
         with contextlib.suppress(OSError, ControlFailure):
             if cursors is not None and await self._rewind(cursors):
@@ -187,9 +188,8 @@ class Stream:
         """Configure how the replication stream handles stalls and crashes.
 
         Set `is_urgent` on a primary whose writes depend on its replicas keeping up, as with
-        min-sync-replicas. It has two effects: the stream waits only briefly for a stalled shard
-        before it goes on with the other shards' writes, and it can resume after a crash of the
-        replication process.
+        min-sync-replicas. The stream then waits only briefly for a stalled shard, and goes on with
+        the other shards' writes. It can also resume after a crash of the replication process.
 
         With `outlasts_shards`, the stream continues for some seconds after a shard crashes, so that
         the replicas get the remaining writes.
