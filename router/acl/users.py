@@ -105,7 +105,7 @@ class Acl:
     def mark_saved(self) -> None:
         """Record that the ACL file or config file now holds the current users.
 
-        This copies them to `loaded`, the baseline for detecting unsaved changes.
+        The users are copied to `self.loaded`, the baseline for detecting unsaved changes.
         """
         self.loaded = self.definitions()
 

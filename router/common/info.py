@@ -37,8 +37,9 @@ WORKER_COUNTERS: Final = {
 class Sections(TypedDict):
     """The router's reply to a worker's request for INFO sections.
 
-    Besides each section's text, it has the counter values that the text includes. The worker caches
-    the text, and uses these values to bring the counters in it up to date.
+    `texts` has each section's text, which the worker caches. The other fields record when the stats
+    were collected, and some counters' values at that time. With those, the worker can update the
+    counters in its cached text without asking the router again.
     """
 
     texts: dict[str, bytes]

@@ -86,7 +86,11 @@ class Staged:
 
 
 class Listeners:
-    """The current listening sockets, with staged changes for CONFIG SET."""
+    """The server's listening sockets.
+
+    CONFIG SET changes them in two steps, so that it can roll back: `stage` binds the new sockets,
+    and `commit` switches to them.
+    """
 
     def __init__(self, inherited: Sequence[Listener] = ()) -> None:
         """Start with no listeners.

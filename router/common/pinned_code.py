@@ -51,10 +51,10 @@ SUFFIXES: Final = frozenset({".py", *EXTENSION_SUFFIXES})
 
 
 class PinnedFinder:
-    """A sys.meta_path finder that imports the original version of a since-replaced module.
+    """A sys.meta_path finder that imports a module's original version after an upgrade.
 
-    It handles only the packages passed to `add`, which preserves their files as they are at that
-    time.
+    `add` preserves a package's files as they are at that moment. Later imports use those files,
+    even if pip has replaced them on disk. Other packages are imported normally.
     """
 
     def __init__(self) -> None:

@@ -64,10 +64,10 @@ class PinnedFile:
         return _identity(self.path) == (self._inode, self._size, self._modified_ns)
 
     def restore(self) -> int:
-        """Create an in-memory file with this file's original contents. Return its descriptor.
+        """Create an in-memory file with the contents at the time of pinning. Return its fd.
 
-        Raises OSError. Raises OverwrittenError if the contents are lost because the file on disk
-        was overwritten in place. That is detected only if its size has changed.
+        Raises OSError. Raises OverwrittenError if those contents are lost, because the file on disk
+        was overwritten in place. An overwrite that keeps the file's size goes undetected.
         """
         contents = memoryview(self._copy)
         if self._address:

@@ -1,8 +1,9 @@
 """Parses the `key-group` directive, whose rules give keys an implied hash tag by prefix.
 
-For example, the rule `bull: 2` hashes keys that start with `bull:` up to their second colon. The
-stored value is a string of such pairs, or "none" for no rules. It is "" if the directive is unset
-or set to "auto".
+For example, the rule `bull: 2` hashes keys that start with `bull:` up to their second colon.
+
+The directive's value is stored as one string that lists all rules, such as "bull: 2 user: 2". The
+string is "none" if key groups are turned off, and "" if the directive is unset or "auto".
 """
 
 from __future__ import annotations
@@ -45,8 +46,8 @@ def value_in(text: str) -> str:
 class GroupRules:
     """Key group rules, which give keys with a common prefix an implied hash tag.
 
-    Each `key-group` line in the config file adds to the rules of earlier lines. The values "none",
-    "auto" and "" discard those rules instead.
+    Each `key-group` line in the config file adds to the rules of earlier lines. A line with the
+    value "none", "auto" or "" discards all earlier rules.
     """
 
     several: bool = True

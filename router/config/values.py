@@ -317,11 +317,11 @@ class Config:
     # CONFIG REWRITE
 
     def rewrite(self, all_values: bool = False, users: Sequence[str] = ()) -> None:
-        """Write the current values and the ACL lines in `users` to the config file.
+        """Write the current values and the ACL lines in `users` to the config file. Raises OSError.
 
-        A directive at its default value is normally not added, unless `all_values` is set. One
-        exception is a directive that was set explicitly, and whose default differs in redis-server.
-        It is added so that redis-server would get the same value from the file. Raises OSError.
+        With `all_values`, write every directive. Otherwise, a directive at its default value is
+        normally not added. But if it was set explicitly and redis-server has a different default,
+        it is added, so that redis-server would get the same value from the file.
         """
         skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
         new = [

@@ -1,8 +1,8 @@
 """Keeps file paths valid when the data directory, or one of its parents, is renamed.
 
-As in Redis, `dir` is the working directory, even after a rename. But our processes exchange
-absolute paths. So before the router uses the data files, it checks the directory's current path,
-and updates the paths that it has stored.
+As in Redis, the data directory (`dir`) is the working directory, so relative paths survive a
+rename. But the server's processes exchange absolute paths, which do not. So before the router uses
+the data files, it looks up the directory's current path, and updates the stored paths.
 """
 
 from __future__ import annotations

@@ -89,10 +89,10 @@ class Publisher:
         self._board.changed_at[0] = time.monotonic_ns()
 
     def _info_state(self) -> object:
-        """Return the state behind INFO's status fields, to detect when cached INFO is outdated.
+        """Return a value that changes when INFO's status fields do, to invalidate cached INFO.
 
-        The value includes the fields that can change without an admin command, such as whether a
-        save is running. It does not include the processes' stats.
+        It covers the fields that can change without an admin command, such as whether a save is
+        running. It does not cover the processes' stats.
         """
         parts = self._parts
         saver, rewriter, resync, bus = parts.saver, parts.rewriter, parts.resync, parts.bus

@@ -44,8 +44,8 @@ class UserChanges:
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
         """Send a command's ACL change to all processes, and share it with the sentinel group.
 
-        `named` lists further users to share as changed. ACL DELUSER needs it, because a deleted
-        user may exist only on other servers of the group.
+        The users in `named` are reported to the group even if they did not change on this server.
+        ACL DELUSER needs this, because the user to delete may exist only on other servers.
         """
         if self.sharing is not None:
             self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])

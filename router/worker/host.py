@@ -202,7 +202,11 @@ class Host(Barriers):
     # Topology
 
     def install(self, topology: Topology) -> None:
-        """Apply a topology: unlink dead shards, link to live ones, and update the slot map."""
+        """Update the slot map and this worker's shard connections to match `topology`.
+
+        This disconnects from shards that have died or been removed, and connects to new or
+        restarted ones.
+        """
         count = len(topology.shards)
         epochs = self.shard_client.epochs
         if count > len(epochs):
@@ -237,8 +241,8 @@ class Host(Barriers):
         """Record which slots are migrating between shards by CLUSTER SETSLOT.
 
         Each state is (shard, slot, peer shard, flag). The flag is true for MIGRATING and false for
-        IMPORTING. A slot counts as open once its source is migrating it and its target is importing
-        it.
+        IMPORTING. The dispatcher treats a slot as migrating ("open") only once both shards have set
+        their state.
         """
         taken = {(node, slot): peer for node, slot, peer, gives in states if not gives}
         self.dispatcher.open_slots = {
@@ -433,10 +437,11 @@ class Host(Barriers):
     def wait_again(
         self, session: Session, command: Command, args: list[bytes], queued_ns: int
     ) -> None:
-        """Make a command that was blocked in a shard continue its wait in this worker.
+        """Take over a blocked command, such as BLPOP, from the shard where it was waiting.
 
-        A shard hands such a command back, for example when its key's slot migrates. `queued_ns` is
-        when it first blocked, so it keeps its place among the waiting clients.
+        A shard hands the command back to this worker when its key's slot migrates, for example.
+        `queued_ns` is when the command first blocked, so that the client keeps its place in the
+        queue.
         """
         self.handover.redirect([self.blocked.take_over(session, command, args, queued_ns)])
 

@@ -84,8 +84,8 @@ class IndexBuilds:
     def is_overdue(self, session: Session) -> bool:
         """Whether the session's query has timed out waiting for an index build.
 
-        If so, the caller must not send the query to a shard. It must leave the query to the
-        worker's Python code, where `fail_if_overdue` raises the error for the client.
+        If so, the Cython dispatcher must not send the query to a shard. It must fall back to the
+        Python command path, where `fail_if_overdue` gives the client an error.
         """
         return session in self._overdue
 

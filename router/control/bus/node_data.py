@@ -94,7 +94,10 @@ class NodeData:
         self._start_deletion(list(slots))
 
     async def flush(self) -> None:
-        """Delete all keys. After FLUSH_WAIT_SECONDS, the deletion continues in the background."""
+        """Start deleting all keys, and wait up to FLUSH_WAIT_SECONDS for that to finish.
+
+        If the deletion takes longer, it continues in the background.
+        """
         await asyncio.wait([self._start_deletion(None)], timeout=FLUSH_WAIT_SECONDS)
 
     def _start_deletion(self, slots: list[int] | None) -> asyncio.Task[None]:

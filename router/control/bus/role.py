@@ -1,6 +1,6 @@
-"""Applies the primary or replica role and the cluster state that the cluster bus assigns.
+"""Applies the cluster bus's decisions to this server: its role, and the cluster's state.
 
-It also reports this server's replication state to the bus.
+The role is primary or replica. This module also reports the server's replication state to the bus.
 """
 
 from __future__ import annotations
@@ -109,9 +109,9 @@ class NodeRole:
     async def apply(self, assignment: Assignment) -> None:
         """Apply the role, cluster view and write pause that the bus has assigned to this node.
 
-        The view is the cluster state by which workers and shards redirect clients. On a demotion
-        they get it first, so that clients are redirected before the role changes. On a promotion
-        they get it last, so that clients are served only once the node is a primary.
+        Workers and shards use the view to redirect clients. A demotion updates the view before the
+        role, so that clients are already being redirected when the role changes. A promotion
+        updates the view after the role, so that clients are served only once the node is a primary.
         """
         async with self._applying:
             if assignment.is_replica:

@@ -2,13 +2,15 @@
 
 Admin commands change or read state that key locks do not cover. So before such an EXEC takes its
 locks, the router suspends all other clients, key expiry and the replication stream from the
-primary, and waits for the commands in flight. The suspended commands are checked again afterwards,
-because the EXEC may have changed the pause, role, ACLs or configuration. The counterpart in the
-processes that serve clients is sessions/host/admin_blocks.
+primary. It then waits for the commands in flight.
+
+The EXEC may change CLIENT PAUSE, the role, ACLs or the configuration. So each suspended command is
+checked again afterwards, to see whether it may still run. The processes that serve clients do their
+part in sessions/host/admin_blocks.
 
 An EXEC whose admin commands only read state, such as one from a monitoring client, must not delay
-other clients much. The router therefore enforces a gap between such EXECs, and ends their isolation
-early if a process is slow.
+other clients much. The router therefore enforces a gap between such EXECs, and resumes the other
+clients early if a process is slow.
 """
 
 from __future__ import annotations
@@ -120,13 +122,13 @@ class AdminBlocks:
         return not CONFIGURING.isdisjoint(names) and self._is_configuring()
 
     async def _settle(self, block: Block, *, must: bool) -> None:
-        """Suspend all other clients for the EXEC `block`, and wait for the commands in flight.
+        """Pause all other clients before the EXEC `block` runs, and wait for commands in flight.
 
-        Normally, stop waiting after a timeout or if a process is stuck. That is because a failover
-        sends REPLICAOF in an EXEC, which must run even when the server is stuck.
+        If `must` is false, stop waiting and return on a timeout, or as soon as a process is stuck.
+        A failover sends REPLICAOF in an EXEC, which has to run even on a stuck server.
 
-        With `must`, keep waiting for a stuck process, and raise CommandError on a timeout. This is
-        for an EXEC with CLIENT PAUSE, after which no write may complete.
+        If `must` is true, never return early, and raise CommandError on a timeout. This is for an
+        EXEC with CLIENT PAUSE, after which no write may complete.
 
         In both cases, raise CommandError if a script is running past busy-reply-threshold.
         """
@@ -149,12 +151,12 @@ class AdminBlocks:
         await self._drain_stream()  # so that the replication offset includes those commands
 
     def _watch(self, block: Block) -> None:
-        """Keep checking on `block`, an EXEC with admin commands that has paused other clients.
+        """Check periodically whether the other clients must stay paused for the EXEC `block`.
 
-        End the pause if the process that runs the EXEC has died. If any script or process is busy
-        or stuck, let other clients resume, so that PING, SCRIPT KILL and reads from healthy shards
-        get through. Writes stay paused, unless all of the EXEC's admin commands are read-only
-        (OBSERVING).
+        An EXEC with admin commands pauses all other clients. If the process that runs it has died,
+        end the pause. If any script or process is busy or stuck, relax the pause, so that PING,
+        SCRIPT KILL and reads from healthy shards get through. Writes then resume too, but only if
+        all of the EXEC's admin commands are read-only.
         """
         if block.process.epoch != block.epoch or block.process.link is None:
             self._release(block)

@@ -29,7 +29,10 @@ ROUND_SECONDS: Final = 0.001
 
 
 class MonitorFeed:
-    """The server's MONITOR stream. `due` is set when a process has new lines."""
+    """Merges the MONITOR lines of all processes, and sends them to the MONITOR clients.
+
+    Set the event `due` when a process has new lines to collect.
+    """
 
     def __init__(self, supervisor: Supervisor) -> None:
         self.supervisor = supervisor

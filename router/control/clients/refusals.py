@@ -33,9 +33,9 @@ def aof_write_error(error: str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Restrictions:
-    """The error replies that the replication state imposes on each kind of command.
+    """The error reply, if any, that each kind of command gets in the current replication state.
 
-    An empty reply means that such commands are allowed.
+    An empty value means that commands of that kind are allowed.
     """
 
     writes: bytes = b""
@@ -45,7 +45,10 @@ class Restrictions:
 
 
 class Refusals:
-    """Combines the server's reasons to refuse commands, and sends them to all processes."""
+    """Tracks why the server must refuse commands, and tells the workers and shards.
+
+    Reasons include a load in progress, a disk error, and being a read-only replica.
+    """
 
     def __init__(self, supervisor: Supervisor | None = None) -> None:
         self._writes: dict[str, bytes] = {}

@@ -50,10 +50,12 @@ def ids_of(supervisor: Supervisor) -> list[bytes]:
 
 
 def node_to_change(config: Config, caller: Caller) -> int:
-    """Return the index of the node that the caller's slot change applies to. Raises CommandError.
+    """Return the index of the node that a command such as CLUSTER ADDSLOTS applies to.
 
-    That is the shard whose port the caller is on, or 0 for the main port. A call from a script is
-    refused, because a shard cannot apply the change while it runs a script.
+    That is the shard whose port the caller is connected to, or 0 for the main port.
+
+    Raises CommandError if cluster mode is off or the caller is a script. A shard cannot change its
+    slots while it runs a script.
     """
     if caller.get("script"):
         raise CommandError(NOT_FROM_SCRIPT)

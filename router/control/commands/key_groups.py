@@ -127,10 +127,11 @@ def _require_permission(config: Config, acl: Acl, caller: Caller) -> None:
 async def _store(
     config: Config, regrouping: Regrouping, groups: KeyGroups, *, is_pending: bool = False
 ) -> None:
-    """Store the key group rules for the server's next start. Raises RegroupError.
+    """Store the key group rules `groups` for the server's next start. Raises RegroupError.
 
     They go to the config file if the `key-group` directive is set, and otherwise to the data
-    directory. Pass `is_pending` if the running server keeps its old rules until the restart.
+    directory. Pass `is_pending` if the running server keeps its old rules until the restart. If the
+    new rules differ, this tells `regrouping` to stop learning rules from traffic.
     """
     had_pending = regrouping.has_pending
     # Set this before the write, so that the server learns no key groups of its own meanwhile.
@@ -163,7 +164,8 @@ def _next_groups(config: Config) -> KeyGroups:
 async def _rewrite_directive(config: Config, groups: KeyGroups) -> None:
     """Replace the `key-group` lines of the config file with `groups`.
 
-    Raises RegroupError if the current rules come from elsewhere, or were edited in the file.
+    Raises RegroupError if `key-group` was set on the command line or in an included file, or if
+    someone has edited those lines since the server read them.
     """
     in_file = value_in(await CONFIG_DISK.run(read_text, config.file)) if config.file else ""
     if DIRECTIVE in config.options or in_file != config.requested(DIRECTIVE):

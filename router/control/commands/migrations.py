@@ -50,7 +50,8 @@ def nodes_of(config: Config, supervisor: Supervisor, bus: Bus | None, caller: Ca
 class MigrationParser:
     """Parses CLUSTER MIGRATESLOTS, with the same errors and order of checks as Valkey.
 
-    `ids` has the IDs of all nodes, and `nodes` the indexes of the nodes that may be sources.
+    `ids` lists the IDs of all cluster nodes. `nodes` lists the nodes that this command may move
+    slots from, as indexes into `ids`.
     """
 
     def __init__(
@@ -111,11 +112,11 @@ class MigrationParser:
         return found
 
     def source(self, ranges: Ranges) -> int:
-        """Return the index in `self.ids` of the node that owns the slots in `ranges`.
+        """Validate the slot `ranges` of one SLOTSRANGE clause, and return their owner's node index.
 
-        Raises CommandError if that node may not be a source (`self.nodes`), or if a slot is already
-        migrating or was in an earlier SLOTSRANGE clause. For that last check, the slots are added
-        to `self.seen`.
+        Raises CommandError if the owner is not an allowed source, or if a slot is already
+        migrating. The slots are remembered, so that a later clause that repeats one is rejected
+        too.
         """
         source = self.owners[ranges[0][0]]
         if source is None or source not in self.nodes:

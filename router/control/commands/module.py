@@ -57,5 +57,9 @@ async def module_unload(config: Config) -> None:
 
 
 def refuse(config: Config, reason: bytes) -> None:
-    """Raise CommandError: `reason` if enable-module-command is yes, and otherwise NOT_ALLOWED."""
+    """Reject a MODULE LOAD, LOADEX or UNLOAD by raising CommandError.
+
+    The message is `reason` if enable-module-command is yes. Otherwise it is Redis's "MODULE command
+    not allowed" error.
+    """
     raise CommandError(reason if config.show("enable-module-command") == "yes" else NOT_ALLOWED)

@@ -139,9 +139,10 @@ def _who(caller: Caller) -> str:
 
 @admin_command("SYNC", arity=1, flags=SYNC_FLAGS)
 async def sync(call: Call, replication: Replication, failover: Failover) -> None:
-    """Send a snapshot, then all writes.
+    """Start replication to the client: a snapshot, followed by all later writes.
 
-    The reply tells the client's worker where to relay the connection (replication/primary/relay).
+    This handler only replies with the path of the replicator process's socket. The client's worker
+    then relays the connection to that socket (replication/primary/relay).
     """
     if "node" in call.caller or (call.caller.get("primary-port") and call.caller["replica"]):
         raise CommandError(b"ERR Replicas must connect to the server's main port")
@@ -303,8 +304,8 @@ async def waitaof(
     """Wait until this client's writes are fsynced to the AOF, here and on replicas. O(shards)
 
     If numlocal is 1, this forces an fsync. With waitaof-forces-fsync off, it waits for the periodic
-    fsync instead, and forces one only if that wait fails. Inside EXEC it never waits for the
-    periodic fsync.
+    fsync instead, and forces one only as a fallback. Inside EXEC, that setting is ignored and the
+    fsync is always forced.
     """
     local = int64(call.args[1])
     if not 0 <= local <= 1:

@@ -203,9 +203,9 @@ async def shardis_accept_loss(
 async def shardis_elect(call: Call, config: Config, elections: Elections | None) -> None:
     """Handle one step of the election of a new primary, at a sentinel's request.
 
-    Sentinels send this command when min-sync-replicas is set. The steps PROMISE and FLUSH make this
-    server stop accepting writes and report how recent its data is. LEAD makes it the primary, and
-    CHECK only replies OK.
+    Sentinels send this command when min-sync-replicas is set. PROMISE makes this server stop
+    accepting writes and report how recent its data is. FLUSH does the same, but a primary first
+    lets its replicas catch up. LEAD makes this server the primary. CHECK only replies OK.
     """
     _require_own_port(config, call.caller)
     if elections is None:

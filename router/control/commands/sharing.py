@@ -37,7 +37,10 @@ NO_SHARD: Final = b"TRYAGAIN No shard is available"
 
 @admin_command("SHARDIS|SHARE", arity=4, flags=LIFECYCLE)
 async def shardis_share(call: Call, config: Config, acl: Acl, sharing: Sharing | None) -> None:
-    """Exchange ACL users, settings and scripts with another member of the group."""
+    """Exchange ACL users, settings and scripts with another member of the group.
+
+    The group consists of the servers that have the same `sentinel-group` setting.
+    """
     if sharing is None or text_of(call.args[2]) != config["sentinel-group"]:
         raise CommandError(b"ERR This server is not in that group")
     user = acl.users.get(call.caller["user"])

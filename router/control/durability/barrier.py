@@ -1,18 +1,18 @@
 """Pauses all shards at one point in time, with no transaction half done.
 
-Workers number each batch of requests from a shared counter, and shards admit the batches in that
-order (actors/ipc/rounds). The barrier takes one position in this order. At that position, each
-shard requests a lock on all its keys, as for a transaction that needs all shards. The barrier thus
-waits only for earlier requests, which never wait for it, so traffic can neither deadlock with it
-nor starve it.
+Each batch of requests from a worker gets a number from a shared counter, and shards admit the
+batches in that order (actors/ipc/rounds). The barrier takes one position in this order. At that
+position, each shard requests a lock on all its keys, as for a transaction that needs all shards.
+The barrier thus waits only for earlier requests, which never wait for it. So traffic can neither
+deadlock with it nor starve it.
 
-The router sends no batches itself. It announces a position far ahead of the counter instead, and
-advances the counter to that position once every shard knows it.
+The router, which runs the barrier, sends no batches itself. Instead, it announces a position far
+ahead of the counter, and advances the counter to that position once every shard knows it.
 
 The barrier is one of three mechanisms that make work wait:
 
 - The scheduler (router/control/maintenance/scheduler) decides which maintenance operations may run.
-  It never pauses clients, but an operation that it has admitted can, in the two ways below.
+  It never pauses clients. The operations do that themselves, with the two mechanisms below.
 - The barrier pauses commands inside the shards, to get a consistent snapshot of all keys.
 - `SlotPauses` (router/control/topology/slot_pauses) pauses commands before they are routed, so that
   they can go to another shard afterwards.
@@ -148,8 +148,8 @@ class Barrier:
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
         """Wait for the shards' `answers`, but give up if the shards stop making progress.
 
-        The shards must first run the requests that were queued before the pause. Raises SaveError
-        if those requests make no progress for HOLD_SECONDS_MAX.
+        A shard answers only after it has run the requests already in its queue, which can take
+        long. Raises SaveError if those requests make no progress for HOLD_SECONDS_MAX.
         """
         future = asyncio.ensure_future(answers)
         progress, stall = None, StallTimer(HOLD_SECONDS_MAX)
@@ -163,11 +163,13 @@ class Barrier:
             _discard(future)
 
     async def _progress(self, before: list[Any] | None) -> list[Any]:
-        """Return a progress value for each shard, while waiting for the shards to pause.
+        """Return an opaque value per shard, to detect progress towards a pause of all shards.
 
         A shard's value changes as it runs the requests that were queued before the pause. `before`
-        is the previous result, or None on the first call. If a shard does not reply, as during a
-        slow script, return `before` unless it is None.
+        is the previous result, or None on the first call.
+
+        A shard may not reply, for example during a slow script. On the first call, its value is
+        then None. Later calls return `before`, which means no progress.
         """
         shards = self._supervisor.shards
         answers = await self._supervisor.ask(shards, {"op": "hold-progress"}, patient=False)

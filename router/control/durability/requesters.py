@@ -20,11 +20,11 @@ class Requesters:
         self._nodes = set() if node is None else {node}
 
     def join(self, node: int | None) -> bool:
-        """Try to add a request to the running BGSAVE or BGREWRITEAOF. Return True if added.
+        """Try to let the running BGSAVE or BGREWRITEAOF serve one more request; True if it can.
 
-        `node` is the shard whose port received the request, and each shard may join only once. For
-        other ports, `node` is None: such a request cannot join, nor can others join a save or
-        rewrite that it started.
+        Cluster clients send these commands to every shard's port, so one job serves one request per
+        shard. `node` is the shard that received the request, or None for the main port. A request
+        on the main port never shares a job with another request.
         """
         if node is None or not self._nodes or node in self._nodes:
             return False

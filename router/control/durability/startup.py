@@ -41,9 +41,9 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
 def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:
     """Raise LayoutError if a one-shard server's AOF does not cover all slots.
 
-    That is the case if other shards owned slots when the AOF ended, so that it lacks their keys.
-    With several shards, the AOFs are checked against the slot map during their joint recovery,
-    which a single shard skips.
+    That happens if other shards still owned slots when the AOF was last written: their keys are
+    missing from it. A server with several shards makes this check during AOF recovery, but a
+    one-shard server skips that step.
     """
     try:
         plan = plan_sole(root, log, manifest)

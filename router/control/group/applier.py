@@ -26,10 +26,10 @@ Pairs = list[tuple[bytes, bytes]]
 
 @dataclass(eq=False, repr=False)
 class Applier:
-    """Applies the users, settings and scripts that a sentinel group shares to this server.
+    """Updates this server with its sentinel group's shared users, settings and scripts.
 
-    `send_users` sends changed ACL users to the other processes. `configure` runs CONFIG SET with
-    the given (name, value) pairs, and raises SetError.
+    The callback `send_users` sends changed ACL users to the other processes. The callback
+    `configure` runs CONFIG SET with the given (name, value) pairs, and raises SetError.
     """
 
     _state: SharedState

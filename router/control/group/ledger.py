@@ -1,15 +1,16 @@
 """Implements the ledger: a map of the users, settings and scripts that a sentinel group shares.
 
-Each server (member) has a copy. Every entry has a timestamp (`stamp`), and the last writer wins, so
-copies converge in whatever order they merge. No I/O. The keys and their values are:
+Each server in the group has a copy. Every entry has a timestamp, and the last writer wins, so the
+copies converge in whatever order they merge. This module does no I/O. The keys and values are:
 
 set NAME          a directive's value
-user NAME FACET   one part of an ACL user; see users.py
-login HASH        a masteruser and masterauth that members have used
+user NAME FACET   one part of an ACL user, such as a password; see users.py
+login HASH        a (masteruser, masterauth) pair that a server has used; HASH is the pair's hash
 script SHA1       a script's text
-flush             the last SCRIPT FLUSH, which removes all earlier scripts
-edit KEY          a hash of the value that KEY got in the last edit of a config or ACL file
-settled           all members have stored the changes up to this entry's timestamp
+flush             marks the last SCRIPT FLUSH, which removes all earlier scripts
+edit KEY          records that the entry KEY was edited in a config or ACL file, with a hash of the
+                  new value, so that the same edit on another server is not applied twice
+settled           marks that all servers have stored the changes up to this entry's timestamp
 """
 
 from __future__ import annotations
@@ -113,9 +114,10 @@ class Ledger:
             self.merge({SETTLED: Entry(self.highest, "")})
 
     def _deleted(self) -> list[tuple[int, str]]:
-        """Return (timestamp, name) for each user whose tombstone is safe to drop, newest first.
+        """Return (timestamp, name) for each deleted user that can be forgotten, newest first.
 
-        These deleted users are in no config or ACL file, so a restart cannot bring them back.
+        A deletion is recorded as a tombstone. It can be dropped once no config or ACL file defines
+        the user, because a restart then cannot bring the user back.
         """
         users = self.newest_first(USER)
         return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
@@ -129,9 +131,10 @@ class Ledger:
         self.entries[key], self._digest = Entry(self.highest, value), ""
 
     def suggest(self, key: str, value: str) -> None:
-        """Set `key` only if it has no entry yet.
+        """Give `key` an initial value, unless it already has an entry.
 
-        The entry gets the lowest timestamp, so that any real change overrides it.
+        In a merge, the entry with the latest timestamp wins. This one gets the lowest possible
+        timestamp, so that a change on any server overrides it.
         """
         if key not in self.entries:
             self.entries[key], self._digest = Entry(WEAK, value), ""
@@ -156,9 +159,10 @@ class Ledger:
         return {key: Entry(one.stamp, fingerprint(one.value)) for key, one in self.entries.items()}
 
     def compare(self, theirs: Mapping[str, Entry]) -> tuple[Entries, list[str]]:
-        """Compare this copy with `theirs`, the result of another copy's `index`.
+        """Compare this server's shared users, settings and scripts with another server's.
 
-        Return (the entries to send to that copy, the keys to request from it).
+        `theirs` is the result of `index` on the other server. Return (the entries to send to that
+        server, the keys to request from it).
         """
         ours = self.index()
         return self.select(_ahead(ours, theirs)), _ahead(theirs, ours)

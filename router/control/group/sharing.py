@@ -214,9 +214,10 @@ class Sharing:
 
     @property
     def _is_unverified(self) -> bool:
-        """Whether this server has yet to authenticate to another member and get a reply.
+        """Whether this server is still waiting for its first reply from its sentinel group.
 
-        Until then its ACL may be out of date, and accept passwords that the group has revoked.
+        The reply must come from another server that has accepted this one's credentials. Until
+        then, the local ACL may be out of date, and accept passwords that the group has revoked.
         """
         others = self.peers.others
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
@@ -301,11 +302,11 @@ class Sharing:
         return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
 
     def _needs_quorum(self, is_script: bool) -> bool:
-        """Whether a change to the group's users, settings or scripts needs a quorum of servers.
+        """Whether a change to shared users, settings or scripts must be stored on two servers.
 
-        `is_script` means that the change is SCRIPT LOAD or SCRIPT FLUSH. These two need a quorum
-        only with min-sync-replicas. Clients reload a lost script by themselves, and would be stuck
-        if SCRIPT LOAD were refused.
+        `is_script` is True for SCRIPT LOAD and SCRIPT FLUSH, which are exempt unless
+        min-sync-replicas is set. Clients reload a lost script by themselves, but they would be
+        stuck if SCRIPT LOAD were refused.
         """
         config = self._config
         is_wanted = self._wants_quorum and (config["min-sync-replicas"] or not is_script)
@@ -315,9 +316,12 @@ class Sharing:
     def _refusal(self, round: int, is_strict: bool) -> bytes:
         """Return an error reply if this server may not change shared users, settings or scripts.
 
-        Return b"" if it may. A change is refused if the other servers of the sentinel group reject
-        this server's login. With `is_strict`, a quorum of them must also have answered recently: in
-        the round of syncing numbered `round`, or a later one (see `Peers.run_round`).
+        Return b"" if it may. A change is refused if another server of the sentinel group rejects
+        this server's login, and none has accepted it yet.
+
+        With `is_strict`, a change is also refused unless a quorum has answered recently. The
+        servers sync in numbered rounds (`Peers.run_round`), and "recently" means in `round` or
+        later.
         """
         if any(one.error == REJECTS for one in self._members):
             if not any(map(self.state.accepts, self.state.logins())):
@@ -346,15 +350,15 @@ class Sharing:
     ) -> AsyncIterator[None]:
         """Wrap a command that changes shared users, settings or scripts. Raises CommandError.
 
-        On entry, fetch the other members' changes. On exit, record the command's change and send it
-        to them.
+        On entry, fetch changes from the other servers of the sentinel group. On exit, record the
+        command's change and send it to those servers.
 
         `client` describes the caller. If it includes a "user", and the fetched changes revoke that
         user's access, the command fails. `settings` names the shared directives that the command
         sets. `is_script` is True for SCRIPT LOAD and SCRIPT FLUSH.
 
-        `passwords` are those that the command adds. If it also revokes the password in masterauth,
-        one of them becomes the new masterauth.
+        `passwords` are the passwords that the command adds. If the command also revokes the
+        password in masterauth, one of the added passwords becomes the new masterauth.
         """
         state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
         before, was_informed = state.facets(user), self._is_informed
@@ -396,15 +400,15 @@ class Sharing:
                 await self._outlast_primary(round, stamp)
 
     async def _outlast_primary(self, round: int, stamp: int) -> None:
-        """If a change has revoked access, wait until the primary can no longer grant that access.
+        """If a change revoked access, wait until the primary can no longer grant that access.
 
         A primary that is cut off from the group still accepts revoked passwords on primary-port,
-        until min-replicas-max-lag has passed. So wait that long, or until the primary has the
-        change.
+        for up to min-replicas-max-lag. So wait until the primary has the change, or that time has
+        passed.
 
-        The servers exchange their shared users and settings (the ledger) in numbered rounds.
-        `round` is the first round that included the change. `stamp` is the ledger's highest
-        timestamp before the change.
+        The group's servers exchange changes to users and settings in numbered rounds. `round` is
+        the first round that included this change. `stamp` is the timestamp of the latest change
+        before it.
         """
         config = self._config
 
@@ -460,10 +464,11 @@ class Sharing:
     # Other members
 
     async def meet_primary(self, address: Address) -> None:
-        """Sync the shared users, settings and scripts with the primary at `address`.
+        """Exchange the shared users, settings and scripts with the primary at `address`.
 
-        A replica calls this before PSYNC. A newly promoted primary thus learns of every change that
-        was confirmed (stored on two servers) before it can serve.
+        A replica calls this before PSYNC. A newly promoted primary may have missed a change that
+        its replicas have stored. The exchange gives it every confirmed change before it serves
+        clients.
         """
         peers = self.peers
         round = peers.begin_round()
@@ -516,7 +521,7 @@ class Sharing:
         await self._store()
 
     async def _apply(self, caller: int) -> None:
-        """Apply the sentinel group's pending changes to users, settings and scripts here.
+        """Update this server's users, settings and scripts from its sentinel group's shared state.
 
         `caller` is the ID of the client whose command led to this call, or 0. That client stays
         connected even if its password is revoked. The router's ACL is updated before the first

@@ -74,10 +74,10 @@ def by_user(items: Iterable[tuple[str, str]]) -> dict[str, Facets]:
 
 
 def users_in(ledger: Ledger) -> dict[str, Facets]:
-    """Return the entries of the group's shared ledger that describe ACL users, by username.
+    """Return the ACL users in `ledger`, the state that a sentinel group shares, by username.
 
-    Each user has one entry per facet, such as its on/off flag or one password. Entries that mark a
-    deletion are included.
+    Each user is a dict of its facets: separately stored parts, such as its on/off flag or one
+    password. Facets that are marked as deleted are included.
     """
     return by_user((key, entry.value) for key, entry in ledger.entries.items())
 
@@ -111,12 +111,14 @@ def has_restricted(ledger: Ledger, stamp: int) -> bool:
 def record_change(
     ledger: Ledger, name: str, known: Facets, before: Facets, after: Facets, *, is_in_file: bool
 ) -> None:
-    """Record in `ledger`, the sentinel group's shared map, that a command changed user `name`.
+    """Record a change to the ACL user `name` in `ledger`, the sentinel group's shared map.
 
-    `before` and `after` describe the ACL user on this server, and `known` is what the ledger has so
-    far. If `after` is empty, the user was deleted, and the ledger gets a tombstone. `is_in_file`
-    means that a config or ACL file defines the user. The tombstone is then permanent, because a
-    restart could otherwise bring the user back.
+    `before` and `after` are the user's properties on this server. `known` has the properties that
+    the ledger already holds for the user.
+
+    An empty `after` means that the user was deleted, so the ledger gets a tombstone. If a config or
+    ACL file defines the user (`is_in_file`), the tombstone is kept forever, because a restart could
+    otherwise bring the user back.
     """
     old = live(known) if known else before
     for facet, value in old.items():
@@ -136,14 +138,15 @@ def record_edit(
     after: Mapping[str, str],
     edited: Collection[str],
 ) -> bool:
-    """Write an operator's edit of the user `name` in a config or ACL file to the ledger.
+    """Record in `ledger` an operator's edit of the user `name` in a config or ACL file.
 
-    A user is stored in parts (facets), such as its on/off flag and each password. `known` has the
-    ledger's facets for this user. `before` and `after` have the file's old and new facets, and
-    `edited` names those that changed.
+    The ledger is the key-value map that the servers of a sentinel group share. It stores a user in
+    parts (facets), such as the on/off flag and each password. `known` has the ledger's facets for
+    this user. `before` and `after` have the file's old and new facets, and `edited` names those
+    that changed.
 
-    Return False if the password changes were ignored, because they would restore a revoked password
-    or make the user passwordless.
+    Password edits are ignored if they would restore a revoked password or make the user
+    passwordless. Return False in that case, and True otherwise.
     """
     if not after:
         if EXISTS in edited:

@@ -1,9 +1,11 @@
-"""Reads the runtime config and ACL changes of a server too old to send them during an upgrade.
+"""Fetches the runtime config and ACL changes from the old server during a live upgrade.
 
-The new process connects to the old one as the default user, with the configured password if there
-is one, and reads CONFIG GET and ACL LIST. The old server does not remember what it loaded, so any
-value that differs from the configuration counts as a runtime change. But if the file was modified
-after the old server started, the file's entries win.
+This is the fallback for old versions that cannot send those changes themselves. The new process
+connects as the default user, with the configured password if any, and runs CONFIG GET and ACL LIST.
+
+The old server does not remember what it loaded, so any value that differs from the config or ACL
+file counts as a runtime change. But if that file was modified after the old server started, the
+file's entries win.
 
 If the old server denies access that the new configuration would grant, it was locked down at run
 time. The upgrade is then refused, because it would lift that protection.

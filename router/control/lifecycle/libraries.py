@@ -14,9 +14,9 @@ ASK_SECONDS_MAX: Final = 5.0
 async def libraries_beside(supervisor: Supervisor, child: Child) -> list[bytes] | None:
     """Fetch the function libraries and search index definitions from a shard other than `child`.
 
-    Return them in the format of persistence/rdb/definitions, or None if no other shard replies.
-    While `child` restarts, the libraries cannot change, because FUNCTION LOAD and related commands
-    need all shards.
+    Return them in the format of persistence/rdb/definitions, or None if no other shard replies. The
+    result stays valid until `child` has restarted, because FUNCTION LOAD and related commands
+    cannot run while a shard is down.
     """
     for shard in supervisor.shards:
         if shard is child or not shard.ready:

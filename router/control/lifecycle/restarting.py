@@ -146,11 +146,11 @@ class Restarts:
     async def drain(
         self, processes: Sequence[Child], grace_seconds: float, *, alone: bool
     ) -> list[dict[str, Any]]:
-        """Make `processes` stop accepting connections and close their clients between commands.
+        """Make `processes` stop accepting connections, and disconnect clients between commands.
 
-        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish.
-        `alone` means that no other process accepts connections on the same port. To shorten the
-        outage, a process then keeps accepting while it waits for blocked and subscribed clients.
+        Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish. Pass
+        `alone` if no other process will accept connections on the port. The processes then wait for
+        blocked and subscribed clients before they stop accepting, which shortens the outage.
 
         Return a report from each process that replied. In it, "since" is when the process stopped
         accepting, and "late" counts the clients that did not finish in time. See

@@ -1,12 +1,13 @@
 """Decides when the server shuts down, and whether a shutdown is refused or aborted.
 
-    signal --> requested --(deferred during DEBUG PAUSE-CRON)--+
-    SHUTDOWN command ------------------------------------------+--> wait for replicas
-                                                                    --> begun, or refused
+A shutdown starts with a signal or the SHUTDOWN command, and has these steps:
 
-A shutdown can be aborted while it is only requested, or is waiting for a failover or for replicas.
-With SAVE, or with save points and no NOSAVE, the dataset is saved first and writes stay paused. If
-the save fails, the server keeps running unless FORCE is given. It also keeps running while the AOF
+1. A signal is deferred during DEBUG PAUSE-CRON. SIGTERM may then fail over to a replica.
+2. Pause writes, and wait for the replicas to catch up. Up to here, the shutdown can be aborted.
+3. Save the dataset if SAVE is given, or with save points and no NOSAVE. Writes stay paused.
+4. Set the `begun` event, which makes the server stop.
+
+If the save fails, the server keeps running unless FORCE is given. It also keeps running if the AOF
 may be missing acknowledged writes, unless NOSAVE or FORCE is given.
 """
 
@@ -101,7 +102,10 @@ class Shutdown:
             self._begin_requested()
 
     def pause(self, paused: bool) -> None:
-        """Defer shutdown signals during DEBUG PAUSE-CRON, as Redis does."""
+        """Defer shutdown signals while `paused` is true, as Redis does for DEBUG PAUSE-CRON.
+
+        Passing False starts any shutdown that was requested meanwhile.
+        """
         self._paused = paused
         if not paused and self._requested is not None:
             self._begin_requested()
@@ -136,8 +140,8 @@ class Shutdown:
     async def _wait_for_replicas(self, flags: Collection[str]) -> None:
         """Pause writes, and wait for the replicas to catch up before shutting down.
 
-        Concurrent shutdown requests share one wait, and a "now" in `flags` ends it. Raises
-        ShutdownRefused if the shutdown is aborted.
+        Concurrent shutdown requests share one wait. If `flags` contains "now" (SHUTDOWN NOW), the
+        wait ends for all of them. Raises ShutdownRefused if the shutdown is aborted.
         """
         if self._catching_up is None or self._catching_up.done():
             seconds = 0 if "now" in flags else self._config["shutdown-timeout"]

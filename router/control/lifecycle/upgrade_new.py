@@ -3,15 +3,15 @@
 The two exchange JSON messages, one per packet, over a socket pair that the new process inherits.
 The first column is the sender:
 
-    old  {"listeners": [kind, ...]}     repeated, with the listening sockets attached
-    old  {"listeners": []}              ends the series; has "has_state" if the old server
+    old  {"listeners": [kind, ...]}     one or more, with the listening sockets attached
+    old  {"listeners": []}              no more sockets. Includes "has_state" if the old server
                                         supports the next two messages
-    new  {"wants_state": true}
-    old  {"state": true}                with a memory file that holds its RuntimeState
-    new  {"error"}                      it cannot take over, and exits; or else:
-    new  {"pid", "version", "data"}     its configuration is valid, and it has imported everything
-    old  {"since": monotonic time}      clients have been paused since then, and all data is on
-                                        disk. Versions after 0.2.0 attach the cached scripts
+    new  {"wants_state": true}          asks for the config and ACL changes made at run time
+    old  {"state": true}                those changes (a RuntimeState), in an attached memory file
+    new  {"pid", "version", "data"}     its configuration is valid, and its code is imported. If it
+                                        cannot take over, it sends {"error"} instead, and exits
+    old  {"since": monotonic time}      all data is on disk. "since" is when clients were paused.
+                                        Versions after 0.2.0 attach the cached scripts
     new  {"serves": true}               it has loaded the data, and serves clients
     old  {"relieved": true}             the init system knows the new process; the old one exits
 
@@ -143,9 +143,9 @@ class Predecessor:
             raise UpgradeError("the running server did not send its runtime settings") from None
 
     def refuse(self, reason: str) -> None:
-        """Log why this new server cannot take over, and send `reason` to the old server.
+        """Log why this new server cannot take over in an upgrade, and tell the old server.
 
-        Nothing is sent if the old server's version is too old to understand it.
+        An old server whose version does not understand this message is not told.
         """
         logger.critical("Upgrade aborted: %s", reason)
         if self._channel is not None and self._has_state:

@@ -1,17 +1,18 @@
 """Runs the old server's side of a live upgrade, during which new connections wait.
 
-    prepare     start the program again with the same command line. It receives the listening
-                sockets, and reports when its configuration is valid and its imports are done
-    end         close clients between two commands (sessions/host/draining), put all data on
-                disk, and stop the workers and shards
-    hand over   the new server loads and serves; then notify the init system, and exit
+1. Prepare: start the new server with the same command line. It receives the listening sockets, and
+   reports when it has validated its configuration and imported its code.
+2. End service: disconnect each client between two commands (sessions/host/draining), put all data
+   on disk, and stop the workers and shards.
+3. Hand over: wait until the new server serves clients, then notify the init system and exit.
 
-Clients are served normally until the second step. If the new server fails after that but before it
-serves, this process restarts the workers and shards from the old code, which it still has in
-memory. The new side is router/control/lifecycle/upgrade_new.
+Clients are served normally until step 2. If the new server then fails before it serves, this
+process restarts the workers and shards from the old code, which it still has in memory. The new
+server's side is in router/control/lifecycle/upgrade_new.
 
-An exec would keep the PID, but leave nothing to fall back to. Client connections are not handed
-over: both versions would have to agree on all session state, only to save clients a reconnect.
+Upgrading with exec would keep the PID, but leave no old server to fall back to. Client connections
+are not handed over: both versions would have to agree on all session state, only to save clients a
+reconnect.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ class Successor:
             self._channel.send(pack(**message))
 
     def leave(self) -> None:
-        """Close the connection. The new process exits if it is still waiting to take over."""
+        """Close the channel to the new process, which exits if it is still waiting to take over."""
         self._channel.close()
 
 
@@ -148,8 +149,9 @@ def _start_program(channel: socket.socket) -> None:
 def _discard_input(channel: socket.socket) -> None:
     """Read and discard what the old server has sent on `channel`, such as its listening sockets.
 
-    Call this before reporting that the new server could not be started. Exiting with unread packets
-    would reset the connection, and the old server would miss that report.
+    The forked child calls this if it fails to exec the new server, before it sends the error. If
+    the child exited with unread packets, the connection would be reset, and the old server would
+    never see the error.
     """
     while unpack(channel.recv(PACKET_BYTES_MAX)).get("listeners"):
         pass

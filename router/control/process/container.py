@@ -29,8 +29,8 @@ class Process(NamedTuple):
 def waiting_init() -> str | None:
     """Return the name of the container's init process if it would exit when this process does.
 
-    That is an init program such as tini, or a shell script that runs as PID 1. It may wait for this
-    process directly or through wrapper scripts. Return None if there is no such process.
+    Otherwise return None. An init process is a program such as tini, or a shell script that runs as
+    PID 1. It can be this process's parent, or there can be wrapper scripts between them.
     """
     pid, processes = os.getpid(), _processes()
     while (child := processes.get(pid)) and (parent := processes.get(child.parent)):

@@ -185,14 +185,17 @@ class Dashboard:
         self._changed.set()
 
     def _postpone(self) -> None:
-        """Schedule the dashboard's next start, with backoff if it keeps failing early."""
+        """Schedule the dashboard's next start, with exponential backoff after a short run.
+
+        There is no delay if the last start was at least STABLE_SECONDS ago.
+        """
         now = time.monotonic()
         self._failures = 0 if now - self._started_at >= STABLE_SECONDS else self._failures + 1
         delay = min(2.0 ** (self._failures - 1), BACKOFF_SECONDS_MAX) if self._failures else 0.0
         self._not_before = now + delay
 
     def _end(self) -> None:
-        """Kill the process if it is running. It has no state to save."""
+        """Kill the dashboard process if it is running. It has no state to save."""
         if self._sentinel >= 0:
             asyncio.get_running_loop().remove_reader(self._sentinel)
             os.close(self._sentinel)

@@ -48,10 +48,10 @@ class ReplicatorHandle:
         await self.ready.wait()
 
     async def stop_if_unused(self, is_needed: Callable[[], bool]) -> None:
-        """Stop the replicator if it reports that it is unused and `is_needed` returns False.
+        """Stop the replicator process if it reports being unused and `is_needed()` is False.
 
-        `is_needed` covers uses that the router knows of, but the replicator may not yet. Stopping
-        it is worthwhile because cross-shard writes must take locks while it runs.
+        `is_needed` checks for uses that the router has not told the replicator about yet. An unused
+        replicator is worth stopping, because cross-shard writes must take locks while it runs.
         """
         async with self._starting:
             if not self.ready.is_set() or is_needed():
@@ -115,10 +115,10 @@ class ReplicatorHandle:
         return path_of(self._supervisor.plan.directory.path, self.child.epoch)
 
     def receive(self, fields: dict[str, Any]) -> Status:
-        """Decode and return the replicator status in `fields`, and cache it unless it is outdated.
+        """Decode and return a status that the replicator process has sent.
 
-        It can be outdated because a reply may be processed after a newer status report, or after
-        the replicator that sent it has died.
+        It also becomes `self.status`, unless a newer status has been processed already, or the
+        replicator has died since sending it.
         """
         status = Status.decode(fields)
         if status.version > self.status.version and self.ready.is_set():
@@ -128,11 +128,11 @@ class ReplicatorHandle:
         return status
 
     def died(self, crashes: int) -> None:
-        """Reset the cached status after the replicator process has exited.
+        """Reset the cached status after the replicator (the replication process) has exited.
 
-        The next replicator continues the same replication history if the old one left a checkpoint
-        in shared memory. Otherwise it starts past the last offset that the old one reached.
-        `crashes`, the number of shard crashes so far, is copied into the new status.
+        If it left a checkpoint in shared memory, its replacement resumes the same replication
+        stream. Otherwise the replacement starts at a higher offset than the old process ever
+        reached. `crashes`, the number of shard crashes so far, is copied into the new status.
         """
         if self._supervisor.stopping or self.status.is_unused:
             self.checkpoint.use(False)

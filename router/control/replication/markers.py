@@ -50,11 +50,11 @@ class Damage:
                 self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"
 
     def set(self, reason: str, awaited: int | None = None) -> None:
-        """Mark the dataset as damaged for `reason`, and queue a write of the marker file.
+        """Mark the dataset as damaged for `reason`, and record that in a marker file.
 
-        The file is durable before any shard restarts, unless the disk fails. If the data can still
-        be recovered, `awaited` is the index of the shard that must load its complete AOF. It is
-        None if no reload can repair the damage.
+        The file is written in the background. It is durable before any shard restarts, unless the
+        disk fails. If reloading one shard's complete AOF would repair the damage, pass that shard's
+        index as `awaited`. None means that no reload can repair it.
         """
         if awaited is None:
             self.awaited.clear()

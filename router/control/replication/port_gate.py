@@ -29,10 +29,11 @@ class PortGate:
     """Opens and closes `primary-port`, the port that leads clients to the current primary.
 
     The port starts closed, and is open only while this server is the primary or can relay clients
-    to it. `set_port` opens or closes it, and returns False if that failed and must be retried.
+    to the primary. The `set_port` callback opens or closes the port, and returns False on failure.
 
-    `on_ready` is called once, when the server may report itself ready: the port has opened, or this
-    replica's primary has no primary-port to relay to.
+    The `on_ready` callback tells the server that it may report itself ready. It is called once,
+    when the port first opens. If this server is a replica whose primary has no primary-port, it is
+    called when the replication link is up instead.
     """
 
     _replication: Replication
@@ -47,10 +48,10 @@ class PortGate:
         self.is_open = False
 
     async def allow(self, is_allowed: bool) -> bool:
-        """Allow or forbid opening primary-port, and open or close it accordingly.
+        """Allow or forbid opening `primary-port`, and open or close the port accordingly.
 
-        It is forbidden while this server is cut off from its sentinel group. Return False if the
-        port could not be opened or closed, so that the call must be retried.
+        The caller forbids it while this server is cut off from its sentinel group. Return False if
+        the port could not be opened or closed; the caller must then retry.
         """
         self._is_allowed = is_allowed
         return await self.check(time.monotonic())

@@ -1,11 +1,12 @@
 """Manages the server's replication role, and which commands are refused because of it.
 
-`follow` and `promote` only record the role, so they are safe inside EXEC. A background task then
-applies the latest role, with writes paused:
+`follow` and `promote` only record the new role, so they are safe inside EXEC. A background task
+then switches to the most recently recorded role, with writes paused:
 
-    demotion   finish commands in flight, unblock clients, stop expiry, drain the stream, connect
-    promotion  finish applying the primary's current batch, switch replication IDs, start the
-               replication stream, resume expiry
+- To become a replica, it finishes the commands in flight, unblocks clients and stops key expiry. It
+  then waits for all writes to reach the replication stream, and connects to the new primary.
+- To become a primary, it finishes applying the current batch of replicated commands. It then
+  changes the replication ID, starts its own replication stream, and resumes key expiry.
 """
 
 from __future__ import annotations
@@ -133,10 +134,10 @@ class Replication:
 
     @property
     def is_failing(self) -> bool:
-        """Whether this server cannot apply the replication stream, or soon will not be able to.
+        """Whether this server cannot apply the replication stream, or is about to leave its group.
 
-        The latter means that it is in a sentinel group and is shutting down. In either case, a
-        replica may be missing writes, even if it has just heard from its primary.
+        For example, it has an AOF write error, or it is in a sentinel group and is shutting down.
+        Such a replica may be missing writes, even if it has just heard from its primary.
         """
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
         awaits_disk = self._refusals.has_aof_error and not ignores_disk
@@ -163,8 +164,8 @@ class Replication:
     def is_replicated(self) -> bool:
         """Whether this server is a replica, has had a replica since startup, or expects replicas.
 
-        After a promotion or restart, replicas are expected to reconnect within repl-backlog-ttl.
-        `forget_replicas` discards both the past and the expected replicas.
+        After a promotion or restart, it expects replicas to reconnect within repl-backlog-ttl.
+        After `forget_replicas`, neither past nor expected replicas count.
         """
         if self.primary is not None or self._has_served:
             return True
@@ -289,10 +290,10 @@ class Replication:
                 await self.replicator.stop_if_unused(self._needs_replicator)
 
     def _needs_replicator(self) -> bool:
-        """Return whether the replicator must keep running even if it reports no replicas.
+        """Return whether the replication process must keep running even with no replicas.
 
-        It must if the server is a replica, is changing its role, is stopping, or has paused writes,
-        as every role change, failover, shutdown and upgrade does.
+        It must while the server is a replica, is changing its role, or is stopping. It also must
+        while writes are paused for an operation such as a failover, a shutdown or an upgrade.
         """
         is_changing = bool(self._pause.holds) or not self._settled.is_set()
         return self.primary is not None or is_changing or self._supervisor.stopping
@@ -511,7 +512,10 @@ class Replication:
         return was_barred
 
     def forget_replicas(self) -> Awaitable[None]:
-        """Stop expecting disconnected replicas to return, so that `is_replicated` ignores them."""
+        """Stop expecting disconnected replicas to return, so that `is_replicated` ignores them.
+
+        Await the result to wait until the workers and shards have applied the change.
+        """
         self._expects_replicas = self._has_served = False
         self._status_changed()
         return self._refusals.tell()

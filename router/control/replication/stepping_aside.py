@@ -17,7 +17,7 @@ NO_HANDOVER: Final = (
 def could_be_deposed(config: Config, replication: Replication) -> bool:
     """Return whether sentinels would fail over if this server stalled.
 
-    They would if it is the primary of a group and has replicas.
+    They would if this server is a primary, has replicas, and has `sentinel-group` configured.
     """
     has_replicas = bool(replication.replicator.status.replicas)
     return bool(config["sentinel-group"]) and replication.primary is None and has_replicas

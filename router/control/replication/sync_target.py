@@ -171,14 +171,13 @@ class SyncTarget:
         await self._scheduler.begin(Operation.LOAD_SYNC)
 
     async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
-        """Watch a full sync, and end it if the replication process dies or on shutdown.
+        """End the current full sync if the replication process dies, or if a shutdown begins.
 
-        `replicator` is that process. It has died once its epoch no longer equals `epoch`. A
-        shutdown ends the sync only if the old dataset has not been flushed yet, and so can still be
-        saved.
+        `replicator` is that process. Its epoch changes from `epoch` when it dies. A shutdown ends
+        the sync only if the old dataset has not been flushed yet, and so can still be saved.
 
-        Once the sync has lasted BRIEF_SECONDS, also make commands fail with LOADING instead of
-        waiting.
+        Client commands wait during the first BRIEF_SECONDS of a sync. After that, this task makes
+        them fail with LOADING.
         """
         refuses_at = time.monotonic() + BRIEF_SECONDS
         while replicator.epoch == epoch:
@@ -194,9 +193,10 @@ class SyncTarget:
     def _flush(self, has_keys: bool) -> ToChild:
         """Return the request that makes the shards delete their old data for a full sync.
 
-        Call this only after the shards have been paused, because it already marks the dataset as
-        flushed, and a busy script can make the pause fail. `has_keys` says whether the old data has
-        any keys. If it does, a failure of the sync is reported as data loss.
+        This also marks the dataset as flushed. So call it only once the shards are paused: pausing
+        can fail, for example during a busy script, and the data would then still be there.
+
+        If the old data `has_keys`, a failure of the sync is reported as data loss.
         """
         if self._scheduler.is_ending:
             raise SaveError(SHUTTING_DOWN)

@@ -42,11 +42,11 @@ def set_aside_unloadable(
     replication: Replication,
     losses: DataLoss,
 ) -> None:
-    """Move aside the files that the exited shard `child` cannot load, if its data is expendable.
+    """Move aside the files that the shard `child` failed to load, so that it restarts empty.
 
-    The data is expendable on a replica, which then gets a full sync, or after the operator has
-    accepted the loss. The shard restarts empty. On a replica the failure must outlast
-    health-grace-period, so that a transient failure costs no data.
+    This discards the shard's data, so it is done in only two cases. Either the operator has
+    accepted the loss, or this server is a replica and can get a full sync. A replica first waits
+    for health-grace-period, in case the failure is transient.
     """
     if not child.unloadable:
         return

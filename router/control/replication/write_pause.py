@@ -41,11 +41,11 @@ class WritePause:
             self.update_freeze()
 
     async def confirm(self) -> None:
-        """Wait until all processes that serve clients have applied the current write pause.
+        """Wait until the processes that serve clients have applied the current write pause.
 
-        They have then also received any earlier message, such as one to refuse writes or to
-        disconnect clients with a write in flight. Unlike `finish_in_flight`, this waits neither for
-        unresponsive processes nor for commands in flight.
+        Control messages arrive in order, so this also confirms earlier ones, such as an order to
+        refuse writes. Unlike `finish_in_flight`, this gives up on unresponsive processes, and does
+        not wait for commands in flight.
         """
         holders, message = self._supervisor.client_holders, self._pause.announcement(at_once=True)
         await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)

@@ -89,9 +89,11 @@ def obstacle(
     The sentinels still name it as the primary, but it may have lost writes that its replicas have.
 
     `views` are the sentinels' reports on the replicas and on any failover. `others` maps each other
-    server to its INFO, or to None if it did not answer. `has_data` and `position` describe this
-    server's dataset. `needs_replica` means that this server would refuse writes without a replica,
-    so it also waits until another server answers.
+    server to its INFO, or to None if it did not answer. `position` says how recent this server's
+    data is, and is None if that is unknown.
+
+    `needs_replica` means that this server would refuse writes without a replica. In that case, it
+    must not resume until at least one of `others` answers.
     """
     if any(view.stage not in ("", "wait_start", "select_slave") for view in views):
         return "a failover is in progress"

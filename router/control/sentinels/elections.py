@@ -115,10 +115,10 @@ class Elections:
         return [*guarantee.info_fields(self._reason), (FIELD, str(ballot))]
 
     def _point(self, status: Status) -> Point:
-        """Return the replication ID and offset in `status`.
+        """Return the replication ID and offset in `status`. The ID is "" if they cannot be trusted.
 
-        The ID is "" if the server has stopped serving because a shard lost data, or if a shard has
-        crashed since `status` was taken.
+        That is the case if a shard has crashed since `status` was taken, or if the server has
+        stopped serving because a shard lost data.
         """
         is_valid = status.crashes == self._replication.crashes and not self._replication.damaged
         return Point(status.replid if is_valid else "", status.offset)
@@ -209,11 +209,11 @@ class Elections:
         return self._elector.is_current(self._point(self._replication.replicator.status))
 
     def _keep_epoch(self) -> None:
-        """If this server is a primary that was never elected, step down or adopt an epoch.
+        """If this server is a primary that was never elected, step down or treat it as elected.
 
         It steps down if the group requires primaries to be elected (Mode.ENFORCING). While the
-        group still uses ordinary failovers (Mode.WAITING), it stays primary, and acts as if it had
-        been elected in the epoch of its stored replication position.
+        group still uses ordinary failovers (Mode.WAITING), it stays primary. It then takes its
+        epoch (election number) from its stored replication position.
         """
         replication, position = self._replication, self._tracker.position
         if self._leads or _is_running(self._fencing) or not replication.is_settled:
@@ -276,8 +276,8 @@ class Elections:
     def accept_loss(self) -> bool:
         """Allow this server to be elected without a quorum, at the risk of losing writes.
 
-        Return False, and do nothing, unless this server is a replica whose link to its primary is
-        down, and it must win a min-sync-replicas election to be promoted.
+        This applies only to a replica that has lost the link to its primary, and that needs a
+        min-sync-replicas election to be promoted. On any other server, do nothing and return False.
         """
         replication = self._replication
         if not self.is_binding or replication.primary is None or replication.is_link_up:
@@ -334,7 +334,8 @@ class Elections:
 
         `leader` identifies the sentinel that runs the election. With `flush`, a primary first lets
         its replicas catch up. Return this server's ballot, a report of how recent its data is.
-        Raises Refused.
+
+        Raises Refused if another election has superseded this one, or the server is not ready yet.
         """
         replication, elector = self._replication, self._elector
         if self._mode is None or not self._is_informed:

@@ -3,8 +3,8 @@
 min-sync-replicas guarantees this only if each new primary is chosen by an election. When the
 guarantee is not in force, this module says why.
 
-Elections are switched off only because of what a server or sentinel has replied, never because a
-reply is missing. Otherwise a network partition would disable the guarantee.
+A reply from a server or sentinel can disable elections, for example by showing min-sync-replicas 0.
+A missing reply never does, because a network partition would then disable the guarantee.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ class Survey:
 
     @property
     def waiting(self) -> list[Address]:
-        """The addresses of the group's other servers that still allow ordinary failovers.
+        """The addresses of the group's other servers that do not enforce min-sync-replicas yet.
 
-        They are waiting until the whole sentinel group can enforce min-sync-replicas. After that,
-        they can be promoted only by winning an election.
+        A server waits until the whole sentinel group can enforce that setting. Until then, a
+        standard Redis Sentinel failover can promote it. Afterwards, it must win an election.
         """
         ballots = {at: ballot_in(info) for at, info in self.others.items()}
         return [at for at, one in ballots.items() if one and one.mode == Mode.WAITING]

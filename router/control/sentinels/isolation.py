@@ -1,8 +1,9 @@
-"""Detects that this server is cut off from its sentinel group, so it can close `primary-port`.
+"""Closes `primary-port` while this server is cut off from its sentinel group.
 
-That port leads clients to the current primary. A refused connection is the one signal that every
-load balancer and client acts on. An ordinary failover must not close the port: clients are meant to
-wait for the new primary on whichever server they have reached.
+`primary-port` forwards clients to the current primary, which an isolated server cannot reach.
+Closing the port sends them to another server, because every load balancer and client reacts to a
+refused connection. The port stays open during an ordinary failover, so that clients can wait here
+for the new primary.
 """
 
 from __future__ import annotations
@@ -78,9 +79,10 @@ class IsolationMonitor:
         return link.state in ("sync", "connected") and now - link.last_io <= silence_max
 
     async def _diagnose(self) -> str:
-        """Return the reason why this server is cut off from its group, or "" if it is not.
+        """Return why this server is cut off from its sentinel group, or "" if it is not.
 
-        An ordinary failover does not count, because clients should wait here for the new primary.
+        An ordinary failover does not count. During one, clients should stay connected to this
+        server until there is a new primary.
         """
         queries = self._queries
         answers, reaches_primary = await asyncio.gather(queries.views(), self._reaches_primary())

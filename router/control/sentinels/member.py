@@ -101,9 +101,9 @@ class Member:
 
         `shared` has the fields about the group's shared configuration.
 
-        While this server waits for a role, the fields also list the candidates for promotion as if
-        they were its replicas. Sentinels discover replicas only in the INFO of the server that they
-        consider the primary.
+        Until this server learns which server is the primary, it also lists the group's other
+        servers as its replicas. That lets the sentinels find a server to promote, because they
+        discover replicas only in the INFO of the server that they consider the primary.
         """
         candidates = self._candidates if self._replication.is_asking else []
         return [*self._tracker.fields, *self.elections.fields, *shared] + [
@@ -120,10 +120,12 @@ class Member:
         return self._replication.replicator.status.link.state in ("sync", "connected")
 
     async def _keep_role(self) -> None:
-        """Loop forever, asking the sentinels whom to follow whenever this replica is disconnected.
+        """Loop forever: while this replica is disconnected, ask the sentinels who the primary is.
 
-        The sentinels may name this server itself as the primary. If this server has won an election
-        but another one has a better replica-priority, ask the sentinels to fail over.
+        The answer may be this server itself.
+
+        The loop also asks the sentinels for a failover if this server was elected primary although
+        another server has a better replica-priority.
         """
         replication = self._replication
         while True:
@@ -236,10 +238,10 @@ class Member:
         self._on_change()
 
     async def _announced(self, address: Address) -> Address:
-        """Return another server's `address`, converted to a form that the sentinels accept.
+        """Return another server's `address`, with its host resolved to an IP address if needed.
 
-        Sentinels accept hostnames only if they are configured to. So the host is resolved to an IP
-        address, unless this server's own replica-announce-ip is a hostname.
+        Sentinels reject hostnames by default. If this server's replica-announce-ip is a hostname,
+        they are assumed to accept hostnames, and `address` is returned unchanged.
         """
         (host, port), announced = address, self._config["replica-announce-ip"]
         if announced and not _is_ip(announced):
@@ -333,7 +335,11 @@ class Member:
         return host if _is_ip(host) else await self._resolver.known(host)
 
     async def _look_up(self, host: str) -> str:
-        """Resolve a hostname in a worker, as the router must not start threads. Raises OSError."""
+        """Resolve a hostname to an IP address. Raises OSError.
+
+        A worker process does the lookup, because it needs a thread and the router must not start
+        any.
+        """
         links = (one.link for one in self._supervisor.workers if one.ready and not one.is_stuck)
         if link := next(filter(None, links), None):
             with contextlib.suppress(ControlClosed, ControlFailure):

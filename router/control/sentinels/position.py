@@ -102,9 +102,9 @@ class Record:
     def next_epoch(self, now_seconds: float) -> int:
         """Return the epoch (term number) for a new primary. It exceeds all known epochs.
 
-        It is also at least the Unix time `now_seconds`, so that it exceeds epochs that this server
-        never saw, or lost along with its disk. With min-sync-replicas, an elected primary uses its
-        election's epoch instead.
+        The result is also at least the Unix time `now_seconds`. That makes it exceed any epochs
+        that this server never saw, or lost along with its disk. A primary that is elected under
+        min-sync-replicas does not use this epoch: it takes the epoch of its election.
         """
         return max(max(self.epochs.values(), default=0) + 1, int(now_seconds))
 

@@ -94,13 +94,14 @@ class Queries:
         return (await self._call(server, "masteruser", "masterauth", [command]))[0]
 
     async def identify(self, address: Address) -> tuple[bool | None, Fields | None]:
-        """Return (whether `address` leads to this server, the INFO from there or None).
+        """Find out whether `address` leads to this server. Return (is_this_server, INFO fields).
 
-        If INFO gets a reply, the run ID in it decides. Otherwise the first value says whether this
-        server announces that address, or is None if the host cannot be resolved.
+        Send INFO to the address, and compare the run ID in the reply with ours. If there is no
+        reply, the fields are None, and the address counts as ours if it is the one that we
+        announce. In that case, `is_this_server` is None if the host cannot be resolved.
 
-        Binding the address would not show that it is local, because ip_nonlocal_bind allows binding
-        any address.
+        Trying to bind the address would not work as a test, because with ip_nonlocal_bind any
+        address can be bound.
         """
         if (info := await self.info(address)) is not None:
             return info.get("run_id") == self.run_id, info

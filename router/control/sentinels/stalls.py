@@ -36,8 +36,9 @@ class StallFence:
 
     A stall can trigger a failover, and writes accepted in the meantime would then be lost.
 
-    `_awaits_shard()` returns whether commands are waiting for a shard to restart. `_ask()` asks the
-    sentinels whether this server is still the primary. `_ask` is None if there are no sentinels.
+    The constructor takes two callbacks. `_awaits_shard` returns whether commands are waiting for a
+    shard to restart. `_ask` asks the sentinels whether this server is still the primary, and is
+    None if there are no sentinels.
     """
 
     _config: Config

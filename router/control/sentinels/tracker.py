@@ -43,8 +43,8 @@ A replica needs these updates to learn the last position that its primary has st
 class Tracker:
     """Keeps this server's replication position on disk, and reports it in INFO.
 
-    Create it before startup changes the AOF. `on_change` is called when `fields`, the INFO fields,
-    may have changed.
+    Create the Tracker before startup changes the AOF. `on_change` is called whenever the Tracker's
+    INFO fields may have changed.
     """
 
     _config: Config
@@ -200,11 +200,11 @@ class Tracker:
     async def _is_legitimate(self, status: Status) -> bool:
         """Whether the sentinel group recognizes this server as its primary.
 
-        The sentinels decide. If they give no majority answer, the result is True if this server has
-        at least min-replicas-to-write good replicas.
+        A majority of the sentinels decides. Without a majority, return whether this server has at
+        least min-replicas-to-write good replicas.
 
-        Only a recognized primary may start a new epoch (term number). Data with a higher epoch
-        counts as newer, so a false primary's data would win over the real one's later writes.
+        Only a recognized primary may start a new epoch (election number), because data with a
+        higher epoch counts as newer. Otherwise, stale data could outrank the real primary's writes.
         """
         queries = self._queries
         named = named_primary(list((await queries.views()).values()), len(queries.sentinels))

@@ -92,10 +92,10 @@ class Meter:
         return rates if min(rates) >= 0 else []
 
     async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
-        """Return a sample of a one-shard server's traffic and data, or None if it does not answer.
+        """Sample a one-shard server's workload. Return None if the shard does not answer.
 
-        The sample has some of the requests since the last call, some random keys, and the dataset's
-        size, which is taken from `load`. `tick_seconds` is the interval between calls.
+        The result has three parts: a sample of the requests since the last call, some random keys,
+        and the dataset's size (copied from `load`). `tick_seconds` is the interval between calls.
         """
         message: TakeSample = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
         (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)

@@ -176,7 +176,10 @@ Histogram = dict[int, int]
 
 
 def merged_histograms(answers: Iterable[Any]) -> dict[str, Histogram]:
-    """Sum the per-command latency histograms of processes, sorted by command name."""
+    """Merge the processes' latency histograms into one per command, sorted by name.
+
+    Each of `answers` is one process's {command name: [(nanoseconds, count), ...]}, or None.
+    """
     merged: dict[str, Histogram] = {}
     for answer in answers:
         for name, pairs in (answer or {}).items():

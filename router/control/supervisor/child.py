@@ -22,9 +22,9 @@ class Role(Enum):
 
 @dataclass(slots=True, eq=False)
 class Child:
-    """A worker, a shard or the replicator, tracked across restarts of its process.
+    """A worker, a shard or the replication process, tracked across restarts.
 
-    `epoch` increases whenever the process exits, which tells a replacement apart from earlier ones.
+    `epoch` increases each time the process exits, so each run of the process has its own epoch.
     """
 
     role: Role

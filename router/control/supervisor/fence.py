@@ -32,9 +32,9 @@ Report = dict[int, int]
 
 
 class Participant(Protocol):
-    """The router's control connection to a shard that may hold a dead worker's transactions.
+    """The router's control connection to one shard (see actors/ipc/control).
 
-    See actors/ipc/control.
+    The router uses it to resolve the transactions that a dead worker left in that shard.
     """
 
     def start_request(self, message: ToChild) -> asyncio.Future[Any]: ...
@@ -61,11 +61,11 @@ def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]
 
 
 async def leave_participant(participant: Participant, worker: int, epoch: int) -> int:
-    """Make a shard disconnect a live worker, and release that worker's locks on the shard.
+    """Make the shard `participant` disconnect a worker and release that worker's locks.
 
-    This is for a connection that has failed while both processes still run. `epoch` identifies the
-    worker's process. The worker ends its transactions on the other shards as if this shard had
-    died.
+    Use this when their connection has failed, but both processes are still running. `worker` is the
+    worker's index, and `epoch` identifies its current process. The worker itself ends its
+    transactions on the other shards, as if this shard had died.
 
     Return the number of transactions whose locks were released.
     """
@@ -84,15 +84,14 @@ def ask_participants(
 ) -> list[asyncio.Future[Any]]:
     """Make each shard stop accepting a dead worker's requests and report its open transactions.
 
-    `participants` is keyed by shard index, and `epoch` identifies the worker's dead process.
+    Return a future for each shard's report. Call this before the shards can learn of the worker's
+    replacement. `participants` is keyed by shard index. `worker` is the worker's index, and `epoch`
+    tells the dead process apart from its replacement.
 
     The worker may have died after sending a commit to only some shards. So `sent` lists the commits
-    in its intent log, as (shard, position, that shard's commands), and each shard executes those
-    that it missed. `position` is the commit's place in the order that all shards follow
+    that it was sending, and each shard executes those that it missed. An entry is (shard, position,
+    commands), where `position` is the commit's place in the order that all shards follow
     (actors/ipc/rounds).
-
-    Return a future of each shard's report. Call this before the shards can learn of the worker's
-    replacement.
     """
     parts: dict[int, list[tuple[int, bytes]]] = {}
     for shard, position, run in sent:

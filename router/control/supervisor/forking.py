@@ -75,8 +75,8 @@ def fork_process(
 def _detach(sentinel: int, kept: set[int]) -> None:
     """Detach a newly forked child from the router's event loop, signal handlers and descriptors.
 
-    Close all descriptors except those in `kept`. One of those closed is `sentinel`, the inherited
-    end of the pipe on which the router detects this child's exit.
+    Close all descriptors except those in `kept`. `sentinel` is the descriptor to close first: the
+    child's copy of the pipe end that the router watches to detect the child's exit.
     """
     # Inherited objects must never be finalized: they would close descriptors that were reused.
     gc.freeze()

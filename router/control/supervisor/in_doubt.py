@@ -2,12 +2,13 @@
 
 - If a worker dies, the shards report its open transactions, and are told to commit or abort each
   one (router/control/supervisor/fence).
-- If a shard dies, each worker finishes its commits in flight. It records whether the dead shard
-  must redo or discard its part of each (persistence/commit/debts), and is then no longer involved.
-- If a worker dies too before it has recorded that, the outcomes are unknown. All shards then
-  reload their AOFs, if they have any.
+- If a shard dies, each worker finishes its commits in flight. For each commit, the worker records
+  whether the dead shard must redo or discard its writes (persistence/commit/debts). From then on,
+  the outcome no longer depends on the worker.
+- If a shard dies, and a worker dies before it has made those records, the outcomes are unknown. All
+  shards then reload their AOFs, if they have any.
 
-A restarted shard's recovery waits for these steps (`InDoubtResolver.over`). It then gets the parts
+A restarted shard's recovery waits for these steps (`InDoubtResolver.over`). It then gets the writes
 to redo or discard from `InDoubtResolver.owed_by`.
 """
 
@@ -40,13 +41,14 @@ While the log is full, transactions take locks instead.
 
 @dataclass(eq=False, repr=False)
 class InDoubtResolver:
-    """Resolves in-doubt transactions after a worker or shard dies.
+    """Commits or aborts the transactions that a dead worker or shard has left in doubt.
 
-    `_workers` and `_shards` are the supervisor's own lists, which it updates in place. `kill` kills
-    a process, and `end` also waits for it to exit. `has_logs` returns whether the AOF is enabled.
+    `_workers` and `_shards` are the supervisor's own lists, so they are always current. `kill`
+    kills a process. `end` kills a process and waits for it to exit. `has_logs` returns whether the
+    AOF is enabled.
 
-    If only the AOFs can tell a transaction's outcome, the resolver kills all shards. It then calls
-    `on_doubt`, which makes the restarted shards recover from their AOFs together.
+    Sometimes only the AOFs show whether a transaction committed. The resolver then kills all shards
+    and calls `on_doubt`, which makes the restarted shards recover from their AOFs together.
     """
 
     _workers: Sequence[Child]
@@ -76,11 +78,11 @@ class InDoubtResolver:
             self._under_way.spawn(self._end_commits(worker, concerned))
 
     def shard_ready(self, index: int) -> None:
-        """Clear the records of transactions that restarted shard `index` has redone or discarded.
+        """Forget the in-doubt transactions of shard `index`, which has restarted and resolved them.
 
-        Call this before the next AOF rewrite, which erases the evidence that the shard has done so.
-        The workers' records are cleared directly, without asking the workers, because one may be
-        unresponsive.
+        Only the shard's AOF shows that it has redone or discarded them, and a rewrite erases that
+        evidence. So call this before the next AOF rewrite. The workers' records are cleared
+        directly in shared memory, because a worker may be unresponsive.
         """
         self._left.pop(index, None)
         for debts in self.debts.values():

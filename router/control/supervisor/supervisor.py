@@ -148,7 +148,8 @@ class Supervisor:
     async def _short_load(self) -> None:
         """Wait up to SHORT_LOAD_SECONDS for the shards to load their data.
 
-        Clients then get LOADING errors only during a slow load, as in Redis.
+        This runs before the workers start, so that clients see no LOADING errors if the load is
+        quick.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SHORT_LOAD_SECONDS):
@@ -272,11 +273,11 @@ class Supervisor:
         await child.until(lambda: child.ready or self.stopping)
 
     def to_its_end(self, work: Coroutine[Any, Any, Any]) -> Awaitable[Any]:
-        """Run `work` for a child's request in a task that continues even if the child dies.
+        """Run `work` in a task shielded from cancellation. Return an awaitable of its result.
 
-        Return an awaitable of its result. Closing a child's control link normally cancels its
-        requests, which would leave a server-wide change half done, with locks held and other
-        clients' commands waiting.
+        Use this to handle a child process's request for a server-wide change. If the child dies,
+        its requests are cancelled. Without the shield, the change would be left half done, with
+        locks held and other clients' commands waiting.
         """
         return asyncio.shield(self._orders.spawn(work))
 
@@ -296,9 +297,9 @@ class Supervisor:
         return child
 
     async def begin(self, child: Child) -> None:
-        """Start a worker that is already in the topology, and wait until it serves.
+        """Start the process of a newly added worker, and wait until it is ready for clients.
 
-        Raises StartError.
+        The worker must already be in the topology. Raises StartError on a timeout.
         """
         self.spawn(self._restart(child))
         try:
@@ -310,8 +311,8 @@ class Supervisor:
     async def dismiss(self, worker: Child, seconds: float) -> None:
         """Start removing a worker, and return once it has stopped accepting connections.
 
-        The worker exits when its last client disconnects, or disconnects its clients after
-        `seconds`. Exited workers are removed from the topology from the highest index down.
+        The worker exits when it has no clients left. After `seconds`, it disconnects any that
+        remain. It stays in the topology until it has exited and no worker has a higher index.
         """
         worker.leaving = True
         await self.ask([worker], {"op": "leave", "seconds": seconds})
@@ -408,7 +409,11 @@ class Supervisor:
         await self.all_informed()
 
     async def end_shard(self) -> None:
-        """Stop the last shard, which must not be in the topology."""
+        """Stop the highest-numbered shard's process, and remove it from `self.shards`.
+
+        Clients must not be using the shard: it must have left the topology, or never have joined
+        it.
+        """
         child = self.shards[-1]
         assert not child.joined, "clients use it"
         await self._stop_group([child], time.monotonic() + END_SECONDS_MAX)
@@ -462,12 +467,11 @@ class Supervisor:
     ) -> list[Any]:
         """Send `message` to `children`, and return their replies in order.
 
-        The reply is None if the process is down, stuck, dies, fails or times out. A stuck process
-        still receives the request. All requests are sent before the first await.
+        A child's reply is None if it is down or stuck, or if its request fails or times out. A
+        stuck child still receives the request. All requests are sent before the first await.
 
-        If `patient` is false, do not wait for a shard that is busy with a slow script either.
-        `late`, if given, receives the replies that arrive after the wait has ended. Otherwise they
-        are dropped.
+        If `patient` is false, a shard that is busy with a slow script is treated as stuck. A reply
+        that arrives too late is passed to `late(child, reply)`, or dropped if `late` is None.
         """
 
         def is_awaited(child: Child) -> bool:
@@ -490,7 +494,10 @@ class Supervisor:
 
     @property
     def client_holders(self) -> list[Child]:
-        """The processes that may have clients: workers, the replicator, and shards with a port."""
+        """The processes that may have client connections.
+
+        These are the workers, the replication process, and any shards that have their own port.
+        """
         return [*self.coordinators, *(self.shards if self.plan.nodes else ())]
 
     def listeners_of(self, child: Child) -> list[Listener]:

@@ -123,9 +123,10 @@ class Ownership:
     ) -> None:
         """Commit a slot map with `count` shards. The shards added or removed must own no slots.
 
-        1. Call `prepare`, which does the slow work and returns a function.
-        2. Pause cross-shard commands. `budget`, if given, limits the wait for those in flight.
-        3. Call the returned function, commit the map, and call `tell` to notify all processes.
+        1. `switch = await prepare()` does the caller's slow work while clients keep running.
+        2. Cross-shard commands are paused. `budget`, if given, limits the wait for those in flight.
+        3. `switch()` makes the caller's own change, and the new map is committed.
+        4. `tell()` notifies all processes, and the pause ends.
 
         After a temporary failure, all steps are retried. Raises MoveError.
         """
@@ -273,10 +274,11 @@ class Change:
 
     @contextlib.contextmanager
     def proposed(self) -> Iterator[None]:
-        """Tell the shards that the slot map will change, and retract that if the block fails.
+        """Announce the new slot map to the shards, and retract it if the `with` block raises.
 
-        Inside the `with` block, fsync the AOFs a last time and call `commit`. Each AOF then records
-        that it is valid under both the old and the new map (persistence/aof/conflicts).
+        Inside the block, the caller must fsync the AOFs and then call `commit`. The fsync makes
+        each AOF record that it is valid under both the old and the new map
+        (persistence/aof/conflicts).
         """
         board = self._plan.aof_board
         board.propose_slot_map(map_checksum(self.slots))
@@ -309,7 +311,7 @@ class Change:
             raise self._failure(error) from None
 
     async def finish(self) -> None:
-        """Do the disk work that `commit` put off, so that clients did not have to wait for it.
+        """Do the disk writes that `commit` postponed to keep the clients' pause short.
 
         For example, with the AOF off, the slot map file is written only now. Call this once clients
         have resumed. Errors are only logged.

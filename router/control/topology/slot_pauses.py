@@ -72,23 +72,23 @@ class SlotPauses:
     def awaits_shard(self) -> bool:
         """Whether commands are currently paused to wait for a shard to restart.
 
-        Such a pause includes PUBLISH.
+        Unlike other slot pauses, this one also delays PUBLISH.
         """
         return self.held is not None and SHARD_AWAY in self.held
 
     def limit_pause(self, seconds: float) -> None:
-        """Make the work done while slots are paused time out `seconds` from now, at the latest.
+        """Set a deadline, `seconds` from now, for the work that is done while slots are paused.
 
-        The deadline applies to all remaining steps together. `release` clears it.
+        All remaining steps share this deadline. `release` clears it.
         """
         self.deadline = asyncio.get_running_loop().time() + seconds
 
     @contextlib.contextmanager
     def budgeted(self, budget: PauseBudget | None) -> Iterator[None]:
-        """Limit how long the `with` block may pause clients to `budget`. None means no limit.
+        """Let the `with` block pause clients for at most `budget.seconds`. None means no limit.
 
-        A step that runs out of time raises Again (retry the step) or Lost (restart the migration).
-        Either error increases the budget for the next attempt, and success lowers it.
+        If time runs out, the code in the block raises Again (retry this step) or Lost (restart the
+        migration). Either error increases the budget for the next attempt. Success lowers it.
         """
         if budget is None:
             yield
@@ -122,10 +122,11 @@ class SlotPauses:
     async def hold_for_move(self, slots: list[int], giver: Child, taker: Child) -> None:
         """Pause the commands on `slots`, before these slots move from shard `giver` to `taker`.
 
-        The workers also register their clients' WATCHes on these slots with `taker`. A client that
-        is blocked on one of the slots may wait for keys in other slots too. Those slots are paused
-        as well, so that it keeps its place in all wait queues. Raises Again or Lost on a temporary
-        failure.
+        The workers also copy their clients' WATCHes on these slots to `taker`. A blocked client, as
+        in BLPOP, may be waiting for keys both in `slots` and in other slots. Those other slots are
+        paused too, so that the client keeps its place in all wait queues.
+
+        On a temporary failure, raises Again (retry this step) or Lost (restart the migration).
         """
         mask = mask_of(slots)
         await self._ask_workers({"op": "handover", "step": "idle"}, PREPARE_SECONDS_MAX)
@@ -152,10 +153,10 @@ class SlotPauses:
         return {slot for answer in answers for slot in answer or ()}
 
     async def require_short_handover(self, slots: list[int], giver: Child) -> None:
-        """Check that moving `slots` off shard `giver` would pause clients only briefly.
+        """Check that moving `slots` from their shard, `giver`, would pause clients only briefly.
 
-        Raise Again (retry later) if too many clients are blocked on keys in these slots, or WATCH
-        them. The check itself pauses nothing.
+        Raise Again (retry later) if too many clients are watching or blocked on keys in these
+        slots. The check itself pauses nothing.
         """
         mask = mask_of(slots)
         held = mask_of([*slots, *await self._awaited(mask, giver)])
@@ -169,10 +170,11 @@ class SlotPauses:
             raise Again(f"{clients} clients are blocked on these slots or watch them")
 
     async def requeue(self, sources: Iterable[Child]) -> None:
-        """Put blocked commands, such as BLPOP, back in their keys' wait queues after a pause.
+        """Put blocked commands, such as BLPOP, back in their keys' wait queues after a slot move.
 
         Then wake the ones whose keys have data. `sources` are the shards that the commands were
-        waiting on before their slots moved. Call this before `release`.
+        waiting on before the move. Call this while the slots are still paused, that is, before
+        `release`.
         """
         shards = [shard.index for shard in sources]
         message: HandoverStep = {"op": "handover", "step": "requeue", "shards": shards}
@@ -208,9 +210,9 @@ class SlotPauses:
     async def settle(self, message: ToChild, idle: Sequence[Child] = ()) -> None:
         """Send `message` to every process that serves clients, and wait briefly for all to reply.
 
-        Each replies once its commands in flight have finished. `idle` lists shards that must not be
-        busy: each of them must answer a heartbeat in the same time. Raises Again (retry later) on a
-        timeout or if a process has exited.
+        Each replies once its commands in flight have finished. The shards in `idle` must also
+        answer a heartbeat before the timeout, to show that they are not busy. Raises Again (retry
+        later) on a timeout or if a process has exited.
         """
         links = [process.link for process in self._supervisor.client_holders]
         asked = [link.start_request(message) for link in links if link is not None]

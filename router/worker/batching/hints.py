@@ -96,11 +96,11 @@ class Hints:
             remember(self.contended, script, (keys, CONTENDED_BATCHES))
 
     def take_contended(self, script: bytes) -> set[bytes]:
-        """Return the undeclared keys that should be locked before `script` runs in a batch.
+        """Return the extra keys that should be locked before `script` runs in a batch.
 
-        A batch runs several clients' requests as one transaction. The script uses these keys
-        without listing them in KEYS, and earlier batches kept finding them locked. The keys are
-        forgotten after CONTENDED_BATCHES calls for this script.
+        A batch runs several clients' requests as one transaction. In earlier batches, the script
+        used these keys without listing them in KEYS, and kept finding them locked. The hint expires
+        after this method has returned it CONTENDED_BATCHES times.
         """
         keys, left = self.contended.pop(hash(script), (set(), 0))
         if left > 1:

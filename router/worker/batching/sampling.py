@@ -26,11 +26,12 @@ KEY_BYTES_MAX: Final = 256
 
 
 class Sampler:
-    """Counts the keys of sampled requests, approximately and in bounded memory.
+    """Estimates how often each key is requested, from a sample of the requests.
 
-    When too many keys are tracked, the less frequent half is dropped. The callback `report`
-    receives the keys of each sampled request. The `auto-unite` feature uses them to find keys that
-    are used together, and moves those keys to one shard.
+    Memory is bounded: when too many keys are tracked, the less frequent half is dropped.
+
+    The callback `report` receives the keys of each sampled request. This feeds the `auto-unite`
+    feature, which finds keys that are used together and moves them to one shard.
     """
 
     def __init__(

@@ -46,8 +46,9 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
     """Run `function` in a fiber (a greenlet), and return its result.
 
     When the fiber calls `wait(awaitable)`, this coroutine awaits it and resumes the fiber with the
-    result. The fiber can also wait for a Transaction's replies. The last reply then resumes it
-    directly, bypassing the event loop (see `RoundTrips`).
+    result. When the fiber waits for the shards to answer a Transaction, the last reply resumes it
+    directly, bypassing the event loop (see `RoundTrips`). `host` provides the event loop, and sends
+    the queued requests to the shards.
     """
     fiber = Fiber(function)
     request = fiber.run_until_it_waits(*args)

@@ -123,8 +123,10 @@ class Block:
         """Reject the EXEC if the server is now over maxmemory and a queued command is `denyoom`.
 
         This repeats an earlier check, because other writes may have committed while the EXEC waited
-        for its locks. Memory may also fill up while the EXEC runs. So if it is admitted and may
-        need memory, arrange for it to be retried in that case, instead of failing halfway.
+        for its locks.
+
+        Memory can also fill up later, while the EXEC runs. An EXEC with a `denyoom` command or a
+        script is therefore set to restart if that happens, instead of failing halfway.
         """
         needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:

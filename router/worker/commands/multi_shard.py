@@ -142,10 +142,10 @@ async def run_merge(shards: Shards, merge: Callable[[], T], size: int) -> T:
 
 
 async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
-    """Run a fan-out that takes several round trips, and return its reply or a shard's error.
+    """Run a command that needs several round trips to the shards. Return its reply or an error.
 
-    `exchange` yields each request and receives the shards' replies. Only the last request may
-    write, because a write commits the transaction.
+    `exchange` is a generator that yields each request and receives the shards' replies. All the
+    requests run in one transaction. A request that writes also commits it, and so must come last.
     """
     outcome, size = next_round(exchange, None), 0
     while not isinstance(outcome, bytes):
@@ -160,11 +160,13 @@ async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
 
 
 def next_round(exchange: Exchange, replies: list[bytes] | None) -> tuple[list[bytes], bool] | bytes:
-    """Advance a command that takes several round trips to the shards by one round.
+    """Run the next step of a command that needs several round trips to the shards.
 
-    The generator `exchange` implements the command. It is sent the shards' `replies` to its last
-    request, or None to start it. Return (next request, True to send it to shard 0 only instead of
-    all shards), or the raw reply for the client once the command is done.
+    `exchange` is the generator that implements the command. `replies` are the shards' replies to
+    its previous request, or None on the first call.
+
+    If the command is done, return the raw reply for the client. Otherwise return the next request
+    and a flag: True to send the request only to shard 0, or False to send it to all shards.
     """
     try:
         return next(exchange) if replies is None else exchange.send(replies)

@@ -160,9 +160,9 @@ async def run_at(
 
     `sources` are the command's input keys.
 
-    A SORT also reads the keys that its BY and GET patterns refer to. `found` has those discovered
-    so far. If the SORT needs more, return a list of keys instead of a reply, so that the caller can
-    lock them and retry.
+    A SORT also reads the keys that its BY and GET patterns refer to. `found` is the set of such
+    keys known so far. If the SORT needs others, return a list of the needed keys instead of a
+    reply. The caller then locks them, adds them to `found` and retries.
     """
     transaction = shards.transaction
     await shards.locate(found)
@@ -206,10 +206,10 @@ async def run_at(
 
 
 def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
-    """Update keys' LRU or LFU data after a command has used copies of them on another shard.
+    """Update keys' LRU or LFU data after a cross-shard command has accessed temporary copies.
 
-    An access to a copy must count as an access to the original. `usage` is a RESP array that
-    alternates key names and the copies' LRU or LFU values. The key `but` is skipped.
+    An access to a copy must count as an access to the original key. `usage` is a RESP array of the
+    form [key, the copy's LRU or LFU value, ...]. `but` names a key to skip.
     """
     words = [bulk(word) for word in items(usage)]
     pairs = [(key, used) for key, used in zip(words[::2], words[1::2], strict=True) if key != but]

@@ -70,10 +70,11 @@ class PatternKeys:
             replies = await transaction.look(self.requests())
 
     def settle(self, usages: list[bytes]) -> None:
-        """Apply the side effects of SORT's reads to the original keys, since it read only copies.
+        """Apply the side effects of a read to the keys that SORT's BY and GET patterns named.
 
-        This sets the keys' LRU or LFU data, and deletes those that have expired. `usages` comes
-        from the shard that ran the SORT, and has the LRU or LFU data for each batch of copied keys.
+        SORT read only copies of these keys. So update the originals' LRU or LFU data, and delete
+        those that have expired. `usages` has the copies' LRU or LFU data, with one item for each
+        batch of keys that was fetched.
         """
         for (shard, keys), usage in zip(self._pages, usages, strict=True):
             self._transaction.tell(

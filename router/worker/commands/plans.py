@@ -1,8 +1,10 @@
 """Runs a cross-shard command as a series of shard requests, called a plan.
 
-Each strategy in protocol/strategies.py has a plan. Batched commands (router/worker/batching) copy
-their values to one shard instead. Plans handle what batches cannot: large values, and the
-commands of scripts or EXECs that run in the worker.
+There is one plan for each kind of cross-shard command (each strategy in protocol/strategies.py).
+
+Where possible, such commands run in batches instead, which copy the values to one shard
+(router/worker/batching). Plans are for the remaining cases: large values, and commands inside a
+script or EXEC that runs in the worker.
 """
 
 from __future__ import annotations
@@ -168,7 +170,10 @@ async def all_or_none(
 
 
 async def rename(shards: Shards, args: list[bytes], strategy: Rename) -> bytes:
-    """Copy the value to the target's shard, then delete the source."""
+    """Run a RENAME or RENAMENX whose keys are on different shards, and return the raw reply.
+
+    The value is copied to the target key's shard, and then the source key is deleted.
+    """
     _, source, target = args
     value, exists = await shards.look([b"SHARDIS.LEND", source], [b"EXISTS", target])
     if value == ABSENT:

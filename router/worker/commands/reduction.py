@@ -1,14 +1,16 @@
-"""Shrinks the source keys of a command like SINTER, and copies them to the shard that runs it.
+"""Copies the source keys of a command like SINTER to the shard that runs the command.
 
-Before the copy, the other shards replace some of their source keys with smaller partial results.
-This takes one round trip, and leaves the stored keys unchanged. There are two methods:
+To copy less, the other shards first compute smaller partial results from their source keys. This
+takes one round trip, and leaves the stored keys unchanged. There are two methods:
 
-- *Folding*: if the command has a Reduction, a shard combines its sources into one value, such as
-  their union. That value stands in for the first of them, and the others are dropped from the
-  command.
+- *Folding*: a shard combines its sources into one value, such as their union for SUNION. That value
+  replaces the first of those sources, and the rest are dropped from the command. The command's
+  `Reduction`, if it has one, says how to combine them.
 - *Trimming*: the result of an intersection or a difference is a subset of one source, called the
-  *bound*. So a shard can leave out the members of its large sources that are not in the bound.
-  Sources that can be folded are trimmed together, and others one by one.
+  *bound* (for SDIFF, the first key). So a shard sends only those members of its large sources that
+  are also in the bound.
+
+A shard can use both methods at once, which gives one trimmed value for all its sources.
 """
 
 from __future__ import annotations
@@ -121,7 +123,8 @@ class Sources:
     async def reaches_limit(self) -> bool:
         """Whether random samples already prove that the intersection has at least LIMIT members.
 
-        The samples are drawn from the smallest source. Return False if there is no LIMIT.
+        Members are sampled from the smallest input set, and looked up in the other sets. Return
+        False if the command has no LIMIT.
         """
         limit = self.reduction.limit if self.reduction else 0
         look, bound = self.shards.look, self.operands[self.bound]
@@ -186,14 +189,15 @@ class Sources:
         self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
 
     def _trims(self, indexes: list[int], scratch: bytes) -> Partials:
-        """Return {key: commands that shrink it}, for the input keys to be copied from one shard.
+        """Return {key: commands} to shrink one shard's input keys before they are copied.
 
         The result of an intersection or difference is a subset of one input, the key `self.bound`.
         So the other inputs can drop every member that is not in `self.bound`. The commands store
         the remaining members in the temporary key `scratch`.
 
-        `indexes` gives the positions of the shard's keys in `self.keys`. Return {} if those keys
-        cannot be shrunk, or if the saving is not worth copying `self.bound` to the shard.
+        `indexes` gives the positions of the shard's keys in `self.keys`. Shrinking them requires
+        copying `self.bound` to that shard. Return {} if that costs more than it saves, or if the
+        keys cannot be shrunk.
         """
         strategy, operands, bound = self.strategy, self.operands, self.bound
         kinds = KINDS.get(strategy.type)
@@ -230,15 +234,14 @@ class Sources:
         return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
 
     async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
-        """Copy the *bound* to other shards. That is the source key of which the result is a subset.
+        """Copy the source key `self.bound` to the shards in `targets`.
 
-        An example is the first key of SDIFF. When the other shards send their own source keys, they
-        can then leave out the members that are not in the bound.
+        The command's result is a subset of that key, as with the first key of SDIFF. So when those
+        shards send their own source keys, they can leave out the members that it lacks.
 
         `targets` maps each receiving shard to a key name that may be used for temporary results.
-        `beside` lists the source keys on the bound's shard. If the command is a difference and the
-        bound is large, the other keys in `beside` are subtracted from it first, so that less is
-        copied.
+        `beside` lists the source keys on the same shard as `self.bound`. For a difference, these
+        are first subtracted from a large `self.bound`, so that less is copied.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]

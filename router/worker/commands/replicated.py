@@ -15,13 +15,13 @@ async def write_as(
 ) -> list[bytes]:
     """Run `writes`, the per-shard parts of the command `whole`, and return their replies.
 
-    Replicas get `whole` instead of the parts, but only if the first write reports a change. The
-    first write must therefore count the changes of all the parts. If `whole` is None, replicas get
+    Replicas get `whole` instead of the parts, but only if the first write reports a change. So the
+    first write must report a change whenever any part makes one. If `whole` is None, replicas get
     the individual writes.
 
     `sources` are the keys that the command has read. Any that have expired are deleted before
-    `whole` is replicated. Expiry is judged by the transaction's timestamp, so that must not have
-    changed since the read. Otherwise a key that was read as live could be deleted.
+    `whole` is replicated. The transaction's timestamp decides which have expired. It must be the
+    same as during the read, or a key that was read as live could be deleted.
     """
     if whole is None or not shards.context.coordinator.replicated:
         return await write_in_order(shards, writes)

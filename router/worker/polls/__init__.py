@@ -4,5 +4,5 @@ The router runs these commands instead if they come from a MULTI, a script, or a
 connected directly to a shard (in cluster mode). The router also answers INFO for sections that must
 be requested by name, such as `debug`.
 
-Workers fetch stats from the router on demand, and each request says how old the stats may be.
+A worker fetches stats from the router on demand, and specifies how recent they must be.
 """

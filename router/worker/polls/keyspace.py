@@ -1,7 +1,7 @@
-"""Builds INFO's Keyspace section from key counts that never show a half-applied transaction.
+"""Builds INFO's Keyspace section from key counts that are consistent across shards.
 
-That may require locking the shards. If locking takes too long, it falls back to the counts that the
-shards last published.
+To avoid counting a half-applied transaction, the worker may have to lock the shards. If locking
+takes too long, it uses the counts that the shards last published, which may be inconsistent.
 """
 
 from __future__ import annotations

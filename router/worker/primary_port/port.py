@@ -1,8 +1,8 @@
 """Handles one worker's connections on `primary-port`, where clients always reach the primary.
 
-A primary serves these connections itself, and a replica relays them to its primary. A new
-connection waits, unread, until one of the two is possible. It counts towards maxclients throughout.
-CLIENT KILL sees only the connections that are served here.
+A primary serves these connections itself, and a replica relays them to its primary. If the server
+can do neither yet, a new connection waits unread. Waiting and relayed connections count towards
+maxclients, but CLIENT KILL does not see them.
 """
 
 from __future__ import annotations
@@ -303,12 +303,13 @@ class PrimaryPort:
         deadline: float,
         is_present: Callable[[], bool],
     ) -> bytes:
-        """Ask the server at `route` to take `client`, and proxy the client's traffic if it accepts.
+        """Open a relay to the server at `route`, and return that server's handshake reply.
 
-        `origin` has the client's address and the number of relays that it has passed through.
+        If the server accepts, `client`'s traffic is proxied to it from then on. `origin` has the
+        client's address and the number of relays that the client has passed through.
 
-        Return that server's handshake reply. Return b"" if none arrives by `deadline`, if the route
-        to the primary changes, or if `is_present` reports that the client has left.
+        Return b"" if no reply arrives by `deadline`, the route to the primary changes, or the
+        client leaves (`is_present` returns False).
         """
 
         def is_wanted() -> bool:

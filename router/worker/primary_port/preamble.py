@@ -9,7 +9,7 @@ Until +OK, the relay has read nothing from the client, so it can try another ser
 replaying data.
 
 `hops` counts the relays so far, to detect loops. `relay-id` identifies the relaying replica. It is
-sent only if the server has accepted that ID through REPLCONF. Servers of version 0.3.0 never do.
+sent only if the server has accepted `REPLCONF relay-id`, which version 0.3.0 does not support.
 """
 
 from __future__ import annotations

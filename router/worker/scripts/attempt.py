@@ -33,13 +33,13 @@ FUNCTION: Final = 4
 
 
 def begin_script(shards: Shards, declared: int) -> CallLog:
-    """Prepare the transaction for a script outside EXEC, and return an empty `CallLog`.
+    """Set up the transaction in which a script runs, and return an empty `CallLog`.
 
-    The log will record the commands that the script calls. No locks are taken yet: they are
-    requested along with the script's first commands.
+    This is only for scripts outside MULTI/EXEC. The log will record the commands that the script
+    calls. No locks are taken yet: they are requested along with the script's first commands.
 
-    `declared` is the number of keys that the script is expected to use. A script that uses more
-    than `declared` + UNDECLARED_KEYS_MAX keys has to lock the whole server.
+    `declared` is the number of keys that the script is expected to use. If it exceeds that number
+    by more than UNDECLARED_KEYS_MAX, it has to lock the whole server.
     """
     transaction = shards.transaction
     transaction.begin_block()
@@ -134,11 +134,13 @@ class Attempt:
         return replies
 
     def _admit(self, command: Command, args: list[bytes]) -> LockedRoute | None:
-        """Prepare to run a script: take its locks if that cannot wait, and do cluster checks.
+        """Prepare to run a script. On a cluster node, check that the script may run here.
 
-        Locking can usually wait, because the locks can be requested along with the script's first
-        calls. On a cluster node, check that the script may run here, and return a LockedRoute that
-        checks its calls against the slot map. Outside a cluster, return None.
+        Return a LockedRoute that checks the script's calls against the slot map, or None outside a
+        cluster.
+
+        Locks are normally requested along with the script's first calls. In some cases, as on a
+        cluster node, this method takes them up front instead.
         """
         shards, gate = self.shards, self.shards.dispatcher.gate
         in_exec = shards.transaction.is_granted

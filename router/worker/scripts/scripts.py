@@ -223,9 +223,9 @@ class ScriptHost:
     ) -> bytes:
         """Run a script that was queued in a MULTI block, and return its raw reply.
 
-        It runs in the EXEC's own fiber (a greenlet). Unlike `run`, this does not wait for
-        `self.places`, the semaphore that limits the number of Lua interpreters. The scripts that
-        hold the semaphore may be waiting for this EXEC's locks.
+        It runs in the EXEC's own fiber (a greenlet). Unlike `run`, this ignores the limit on the
+        number of Lua interpreters (`self.places`). Waiting for a free one could deadlock, because
+        the running scripts may be waiting for this EXEC's locks.
         """
         name = name_of(command, args)
         if name not in log.sources:

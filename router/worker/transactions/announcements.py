@@ -1,8 +1,9 @@
-"""Makes all workers run appends to certain time series as transactions, to prevent races.
+"""Prevents races between appends to a time series and transactions on the same series.
 
-Appends normally skip the transaction. That is unsafe while another transaction changes the series'
-compaction rules, or starts a new compaction bucket. Such a transaction therefore first *announces*
-its keys in shared memory. See protocol/link_windows.pxd.
+An append such as TS.ADD normally goes straight to its shard, without a transaction. That is unsafe
+while a transaction changes the series' compaction rules, or starts a new compaction bucket. Such a
+transaction therefore first *announces* its keys in shared memory. All workers then run appends to
+those keys as transactions too. See protocol/link_windows.pxd.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ POLL_SECONDS: Final = 0.001
 def needs_announcement(needs: Needs) -> bool:
     """Return whether a transaction must call `announce` before it takes its locks.
 
-    Appends to a time series normally bypass transactions, which is unsafe while a transaction
-    changes its compaction rules or starts a new bucket. `announce` makes all workers run those
-    appends as transactions. `needs.announced` lists the affected series.
+    Appends such as TS.ADD normally run outside transactions. They could then race with a
+    transaction that changes a series' compaction rules or starts a new compaction bucket.
+    `announce` prevents that for the series listed in `needs.announced`.
 
-    A transaction that locks the whole server cannot be retried if it finds another such series. So
-    it announces all keys up front, if any time series has a compaction rule.
+    A transaction that locks the whole server cannot restart to add a series to that list. So it
+    announces all keys up front, if any time series has a compaction rule.
     """
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 

@@ -191,8 +191,9 @@ class Transaction:
     async def run(self, steps: Sequence[Step], flags: int = 0) -> list[bytes]:
         """Run (shard, command) steps, and return their raw replies in order.
 
-        The commands must be reads, unless `begin_undo` has made it possible to roll writes back.
-        `flags` are extra run flags (protocol/run_flags) for this request.
+        Only reads are allowed by default. To run writes, first call `begin_undo`, so that they can
+        be rolled back. `flags` are added to the transaction's own flags (protocol/run_flags) for
+        this call only.
         """
         return in_order(steps, await self._request(by_shard(steps), self.flags | flags))
 
@@ -206,14 +207,13 @@ class Transaction:
     async def borrow(
         self, key: bytes, to: int, lent: bytes, source: int, name: bytes, *, stores: bool = False
     ) -> None:
-        """Copy a key from one shard to another, for use in this transaction.
+        """Copy the key `name` on shard `source` to `key` on shard `to`, for this transaction.
 
-        The original is `name` on shard `source`, and the copy is `key` on shard `to`. `lent` is the
-        source's reply to SHARDIS.LEND: the serialized value, or only its size if it is large. A
-        large value is sent in pieces, so that other clients are served in between.
+        `lent` is the source's reply to SHARDIS.LEND: the serialized value, or only its size if it
+        is large. A large value is sent in pieces, so that other clients are served in between.
 
-        Set `stores` if shard `to` will keep the value unchanged. The pieces may then also be
-        written to its AOF (persistence/migration/staging).
+        Set `stores` if shard `to` will store the copy as it is, instead of only reading it. The
+        pieces may then be written to its AOF as they arrive (persistence/migration/staging).
         """
         is_large = lent.startswith(b":")
         size = integer(lent) if is_large else len(lent)
@@ -310,11 +310,12 @@ class Transaction:
     async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
         """Take the locks, run the transaction's first commands, and return their replies.
 
-        `parts` has the commands for each shard. They must all see the same clock time: the time at
-        which the last shard granted its locks. So they are normally sent only after that.
+        `parts` maps each shard to its commands. All commands must run with the same timestamp,
+        which is the moment when the last shard granted its locks. So they are normally sent after
+        all locks are granted.
 
-        If `flags` has QUIET (reads without side effects), they are sent with the lock requests
-        instead. They are then repeated on any shard that ran them with an earlier time.
+        Reads without side effects (QUIET in `flags`) are sent with the lock requests, to save a
+        round trip. If a shard ran them with an earlier timestamp, they are sent to it again.
         """
         early = parts if flags & QUIET else {}
         replies = await self._round_trip(early, partial(self._send, early, flags))
@@ -356,8 +357,8 @@ class Transaction:
     def waited_ms(self) -> int:
         """The milliseconds from when the first shard granted its locks until the last one did.
 
-        The start is measured on the key expiry clock, and the end on the wall clock. If the expiry
-        clock is behind the wall clock, the difference is included in the result.
+        The start is read from the clock that decides key expiry, and the end from the wall clock.
+        The expiry clock can lag behind the wall clock, and any such lag is added to the result.
         """
         first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
         return wall_time(self.time_ms) - first_ms
@@ -429,7 +430,8 @@ class Transaction:
     def _asking(self, shards: Iterable[int]) -> Iterator[None]:
         """Make the `with` block fail if one of `shards` is or becomes unavailable.
 
-        Waiting for that shard would stall others that need this transaction's locks.
+        Otherwise this transaction would wait for that shard while holding its locks, and so stall
+        other requests.
         """
         self.context.shard_client.require(shards)
         self.context.asking.add(self)
@@ -457,8 +459,10 @@ class Transaction:
         """Run (shard, command) steps atomically, and return their raw replies in order.
 
         This also commits the transaction, unless `begin_undo` was called: then the writes can be
-        rolled back until `commit`. Keyspace events from different shards could arrive out of order.
-        Where that matters, they are collected and published by one shard, `self.publisher`.
+        rolled back until `commit`.
+
+        Keyspace events from different shards could reach subscribers out of order. So outside
+        cluster mode, a cross-shard write's events are all published by one shard, `self.publisher`.
         """
         is_ordered = self.flags & UNDO or len({shard for shard, _ in steps}) > 1
         if not (is_ordered and self.context.coordinator.orders_events):

@@ -50,10 +50,11 @@ class TransactionContext:
 
     @contextmanager
     def committing(self) -> Iterator[None]:
-        """Mark a commit as in flight during the `with` block, so that `end_commits` waits for it.
+        """Mark a commit as in flight for the duration of the `with` block.
 
-        If a shard crashes meanwhile, the caller must record the transaction's outcome (for example,
-        that it is in doubt) inside the block, so that `end_commits` sees it.
+        `end_commits` waits for all such blocks to end, then checks for transactions in doubt. So if
+        a shard crashes during the commit, record the transaction's outcome before leaving the
+        block.
         """
         ended = self.host.loop.create_future()
         self.commits.add(ended)

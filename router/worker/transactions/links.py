@@ -87,9 +87,9 @@ def single_key_calls(command: Command, args: Args) -> list[Args]:
 async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
     """Run commands that append to time series, such as TS.ADD, and return their raw replies.
 
-    Normally the appends take one round trip. A second one writes the resulting samples to the
-    destinations of compaction rules. Other time series commands may need further round trips to
-    fetch the rules of linked keys, but appends never do.
+    The appends normally take one round trip. If compaction rules produce samples, a second round
+    trip writes those to the destination series. Unlike other time series commands, an append never
+    needs a round trip to fetch the rules of another series.
     """
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]
@@ -207,9 +207,11 @@ class _Steps:
 async def _deliveries(shards: Shards, outputs: Args) -> list[Step]:
     """Return the (shard, command) pairs that carry out the writes listed in `outputs`.
 
-    These are writes that a time series command causes on other keys, such as compaction
-    destinations. `outputs` is [key, serialized command, key, serialized command, ...]. If any of
-    its keys is not locked yet, raise NeedsMore, which retries the transaction with those locks.
+    These writes are side effects of a time series command, such as samples for a compaction's
+    destination key. `outputs` is [key, serialized command, key, serialized command, ...].
+
+    If one of those keys is not locked yet, raise NeedsMore, so that the transaction is retried with
+    the missing locks.
     """
     keys = dict.fromkeys(outputs[::2], True)
     shards.needs.require(keys)
@@ -239,12 +241,13 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
     """Run a time series command on its key's shard, and return its raw reply.
 
     The command is wrapped in the internal command `wrapper`, which is SHARDIS.LINKED for a write
-    and SHARDIS.LINKED_RO for a read. If the shard asks for the compaction rules of other keys,
-    fetch them and retry. Finally, apply any writes that the command makes to other keys.
+    and SHARDIS.LINKED_RO for a read. The shard may reply that it needs the compaction rules of
+    other keys. If so, fetch them and retry. Finally, apply any writes that the command makes to
+    other keys.
 
-    Replicas get only the original command, and derive the writes to other keys themselves. Each
-    shard involved is sent SHARDIS.PART, which marks the command's position among that shard's other
-    writes in the replication stream.
+    Replicas get only the original command, and derive the writes to other keys themselves. The
+    replication stream must still order that command among the other writes of every shard involved.
+    So each of those shards is sent a SHARDIS.PART as a placeholder for it.
     """
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])

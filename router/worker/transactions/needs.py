@@ -97,11 +97,12 @@ class Needs:
             raise NeedsMore(keys)
 
     def require_announced(self, keys: set[bytes]) -> None:
-        """Add time series `keys` to those that the transaction announces to the other workers.
+        """Make sure that other workers know that this transaction changes the series `keys`.
 
-        A transaction that changes a series' compaction rules or buckets must announce the key
-        before locking it, so that no TS.ADD on another worker races with it (announcements.py). If
-        a key has not been announced yet, raise NeedsMore to restart the transaction.
+        A transaction that changes a time series' compaction rules or buckets must announce the key
+        before locking it. Otherwise a TS.ADD on another worker could race with it
+        (announcements.py). If a key is not announced yet, add it to `announced`, and raise
+        NeedsMore to restart the transaction.
         """
         is_missing = not keys <= self.announced
         self.announced |= keys

@@ -57,9 +57,10 @@ class LockedRoute:
     async def admit_script(self, id: int, args: list[bytes], *, in_exec: bool) -> None:
         """Raise Rejected unless this cluster node may serve the keys that a script declares.
 
-        `id` is the ID of the command, such as EVAL. The keys' slot is remembered, so that
-        `refuse_call` can reject a `redis.call` that uses another slot. With `in_exec`, the check is
-        skipped, because `admit_exec` has already done it.
+        `args` is the command that calls the script, such as EVAL, and `id` is its ID in the command
+        table. With `in_exec`, the check is skipped, because `admit_exec` has already done it.
+        Either way, the keys' slot is saved, so that `refuse_call` can reject a `redis.call` that
+        uses another slot.
         """
         request = self._gate.request([(id, args)], self._client)
         if request.keys:

@@ -165,11 +165,11 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """Restart the transaction if it waited too long for a lock that it requested midway.
+        """Raise NeedsMore to restart the transaction if it waited too long for an extra lock.
 
-        A transaction uses one fixed timestamp, which is out of date after a long wait. `asked_at`
-        is the event loop's time when the lock was requested. Raises NeedsMore to restart, at most
-        once per client request. The retry takes that lock up front.
+        A transaction runs with one fixed timestamp, which a long wait makes stale. The retry gets a
+        new timestamp, and takes that lock at the start. This happens at most once per client
+        request. `asked_at` is the event loop's time when the lock was requested.
         """
         waited_ms = (self.host.loop.time() - asked_at) * 1000
         if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
@@ -177,24 +177,24 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def retry_on_oom(self) -> None:
-        """Make this EXEC or script restart if memory use goes above maxmemory while it runs.
+        """Have this EXEC or script rolled back and retried if memory use exceeds maxmemory midway.
 
-        As in Redis, an OOM error is allowed only at the start, never halfway. But here other
-        clients can fill up memory in the meantime. So memory is checked whenever keys are copied
-        between shards, and a restart repeats the initial OOM check.
+        As in Redis, it may fail with OOM only at its start. Unlike in Redis, other clients can fill
+        up memory while it runs. So memory is checked whenever keys are copied between shards. The
+        retry then goes through the usual OOM check at its start.
         """
         if self.needs.mode != EXCLUSIVE:  # otherwise no other client can write
             self.transaction.oom_error = partial(NeedsMore, {})
 
     def note_command(self, command: Command) -> None:
-        """Before an EXEC or script runs `command`, rule out retries if it cannot be rolled back.
+        """Prevent retries of the current EXEC or script if its next `command` can't be rolled back.
 
-        For such a command, turn off two things that can force a retry: further maxmemory checks,
-        and running a script ahead on predicted `redis.call` replies. A script must also hold the
-        lock on the whole server, since it could not restart later to lock more keys. If it lacks
-        that lock, raise NeedsMore, which restarts the script with it.
+        A reversible command changes nothing here. For any other, turn off two features that can
+        force a retry: maxmemory checks, and speculative execution with predicted `redis.call`
+        replies.
 
-        Do nothing for a command that can be rolled back.
+        A script is also retried when it needs to lock more keys, so it must hold the server-wide
+        lock from now on. If it does not, raise NeedsMore, which restarts the script with that lock.
         """
         if not is_reversible(command):
             if self.in_script:
@@ -299,8 +299,8 @@ class Shards(Caller):
     async def run(self, shard: int, args: Sequence[bytes]) -> bytes:
         """Run one command on a shard, and return its raw reply.
 
-        If the transaction has been granted its locks, the command runs as part of it. Otherwise the
-        command runs outside the transaction.
+        If `self.transaction` already holds its locks, the command runs inside that transaction.
+        Otherwise it is sent as a standalone command.
         """
         if self.transaction.is_granted:
             async with self._one_request:

@@ -51,17 +51,19 @@ class TrackingSync:
         return [b"SHARDIS.LISTEN", *self.dispatcher.trackers.wanted]
 
     def greet(self, shard: int) -> None:
-        """Tell a newly started shard which invalidation messages this worker's clients need.
+        """Send this worker's CLIENT TRACKING subscriptions to a newly started shard.
 
-        Their client-side caches are also flushed, since they may have missed invalidations.
+        The tracking clients may have missed invalidations, so they are also told to flush their
+        caches.
         """
         if self.dispatcher.trackers.by_id:
             self.host.spawn(self._tell_anew(shard))
 
     async def _tell_anew(self, shard: int) -> None:
-        """Resend `shard` this worker's CLIENT TRACKING subscriptions, and flush client caches.
+        """Send this worker's CLIENT TRACKING subscriptions to `shard` again.
 
-        The tracking clients must flush their caches because they may have missed invalidations.
+        Then tell the tracking clients to flush their caches, because they may have missed
+        invalidations from that shard.
         """
         await self._tell_wanted(shard)
         self.dispatcher.trackers.forget_all()

@@ -65,8 +65,8 @@ def follow_moved_keys(shards: ShardClient) -> None:
 async def leave_shard(shards: ShardClient, shard: int) -> None:
     """Before an emptied shard is removed, drop the WATCHes that clients still have on it.
 
-    The exception is a client whose watched key changed on that shard. It keeps its watches there,
-    so that its EXEC correctly fails once the shard is gone. Raises ShardLost.
+    If a client's watched key changed on that shard, the client's watches are kept instead. Its EXEC
+    then finds the shard gone and fails, as it must after such a change. Raises ShardLost.
     """
     sessions = [
         session

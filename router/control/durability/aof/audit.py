@@ -23,9 +23,9 @@ class AofAudit:
 
     A permanent loss is reported as `on_loss(reason, None)`.
 
-    A loss that restoring the shard's files would repair is reported as `on_loss(reason,
-    shard_index)`. Once that shard has restarted, `on_reload(shard_index, is_complete)` says whether
-    it has loaded all its writes after all.
+    If the shard's files were truncated or deleted, someone may still put them back. That loss is
+    reported as `on_loss(reason, shard_index)`. After the shard restarts, `on_reload(shard_index,
+    is_complete)` reports whether it has loaded all its writes after all.
     """
 
     _config: Config
@@ -64,9 +64,11 @@ class AofAudit:
     def _check_reload(self, child: Child) -> None:
         """Check whether a restarted shard has loaded all its writes, and report the result.
 
-        If a loss was already reported when the shard exited, tell `on_reload` whether the data is
-        complete after all: a missing file may have been put back. Otherwise, call `on_loss` if
-        writes are missing: loading or a manual repair may have cut off a corrupt part of the AOF.
+        Call `on_loss` if writes are missing. That can happen when loading or a manual repair cuts a
+        corrupt part off the AOF.
+
+        If `on_loss` was already called when the shard exited, call `on_reload` instead. It is told
+        whether the data is complete now, since a missing file may have been put back.
         """
         if (shard := child.index) not in self._written:
             return

@@ -2,14 +2,15 @@
 
 As in Redis, CONFIG SET dir leaves the AOF where it is, and the next rewrite creates the new files
 in `dir`. Unlike Redis, the server finds its AOF whether it restarts with the old `dir` or the new
-one, before or after that rewrite. A pointer file leads from one directory to the other
-(persistence/aof/log_layout.place_of). The server locks both directories
+one. The directory without the AOF has a pointer file that names the other
+(persistence/aof/log_layout.place_of). The server locks both `dir` and the AOF's directory
 (persistence/files/ownership).
 
 `AofLocation.find` also decides whether startup loads the AOF. Turning `appendonly` on starts a
-rewrite, and the new AOF is unusable if the server stops before that finishes. The server then loads
-whichever is newer: the last snapshot, or the old AOF from when `appendonly` was last on. Either way
-it starts a new AOF. An old AOF is loaded with the slot-to-shard map that it was written under.
+rewrite, and the new AOF is unusable until that rewrite finishes. If the server stops earlier, the
+next start loads the last snapshot or the previous AOF, whichever is newer, and begins a new AOF.
+Slots may have moved since the previous AOF was written, so it is loaded with its own saved slot
+map.
 """
 
 from __future__ import annotations
@@ -236,10 +237,10 @@ class AofLocation:
 
     @property
     def unloaded(self) -> str:
-        """The kind of data ("rdb" or "aof") that startup skipped but probably should have loaded.
+        """The kind of data files ("rdb" or "aof") that startup may have skipped by mistake.
 
-        The `appendonly` setting decides which kind is loaded. This is "" if there is no such data,
-        or if its files have changed since startup.
+        For example, a restored snapshot is skipped because `appendonly` is yes. The value is "" if
+        no such files were skipped, or if they have changed since startup.
         """
         if self._unloaded is None:
             return ""
@@ -350,8 +351,8 @@ class AofLocation:
     def stay(self, directory: Path) -> None:
         """Record that the AOF stays where it is, just before CONFIG SET changes `dir`.
 
-        `directory` is the new `dir`. If the AOF is elsewhere, write a pointer file in `directory`,
-        so that a restart finds the AOF.
+        `directory` is the new `dir`. Unless the AOF is already there, write a file in `directory`
+        that points to the AOF, so that a restart finds it.
         """
         place = self.base
         if Path(self._config["dir"]) != directory:
@@ -363,7 +364,9 @@ class AofLocation:
     def _forget_note(self) -> None:
         """Remove the pointer file in `dir`, which names the directory that holds the AOF.
 
-        The file is kept if `dir` has AOF files of its own, or if the server may restart there.
+        The file is kept if `dir` has AOF files of its own, which would otherwise be loaded by
+        mistake. It is also kept if a restarted server may use this `dir`, and so need it to find
+        the AOF.
         """
 
         def forget() -> None:
@@ -377,11 +380,11 @@ class AofLocation:
             DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
-        """Handle `appendonly` being turned off: save what is needed to load the AOF later.
+        """Save what is needed to load the AOF later, now that `appendonly` has been turned off.
 
-        That includes the slot map that the AOF was written with. `is_whole` means that the AOF has
-        every write so far; it is then also marked as newer than the snapshot. The files are written
-        in the background.
+        That includes a copy of the slot map that the AOF was written with. Pass `is_whole=True` if
+        the AOF has every write so far. The AOF is then also marked as newer than the snapshot. All
+        files are written in the background.
         """
         self._forget_note()
         DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
@@ -390,10 +393,11 @@ class AofLocation:
         self._elsewhere = None
 
     def _close_logs(self, place: Path, *, is_whole: bool) -> None:
-        """Finalize the AOF files in `place` after `appendonly` is turned off. Runs as a disk job.
+        """Finalize the AOF files in `place` after `appendonly` is turned off.
 
-        This also saves a copy of the slot map for loading them later. An existing copy is replaced
-        only if `is_whole`, which means that the AOF contains every write so far.
+        The slot map is saved with the files, so that they can still be loaded after slots move. A
+        map saved earlier is replaced only if `is_whole`, meaning that the AOF has every write so
+        far. This blocks, so it runs on the disk thread.
         """
         with contextlib.suppress(OSError):  # the next start then creates a new AOF
             log_layout.install_first_rewrite(place)

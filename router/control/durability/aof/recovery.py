@@ -45,9 +45,10 @@ class Recovery:
         self.begin_anew()
 
     def begin_anew(self) -> None:
-        """Forget the last recovery, so that the shards recover their AOFs together on next start.
+        """Reset the recovery state, so that the next shards to start do a full AOF recovery.
 
-        Call this only when no shard process that has served clients is still running.
+        A full recovery checks all shards' AOFs against each other, as at server startup. Call this
+        only after every shard process that has served clients has exited.
         """
         # The workers' pending transactions whose outcome the joint recovery decides.
         self._resolved: set[int] = set()
@@ -80,7 +81,8 @@ class Recovery:
     def answer(self, shard: Child, message: Recovering) -> Any:
         """Handle a shard's request during AOF recovery. Return the reply, or an awaitable of it.
 
-        The module docstring lists the requests.
+        "recover" asks how the shard should load its AOF. "recovered" asks the same, after reporting
+        the result of repairing all AOFs. "together" waits until all shards have finished a step.
         """
         match message["op"]:
             case "recover":

@@ -9,10 +9,11 @@ from router.control.supervisor.child import Child
 
 
 class Respawns:
-    """Tracks the shards that are down and must not load their data in the usual way on restart.
+    """Tracks the shards that are down and need special handling when they reload their data.
 
-    Such a shard either must load its AOF although `appendonly` has since been turned off (`pin`),
-    or may start empty if loading fails (`abandon`). A shard is forgotten once it is ready again.
+    There are two cases. A `pinned` shard must load its AOF, even though `appendonly` was turned off
+    while the shard was down. An `abandoned` shard starts empty if loading fails again. Both marks
+    are cleared once the shard is ready.
     """
 
     def __init__(self) -> None:
@@ -31,9 +32,9 @@ class Respawns:
                 self.pinned.setdefault(shard.index, place)
 
     def abandon(self, shards: Iterable[Child]) -> bool:
-        """Allow any of `shards` that is failing to load its data to start empty instead.
+        """Make shards that are failing to load their data start empty if the next load fails.
 
-        Such a shard starts empty if its next load fails too. Return whether any shard was failing.
+        Only the failing ones among `shards` are affected. Return whether there were any.
         """
         failing = {shard.index for shard in shards if shard.unloadable and not shard.ready}
         self.abandoned |= failing

@@ -9,18 +9,19 @@ Each shard has its own AOF. A rewrite has these steps:
     finish      each shard writes a manifest in which the new base replaces the files it covers
     commit      that manifest replaces the old one
 
-Until the commit, an AOF consists of the old base, the old incr files and the new one, so it is
-complete whenever the server stops. The cut starts a new AOF generation (persistence/aof/recovery).
-All AOFs are fsynced at the cut, so every earlier transaction is durable on all its shards. After a
-crash, it therefore does not matter which shards have committed the rewrite.
+A crash at any step is safe. Until the commit, an AOF consists of its old files plus the new incr
+file, so it is complete. It also does not matter if only some shards have committed: the fsync at
+the cut made every earlier transaction durable on all its shards. The cut starts a new section of
+every AOF, called a generation (see persistence/aof/recovery).
 
-After `appendonly` is enabled, there is no AOF until the first base is committed (`has_base`); a
-shard that dies before then loads its last snapshot. After a failed fsync, any part of the AOF may
-be lost. In both cases WAITAOF waits for a new base (`is_whole`), and the rewrite is retried until
-it succeeds.
+In two cases the AOF is incomplete until a rewrite succeeds. WAITAOF then waits (`is_whole`), and
+the rewrite is retried as often as needed:
+- `appendonly` has just been enabled, so there is no base file yet (`has_base`). A shard that dies
+  at this stage loads its last snapshot.
+- An fsync has failed, so any part of the AOF may be lost.
 
-After CONFIG SET dir, the new incr and base files are created in the new directory. Until all bases
-are complete, the old AOFs remain authoritative and link to the new incr files (`_move`). If the
+After CONFIG SET dir, the new incr and base files are created in the new directory. The old AOFs
+stay in use, and link to the new incr files, until all base files are complete (`_move`). If the
 rewrite fails, another one is scheduled to bring the files back into one directory.
 """
 
@@ -276,9 +277,11 @@ class Rewriter:
     async def prepare_generation(self) -> Callable[[], Awaitable[None]]:
         """Create each shard's next AOF incr file, and return a function that switches to them.
 
-        The switch moves all shards to their new files at one point in time, which starts a new AOF
-        generation. Only the switch pauses clients. Neither step does anything if the AOF is off.
-        For both, the caller must hold Resource.DATASET, and both can raise SaveError.
+        That function briefly pauses clients, so that all shards switch at the same point. This
+        point starts a new "generation" of the AOFs. Creating the files pauses nothing.
+
+        Hold Resource.DATASET for both calls. Both can raise SaveError, and do nothing if the AOF is
+        off.
         """
         switch = await self._prepare_cut(self.place.path, base=False) if self.is_on else None
 
@@ -294,11 +297,12 @@ class Rewriter:
 
     @contextlib.asynccontextmanager
     async def when_complete(self, operation: Operation) -> AsyncIterator[None]:
-        """Wait until the AOF has all writes or is off, then run the `with` block.
+        """Wait until the AOF is complete or disabled, then run the `with` block.
 
-        The block runs under the scheduler's locks for the maintenance operation `operation`. Raises
-        SaveError if the AOF is incomplete and the rewrite that would complete it fails or does not
-        start.
+        The AOF is incomplete if it has no base file yet or an fsync has failed, and only a rewrite
+        can fix that. Raises SaveError if the rewrite fails or does not start.
+
+        The block holds the locks that the scheduler requires for `operation`.
         """
         while True:
             async with self._scheduler.run(operation):
@@ -410,7 +414,10 @@ class Rewriter:
             await _on_disk(log_layout.commit_detached, directory, self._manifests(directory), slots)
 
     async def _give_up(self) -> None:
-        """Abort the rewrite, and wait until its files are deleted, as the disk may be full."""
+        """Abort the rewrite, and wait until its files are deleted.
+
+        The wait matters if the disk is full, because deleting the files frees space.
+        """
         self.barrier.release(abandon=True)
         with contextlib.suppress(SaveError):
             await self.barrier.ask_all({"op": "rewrite-forget"}, to_the_end=True)
@@ -430,9 +437,10 @@ class Rewriter:
 
         The old files are not deleted. Raises SaveError on failure.
 
-        `switched` and `epochs` are the values of `_switched` and `barrier.epochs` when the rewrite
-        began. The move fails if either has changed, as when `appendonly` was toggled or a shard
-        restarted. A restarted shard would still be writing to the old files.
+        The move is refused if `appendonly` was toggled or a shard restarted during the rewrite. (A
+        restarted shard would still be writing to the old files.) To detect this, the caller passes
+        two counters as they were when the rewrite began: `switched` is `self._switched`, and
+        `epochs` has each shard's restart count.
         """
 
         def move() -> None:
@@ -526,7 +534,11 @@ class Rewriter:
             self.barrier.release(abandon=True)
 
     def abandon(self) -> None:
-        """At shutdown, abort a running rewrite, unless the AOF is incomplete without it."""
+        """Abort a running AOF rewrite at shutdown.
+
+        The rewrite is left running if the current AOF is missing writes, as just after `appendonly`
+        is turned on.
+        """
         if self._tasks and self.is_whole.is_set():
             logger.warning("There is a child rewriting the AOF. Killing it!")
             self._switched += 1
@@ -581,8 +593,9 @@ class Rewriter:
     async def is_complete(self, seconds_max: float) -> bool:
         """Fsync the AOFs. Return whether they are loadable and have all acknowledged writes.
 
-        A shard that does not reply within `seconds_max` counts as complete. It has already written
-        its acknowledged commands, and fsyncs them when it exits.
+        Wait up to `seconds_max` for the shards to fsync. A timeout does not make the result False:
+        a slow shard has already written its acknowledged commands to its AOF, and will fsync them
+        when it exits.
         """
         message: SyncAof = {"op": "settle-log"}
         links = [shard.link for shard in self._supervisor.shards if shard.link is not None]
@@ -667,7 +680,7 @@ class Rewriter:
 
 
 async def _on_disk(job: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
-    """Run `job` on the data disk's queue, and turn an OSError into a SaveError."""
+    """Run a blocking file operation off the event loop. An OSError becomes a SaveError."""
     try:
         await DATA_DISK.run(job, *args, **kwargs)
     except OSError as error:

@@ -136,10 +136,12 @@ class CopyKeeper:
                 job.discard()
 
     async def publish(self, directory: Path, name: str, last_save: float) -> str:
-        """Merge the shards' files of a newly committed snapshot into directory/name, and wait.
+        """After a save, merge the shards' RDB files into the single file `directory`/`name`.
 
-        Return the error, or "" on success. Until the merge succeeds, LASTSAVE keeps reporting
-        `last_save`. With `rdb-merged-copy no`, nothing is merged, and directory/name is removed.
+        Wait for the merge, and return an error message, or "" on success. Until a merge succeeds,
+        LASTSAVE keeps reporting `last_save`, the time of the previous save.
+
+        With `rdb-merged-copy no`, remove any earlier merged file instead.
         """
         if self._task is not None:
             self._task.cancel()
@@ -244,10 +246,10 @@ class CopyKeeper:
 
 
 def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
-    """Check whether directory/name, the merge of the shards' RDB files, is out of date.
+    """Check whether the shards' RDB files must be merged again into the file directory/name.
 
-    Return (whether to merge again, the outdated file's creation time). The time is None unless the
-    file exists and was merged from an older snapshot. Raises LayoutError, OSError.
+    Return (whether they must, a time or None). If the existing file was merged from an older
+    snapshot, the time says when that file was created. Raises LayoutError, OSError.
     """
     if (manifest := _snapshot_to_copy(directory, name)) is None:
         return False, None

@@ -47,9 +47,10 @@ class SnapshotFiles:
         self.loaded_position: Position | None = None  # from the snapshot loaded at startup
 
     def settle(self, logs: Path, *, logged: bool) -> None:
-        """Finish file operations that a previous run left incomplete. Raises LayoutError, OSError.
+        """At startup, finish any file operations that the previous run left incomplete.
 
-        `logs` is the AOF's directory. `logged` means that the AOF is loaded instead of a snapshot.
+        `logs` is the AOF's directory. `logged` is True if this start loads the AOF rather than a
+        snapshot. Raises LayoutError, OSError.
         """
         self.saved_in = self.place()
         startup.settle(self._config, logs, logged=logged)
@@ -105,8 +106,8 @@ class SnapshotFiles:
     async def prepare(self, pid: int) -> int:
         """Choose the temporary file paths for a new save, and return the save's sequence number.
 
-        `pid` matters only with a single shard, whose file is named temp-<pid>.rdb, as in Redis. If
-        it is 0, the shard's own PID is used. Raises SaveError.
+        On a single-shard server, the file is named temp-<pid>.rdb, as in Redis. A `pid` of 0 stands
+        for the shard's PID. With several shards, `pid` is ignored. Raises SaveError.
         """
         await self._finish_restore()
         self.target = directory, _ = self.place()
@@ -155,10 +156,10 @@ class SnapshotFiles:
     def _commit(
         self, temporary: str, number: int, slots: tuple[layout.Ranges, ...], directory: Path
     ) -> None:
-        """Install the files of save `number` in `directory` as the current snapshot.
+        """Make the RDB files that were just written to `directory` the current snapshot.
 
-        With one shard, the file named `temporary` becomes dbfilename. With several, a manifest
-        records the save and each shard's `slots`.
+        With one shard, rename the file `temporary` to dbfilename. With several, write a manifest
+        that records the save's `number` and each shard's `slots`.
 
         This runs in the disk thread. It may read the router's state, which cannot change during a
         save.

@@ -1,8 +1,8 @@
 """Merges the shards' RDB files into one temporary file, in a child process if they are large.
 
 The child reports its result on a pipe. After a success, it keeps the old snapshot files open until
-it is killed. The router's renames over those files therefore return at once. Their disk blocks are
-freed when the child exits, which can take half as long as writing them did.
+it is killed. Otherwise the router, when it renames new files over them, would have to wait while
+their disk blocks are freed. That can take half as long as writing the files did.
 """
 
 from __future__ import annotations
@@ -53,9 +53,10 @@ class MergeJob:
     ) -> None:
         """Start merging the RDB files at `paths`. Raises MergeError, OSError.
 
-        `growing` means that the shards are still writing them. `replaced` lists old files that the
-        caller will rename new ones over. They are kept open until `discard`, so that the renames do
-        not have to wait for the file system to free their disk blocks.
+        `growing` means that the shards are still writing those files.
+
+        `replaced` lists old files that the caller is about to replace by renaming. They are kept
+        open until `discard`, so that the renames need not wait for their disk blocks to be freed.
         """
         try:
             opened = await DATA_DISK.run(self._open, paths, growing, replaced)
@@ -77,9 +78,11 @@ class MergeJob:
     ) -> tuple[Sequence[BinaryIO], BinaryIO, list[int]] | None:
         """Open the RDB files to merge and the output, and return (sources, output, descriptors).
 
-        The descriptors must stay open in the merge process. They include those of the `replaced`
-        files (see `start`). `growing` means that the shards are still writing `paths`. If they are
-        not, and the files are small, merge them in this process instead and return None.
+        The merge process must keep the descriptors open. They belong to the sources, the output,
+        and the old files in `replaced` (see `start`).
+
+        `growing` means that the shards are still writing `paths`. If the files are complete and
+        small, merge them right here instead, and return None.
         """
         sources = [self._files.enter_context(path.open("rb")) for path in paths]
         output = self._files.enter_context(self.path.open("wb"))

@@ -1,7 +1,7 @@
 """Decides whether to load a snapshot from dir/dbfilename or from the per-shard RDB files.
 
-An operator restores a backup by replacing dir/dbfilename. The shards' files are then moved aside
-only after the restored file has loaded, so a bad file changes nothing.
+An operator restores a backup by replacing dir/dbfilename. The shards' files stay in place until
+that backup has loaded successfully, so a corrupt backup changes nothing.
 """
 
 from __future__ import annotations

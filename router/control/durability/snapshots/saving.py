@@ -321,13 +321,13 @@ class Saver:
                     await self._save()
 
     async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
-        """Make all shards start their snapshots at one point in time. Raises SaveError.
+        """Start all shards' snapshots at one point in time, and return the save's sequence number.
 
-        Return the save's sequence number. Writes are paused while the snapshots start. With
-        `alone`, reads are paused too. With `keep`, the shards stay paused afterwards.
+        Writes are paused while the snapshots start. With `alone`, reads are paused too. With
+        `keep`, the shards stay paused afterwards. Raises SaveError.
 
-        If the server has only one shard, the file is named temp-`pid`.rdb, as in Redis. A `pid` of
-        0 stands for the shard's own PID.
+        `pid` matters only if the server has one shard. That shard writes to temp-<pid>.rdb, as
+        Redis does, and uses its own PID if `pid` is 0.
         """
         shards = self._supervisor.shards
         self._supervisor.plan.locate_files()

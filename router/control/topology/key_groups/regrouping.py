@@ -109,11 +109,11 @@ class Regrouping:
             raise RegroupError("the operator's key groups must stay as they are")
 
     def begin(self, groups: KeyGroups, store: Store | None = None) -> asyncio.Task[None]:
-        """Start a task that changes the key groups (prefix rules for slots), and return it.
+        """Start a task that switches to the key groups `groups`, and return the task.
 
-        If an operator set `groups`, `store` must be a function that saves them for the next start.
-        If the server chose them itself, `store` is None. Both this call and the task can raise
-        RegroupError.
+        Key groups are rules that give keys an implied hash tag by prefix. If an operator requested
+        the change, `store` must be a function that saves the groups for the next start. For an
+        automatic change, it is None. Both this call and the task can raise RegroupError.
         """
         if refusal := self.refusal():
             raise RegroupError(refusal)

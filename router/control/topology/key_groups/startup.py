@@ -25,8 +25,9 @@ from router.control.durability.aof.location import AofLocation
 def choose_key_groups(config: Config, place: AofLocation) -> None:
     """Choose and activate the key groups, the rules that give keys an implied hash tag.
 
-    Configured groups come first, then those stored with the data, then the built-in ones. Cluster
-    mode defaults to none. Call this before any fork. Raises LayoutError, OSError.
+    Use the configured groups if there are any, else those stored with the data, else the built-in
+    ones. In cluster mode, the default is no groups. Call this before any fork. Raises LayoutError,
+    OSError.
     """
     directory = Path(config["dir"])
     log_layout.settle(place.path)  # finish an interrupted conversion before reading any manifest
@@ -64,9 +65,10 @@ def _default_groups(config: Config, stored: KeyGroups | None) -> KeyGroups:
 
 
 def _groups_of_data(config: Config, place: AofLocation) -> KeyGroups | None:
-    """Return the key groups that the data on disk was written with, or None if it records none.
+    """Return the `key-group` rules recorded with the data on disk, or None if there is no record.
 
-    If both the AOF and the snapshot record key groups, prefer the one that is loaded at startup.
+    These rules give keys an implied hash tag by prefix. If both the AOF and the snapshot have a
+    record, use the record of whichever is loaded at startup.
     """
     sources = (_from_aof, _from_snapshot) if place.is_loaded else (_from_snapshot, _from_aof)
     for source in sources:
@@ -90,9 +92,10 @@ def _from_aof(config: Config, place: AofLocation) -> KeyGroups | None:
 
 
 def _from_snapshot(config: Config, place: AofLocation) -> KeyGroups | None:
-    """Return the key groups (implied hash tags) that the snapshot's manifest records.
+    """Return the key group rules that the snapshot was saved with, from its manifest.
 
-    Return None if there is no manifest, as with a plain RDB file, which loads under any key groups.
+    The rules keep keys with a common prefix in one slot. Return None if there is no manifest, as
+    with a plain RDB file. Such a file can be loaded with any rules.
     """
     with contextlib.suppress(OSError, layout.LayoutError):
         snapshot = layout.read_manifest(Path(config["dir"]))

@@ -5,16 +5,16 @@
     remove   move the shard's slots to the others -> pause -> commit a slot map without it ->
              notify all processes -> resume -> stop the shard
 
-Shards are numbered from 0 without gaps, so it is always the last shard that stops, after its slots
-are spread over the others. In cluster mode, the operator may have chosen another shard's node for
-removal. That shard then takes over the last shard's node ID and ports.
+Shards are numbered from 0 without gaps, so the shard that stops is always the last one. In cluster
+mode, each shard is a node, and the operator can ask to remove any node. The last shard still stops,
+and the chosen shard takes over the last shard's node ID and ports.
 
-During the pause, cross-shard commands wait until all processes know the new count. The AOFs also
-start a new generation (persistence/aof/recovery), so that no transaction in the current generation
-involves a removed shard.
+During the pause, cross-shard commands wait until all processes know the new shard count. All AOFs
+also get a new header, from which recovery starts (persistence/aof/recovery). Recovery therefore
+never has to resolve a transaction that involves a removed shard.
 
-After any crash, the slot map lists every shard that owns slots. A shard that was started but is not
-in the map yet has no keys. Nor does a shard that was stopped but is still in the map.
+A crash at any step is safe, because the slot map lists every shard that owns slots. A shard has no
+keys while it is being added to the map or removed from it.
 """
 
 from __future__ import annotations

@@ -18,12 +18,11 @@ from router.control.durability.aof.location import AofLocation
 def stored_shards(config: Config, place: AofLocation, *, plain_is_one: bool = False) -> int:
     """Return the shard count recorded in the data directory, or 0 if there is none.
 
-    The count comes from the first of these that has one: the AOF, the nodes file, the snapshot, the
-    slot map. The slot map is last, because it can be left over from a run with another count.
+    The sources are tried in this order: the AOF, the cluster nodes file, the snapshot, the slot map
+    file. The slot map is last, because it can be left over from a run with another count.
 
-    An RDB file or AOF in Redis's own format records no count, as it may come from Redis. With
-    `plain_is_one`, such an AOF counts as one shard, even if an older snapshot records another
-    count.
+    A plain (unsharded) RDB file or AOF is skipped, because it may come from Redis. Pass
+    `plain_is_one` to return 1 for a plain AOF instead, even if an older snapshot has more shards.
     """
     from_aof = partial(_from_aof, plain_is_one=plain_is_one)
     for source in (from_aof, _from_nodes_file, _from_snapshot, _from_slot_map):

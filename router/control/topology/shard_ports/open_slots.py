@@ -7,10 +7,13 @@ Here each node is a shard of this server, with its own port. redis-cli sends:
     MIGRATE ... KEYS <key> ...                      on the source's port, until no keys are left
     CLUSTER SETSLOT <slot> NODE <target>            on all ports
 
-The router keeps the state and sends it to all processes: {"op": "open-slots", "slots": [[node,
-slot, other node, whether it is migrating], ...], "closing": a slot, or -1}. While a slot is open at
-both ends, a key belongs to the source if it exists there, and otherwise to the target. No client
-may see a key on both nodes, so processes are notified in this order:
+The router keeps the state and sends it to all processes:
+
+    {"op": "open-slots", "slots": [[node, slot, peer, is_migrating], ...], "closing": slot or -1}
+
+A slot is open at both ends when it is MIGRATING on the source and IMPORTING on the target. A key
+then belongs to the source if it exists there, and otherwise to the target. These rules keep clients
+from seeing a key on both nodes:
 
 - Workers learn of an open slot before the source redirects any client to the target. They then ask
   the source whether a key exists before writing it there (router/worker/transactions/scope.py). A
@@ -21,12 +24,11 @@ may see a key on both nodes, so processes are notified in this order:
 - Before the keys move back, the shards learn that the slot is closing. A redirected client may
   reach the target after its key has left, and must not recreate it there.
 
-Between these two nodes, MIGRATE is a transaction over both shards
-(router/worker/commands/key_moves.py). The exception is a MIGRATE in a script or EXEC on a shard's
-port, which runs as RESTORE and DEL, as if the target were another server. If a failure then leaves
-a key on both nodes, the source's copy counts. Such a MIGRATE holds the key's lock on the source
-when it reaches the target, so it waits for no lock or pause there. It could otherwise deadlock with
-a command that holds a lock on the target and waits for the source.
+MIGRATE from the source to the target normally runs as a transaction over both shards
+(router/worker/commands/key_moves.py). In a script or EXEC on a shard's port, it runs as RESTORE and
+DEL instead, as if the target were another server. If a failure then leaves a key on both nodes, the
+source's copy wins. That RESTORE never waits for a lock or pause on the target. The source is locked
+meanwhile, so waiting could deadlock with a command that has locked the target and needs the source.
 
 A slot cannot be open while the server moves it as a whole (../slot_migration/mover.py).
 """

@@ -1,9 +1,10 @@
 """Manages the node IDs and listening sockets that let each shard act as a cluster node.
 
-Each shard listens on every `bind` address, at `port` plus its offset. The offset starts as i+1 for
-shard i, and stays with the node when others are removed. The router binds these sockets, as it does
-the main port's, and passes each shard its own. If a shard dies, connections therefore wait in the
-accept queue until it has restarted.
+Each node listens on every `bind` address, at `port` plus the node's offset. Shard i's node starts
+with the offset i+1. A node keeps its offset when other nodes are removed.
+
+The router binds the sockets and passes them to the shards. It also keeps them open, so if a shard
+dies, new connections wait in the accept queue until the shard has restarted.
 """
 
 from __future__ import annotations
@@ -66,10 +67,11 @@ class ShardNodes:
         self._name(identities)
 
     async def add(self, config: Config, plan: Plan) -> None:
-        """Give a new shard its cluster node ID and its listening sockets, if shards are nodes.
+        """Give a new shard its own cluster node ID and listening sockets.
 
-        The node is saved in the nodes file. The sockets are put in `plan`, which describes how to
-        start the server's processes. Raises ListenError (already logged), OSError.
+        Do nothing unless each shard is a cluster node with its own port. The node is saved in the
+        nodes file. The sockets are put in `plan`, which describes how to start the server's
+        processes. Raises ListenError (already logged), OSError.
         """
         if self.file is None:
             return
@@ -91,19 +93,21 @@ class ShardNodes:
         """Record in the nodes file which node is about to be removed. Raises OSError.
 
         `place` is that node's index, or None to cancel the removal. If the server restarts with one
-        shard fewer, it removes the recorded node.
+        shard fewer, it removes the recorded node. The slot owners in `plan` are written to the file
+        too.
         """
         if self.file is not None:
             await DATA_DISK.run(self.file.let_go, place, plan.slots)
 
     async def remove(self, plan: Plan) -> None:
-        """Remove a node and close its listeners. Call this once the highest-numbered shard is gone.
+        """Remove one cluster node, close its listeners, and update `plan` and the nodes file.
 
-        That shard has either been stopped or failed to start. By default its own node is removed,
-        but `let_go` may have marked another. For example, if node 1 of 0..3 is marked, shard 3 is
-        still the one that stops, and shard 1 takes over node 3's ID and listeners. The caller must
-        pass those to shard 1. If the nodes file cannot be updated, the marked node is removed at
-        the next start.
+        Call this after the highest-numbered shard has stopped or failed to start. That shard's node
+        is removed, unless `let_go` has marked another node. For example, if node 1 of 0..3 is
+        marked, shard 3 still stops, and shard 1 takes over node 3's ID and listeners. The caller
+        must then send them to shard 1.
+
+        If the nodes file cannot be written, the next start finishes the removal.
         """
         if self.file is None:
             return

@@ -50,10 +50,10 @@ class SlotAssignment:
         self._open_slots.keep_in(file)
 
     def _own(self) -> dict[int, int]:
-        """Return {slot: owner} for the slots whose own node has dropped them, as with DELSLOTS.
+        """Return {slot: owner} for the slots that their owner has unassigned, as with DELSLOTS.
 
-        Such a slot keeps its owner in the server's slot map, but that node lists it as unassigned.
-        O(slots)
+        The server's slot map still shows the owner, but the owner itself lists the slot as
+        unassigned. O(slots)
         """
         return {
             slot: node
@@ -98,8 +98,8 @@ class SlotAssignment:
     def _unknown(self, node: int) -> dict[int, int]:
         """Return {slot: owner} for the slots that `node` has dropped with DELSLOTS. O(slots)
 
-        A slot that has changed owner since then no longer counts as dropped, and is deleted from
-        the record.
+        A slot that has changed owner since the DELSLOTS no longer counts as dropped, and is removed
+        from `self._dropped`.
         """
         dropped = self._dropped.get(node)
         if not dropped:
@@ -173,7 +173,7 @@ class SlotAssignment:
             logger.warning("Deferred CLUSTER ADDSLOTS failed: ERR %s", error)
 
     async def hear(self, node: int, slots: Iterable[int]) -> None:
-        """Undo CLUSTER DELSLOTS for `slots` on `node`, so that it lists their owners again."""
+        """Undo a CLUSTER DELSLOTS on shard `node`, so that it sees `slots` as assigned again."""
         dropped = self._dropped.get(node, {})
         if any([dropped.pop(slot, None) is not None for slot in slots]):
             await self._open_slots.save()
@@ -193,9 +193,9 @@ class SlotAssignment:
     def _hear_later(self, node: int, slots: Sequence[int]) -> None:
         """Make `node` relearn who owns `slots`, as it would by gossip in a real cluster.
 
-        A timer calls this after `node` has run DELSLOTS on other nodes' slots. In the meantime,
-        `node` may have acquired one of them and run DELSLOTS on it as its owner. Such a slot stays
-        unassigned.
+        A timer calls this after `node` has run DELSLOTS on slots that other nodes own. A slot is
+        skipped if `node` has since become its owner and run DELSLOTS on it again. An owner's
+        DELSLOTS does not wear off.
         """
         dropped = self._dropped.get(node, {})
         others = [slot for slot in slots if dropped.get(slot, node) != node]

@@ -1,9 +1,10 @@
 """Implements `auto-unite`, which moves hot slots whose keys are used together to one shard.
 
-Such groups of slots are found in the workers' traffic samples (hot_slots.py), and migrate like any
-other slots. A group is then pinned to its shard for a while, and overlapping groups move there too,
-so that slots do not move back and forth. Nothing moves in cluster mode, where the operator and the
-clients care which node owns a slot.
+hot_slots.py finds such slots in the workers' traffic samples, and a normal slot migration moves
+them. They are then pinned to their shard for a while, so that they do not move back and forth.
+Other slots that are used with a pinned slot move to its shard.
+
+Nothing moves in cluster mode, where the operator and the clients care which node owns a slot.
 """
 
 from __future__ import annotations
@@ -49,14 +50,13 @@ class Colocator:
             self._hot.note(slots)
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
-        """Start moving hot `slots` that are used together to `shard`, if `auto-unite` is on.
+        """Start moving `slots`, which are hot and used together, to `shard` if `auto-unite` is on.
 
-        A slot that was recently co-located like this is pinned to its shard for STAYS_SECONDS. If
-        `slots` includes a pinned slot, the others move to that slot's shard instead. Nothing moves
-        during another migration, soon after a failed one, or if the target would own too many
-        slots.
+        After such a move, the slots are pinned to their shard for STAYS_SECONDS. If one of `slots`
+        is already pinned, its shard becomes the target instead of `shard`.
 
-        `now` is the monotonic time, or None for the current time.
+        Nothing moves during another migration, soon after a failed one, or if the target would own
+        too many slots. `now` is the monotonic time, or None for the current time.
         """
         if self._config["cluster-enabled"]:
             return

@@ -149,11 +149,11 @@ class Copier:
             left = job.copied_until - clock()
 
     async def _ask_in_time(self, shard: Child, message: ReadSlots | PutSlots) -> Any:
-        """Send a request to a shard with a short deadline, and return its reply.
+        """Send a request to a shard while clients are paused, and return its reply.
 
-        Use this while client commands are paused, since the pause has a time limit. Raises Lost if
-        the shard misses the deadline. Raises Again instead of sending a ReadSlots if the limit has
-        already passed.
+        The request has a short timeout, to keep the pause short. If it times out, raise Lost: the
+        migration must start over. If the pause has already lasted too long, a ReadSlots is not sent
+        at all. Raise Again in that case: only this step must be retried.
         """
         if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
             # No data is in transit, so the keys copied so far remain valid.

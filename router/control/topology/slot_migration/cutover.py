@@ -62,8 +62,8 @@ class Cutover:
     async def flip(self, job: Job, giver: Child, taker: Child, slots: list[int], left: int) -> None:
         """Pause the commands on `slots`, copy the remaining keys, and make shard `taker` the owner.
 
-        `giver` is the source shard, and `left` estimates the bytes still to copy. Raises Again if
-        this step can be retried, Lost if the migration must start over, and MoveError otherwise.
+        `giver` is the source shard, and `left` estimates the bytes still to copy. On failure,
+        raises Again (retry this step), Lost (restart the migration) or MoveError (give up).
         """
         logged = bool(self._config["appendonly"])
         if logged:
@@ -168,10 +168,10 @@ class Cutover:
     async def _copy_held(
         self, job: Job, giver: Child, taker: Child, held: set[int], deadline: float
     ) -> None:
-        """Pause writes to the slots that have uncopied changes, and copy until few bytes are left.
+        """Copy the remaining changes from shard `giver` to `taker`, with writes paused.
 
-        The copy goes from shard `giver` to shard `taker`, and also stops at `deadline`, a monotonic
-        time. The paused slots are added to `held`.
+        Only slots with uncopied changes are paused, and they are added to `held`. Copying stops
+        when at most REMAINING_BYTES_MAX are left, or at `deadline`, a monotonic time.
         """
         left = REMAINING_BYTES_MAX + 1
         while left > REMAINING_BYTES_MAX and time.monotonic() < deadline:

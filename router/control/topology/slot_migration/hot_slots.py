@@ -63,10 +63,10 @@ class HotSlots:
             self._unite(group)
 
     def _unite_partners(self) -> None:
-        """Ask for each hot slot and its partners to be moved to one shard.
+        """Request that each hot slot move to one shard together with its partner slots.
 
-        A partner is a slot whose commands mostly use that hot slot too. One request covers all
-        partners of a hot slot, because each alone is used too rarely to qualify for a move.
+        Slot B is a partner of hot slot A if most commands that use B also use A. A single partner
+        gets too little traffic to justify a move, so all of A's partners are requested together.
         """
         stars: dict[int, set[int]] = {}
         for slots, count in self._sampled.items():
@@ -82,9 +82,8 @@ class HotSlots:
     def _unite(self, slots: Collection[int]) -> None:
         """Ask for all of `slots` to be moved to one shard, unless they already share one.
 
-        Each slot's count in the traffic samples is credited to the shard that owns it, and the
-        shard with the highest total is the target. Slots that were brought together earlier count
-        together, so they tend to stay where they are.
+        The target is the shard whose share of `slots` has the most sampled traffic in total. Slots
+        that already share a shard add up, so they tend to stay where they are.
         """
         shards: Counter[int] = Counter()
         for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):

@@ -1,26 +1,25 @@
-"""Moves slots between the shards of a running server.
+"""Moves slots between the shards of a running server. A move has four steps:
 
-    copy     the source sends the keys of some slots, then their changes, until few remain. The
-             target stores these keys, but hides them from clients
-    pause    commands that need these slots are paused, on the main port and the shards' ports, and
-             those in flight finish. The code calls this "hold"
-    cutover  the rest is copied, and from then on the source refuses these slots and the target
-             serves them. The AOFs are fsynced and the slot map is replaced, which is the commit.
-             The code calls this "flip"
-    resume   all processes receive the map, and the paused commands run on the target
+    copy     The source sends the slots' keys, and then their later changes, until little is left
+             to send. The target stores these keys, but hides them from clients.
+    pause    Commands on these slots are paused on all ports, and those in flight finish.
+    cutover  The remaining data is copied. From then on, the source refuses these slots and the
+             target serves them. The move commits by fsyncing the AOFs and replacing the slot map.
+    resume   All processes receive the new slot map, and the paused commands run on the target.
 
 After a crash before the commit, the source owns the slots and the target's copies are deleted.
 After the commit, the target owns them. No save or AOF rewrite runs during a move, because it would
 contain the keys twice or not at all.
 
-If a command in flight takes too long, commands resume and the cutover is retried later. Shards that
-have already cut over must then roll back, and the router waits only for those. A flag in shared
-memory (actors/ipc/passage) shows which ones they are. A busy shard that has not cut over cannot do
-so later, because it ignores a request whose deadline has passed.
+If a command in flight takes too long, the pause ends and the cutover is retried later. A shard that
+has already cut over must first roll back. Each shard shows in shared memory whether it has cut over
+(actors/ipc/passage), so the router need not wait for a busy shard that has not. That shard cannot
+cut over late, because it ignores a request whose deadline has passed.
 
-This module queues the jobs and splits them into batches. The steps are in copier.py,
-../slot_pauses.py, cutover.py and ../ownership.py. The shards' side is shards/migration/moving. The
-code calls the source shard `giver`, and the target shard `taker`.
+This module queues the moves and splits them into batches. The steps are in copier.py,
+../slot_pauses.py, cutover.py and ../ownership.py. The shards' side is shards/migration/moving.
+
+In the code, the source is `giver`, the target `taker`, the pause "hold", and the cutover "flip".
 """
 
 from __future__ import annotations
@@ -270,10 +269,9 @@ class SlotMover:
         return 1 if rate else SLOTS_AT_ONCE
 
     async def _move_batch(self, job: Job, source: int, slots: list[int]) -> None:
-        """Move one batch of `slots` from shard `source` to the job's target. Raises MoveError.
+        """Move as many of `slots` as memory allows from shard `source` to the job's target.
 
-        Keys exist on both shards while they move, so the batch has only as many slots as there is
-        memory for.
+        Memory is the limit because keys exist on both shards while they move. Raises MoveError.
         """
         giver = self._supervisor.shards[source]
 
@@ -307,9 +305,11 @@ class SlotMover:
     async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
         """Return the longest prefix of `slots` whose keys can be copied within the memory limit.
 
-        The limit is the memory available for copies (`_room`), capped by `job.bytes_max`. `giver`
-        is the source shard. An optional job (one that `auto-unite` started) is cancelled unless all
-        of `slots` fit. Raises Lost if the shard is down.
+        The limit is the memory available for copies, capped by `job.bytes_max`. `giver` is the
+        shard that owns the slots. Raises Lost if it is down.
+
+        A job is optional if the server started it to co-locate hot slots (`auto-unite`). If not all
+        of `slots` fit, such a job is cancelled, and the result is [].
         """
         room = min(filter(None, (self._room(), job.bytes_max)), default=0)
         if not room:

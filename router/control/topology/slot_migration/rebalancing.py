@@ -70,8 +70,8 @@ class Hysteresis:
 def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
     """Return the slots to move in one rebalancing step, from the end of `slots`. O(slots)
 
-    Take up to SLOTS_AT_ONCE slots, but stop once LOADED_AT_ONCE of them have a nonzero load.
-    `loads` has the load of every slot, indexed by slot number.
+    The result has at most SLOTS_AT_ONCE slots, and at most LOADED_AT_ONCE slots with a nonzero
+    load. `loads` has the load of every slot, indexed by slot number.
     """
     loaded = 0
     for count, slot in enumerate(reversed(slots)):
