@@ -309,7 +309,10 @@ def inside(text: str, page: Path) -> str:
 
 
 def deploy_page() -> str:
-    """Return deploy/README.md for the site, with links to source files turned into paths."""
+    """Return the text of deploy/README.md, adapted for the documentation site.
+
+    Links to source files would not work there, so they become plain `deploy/...` paths.
+    """
     text = DEPLOY.read_text()
     text = re.sub(r"\]\(\.\./docs/", "](", text)
     return re.sub(r"\[([^\]]+)\]\((?![\w-]+\.md)[^)]*\)", r"`deploy/\1`", text)
