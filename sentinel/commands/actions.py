@@ -1,4 +1,7 @@
-"""Implements the commands that change the monitored primaries, vote, accept hellos or fail over."""
+"""Implements the sentinel commands that change state, such as MONITOR, RESET and FAILOVER.
+
+It also handles the vote requests and hello messages of other sentinels.
+"""
 
 from __future__ import annotations
 

@@ -48,9 +48,11 @@ def announce_vote(state: State, group: Group) -> None:
 def answer(state: State, host: str, port: int, wanted: Vote) -> tuple[int, str, int]:
     """Answer SENTINEL IS-MASTER-DOWN-BY-ADDR about the primary at `host` and `port`.
 
-    First cast the `wanted` vote if possible, unless its leader is "*". Return (1 if the primary is
-    down else 0, leader, epoch). The leader and epoch are those of our latest vote, or "*" and 0 if
-    no vote was requested or the primary is unknown.
+    `wanted` is the vote that the sender asks for, and is cast if possible. A leader of "*" means
+    that it asks for no vote.
+
+    Return (1 if the primary is down else 0, leader, epoch), with the leader and epoch of our latest
+    vote. They are "*" and 0 if no vote was requested or the primary is unknown.
     """
     address = state.address(host, port)
     for group in state.groups.values():

@@ -112,8 +112,9 @@ def _has_resumed(state: State, group: Group) -> bool:
     """Return whether the primary has restarted and taken its role back, so no failover is needed.
 
     A restarted server with `sentinel-group` set becomes the primary again if none of its replicas
-    is eligible for promotion. The replicas then sync with it and become eligible. All this can
-    happen before the primary answers our next PING, so it may still seem to be down.
+    is eligible for promotion. The replicas then sync with it, which makes them eligible. All this
+    can happen before the primary answers our next PING. Without this check, we would think that it
+    is still down, and promote a replica needlessly.
     """
     primary = group.primary
     if not primary.asks_sentinels:

@@ -56,10 +56,13 @@ def can_succeed(state: State, group: Group) -> bool:
 def is_stuck(state: State, group: Group) -> bool:
     """Return whether `group` needs a failover election even though its primary is reachable.
 
-    It does if the primary has restarted or stepped down. It also does if another server has taken
-    part in a newer election than the one this primary won, and so refuses to replicate from it.
-    Either state must have lasted for STUCK_MS_MAX. This function records in `group.stuck_since`
-    when it began.
+    An election is needed if one of these conditions has lasted for STUCK_MS_MAX:
+
+    - The primary has restarted or stepped down.
+    - Another server refuses to replicate from the primary, because that server has joined an
+      election newer than the one that the primary won.
+
+    This function also updates `group.stuck_since`, the time when the condition began.
     """
     ballots = _shown(state, group)
     own = ballots.get(group.primary)
@@ -99,14 +102,15 @@ def check_permission(state: State, group: Group, server: Server) -> None:
 def collect(
     state: State, group: Group, failover: Failover, on_ballot: Callable[[], None]
 ) -> Server | None:
-    """Ask a primary and its replicas to stop writing and report; return the one to promote.
+    """Collect the servers' ballots for a failover, and return the server to promote.
 
-    Return None while there is no winner yet. Each server's report (ballot) describes its
-    replication state, and `on_ballot` is called whenever one arrives.
+    The primary and its replicas are each asked to stop writing and send a ballot: a report of their
+    replication state. `on_ballot` is called whenever one arrives. Return None until a server can be
+    chosen.
 
-    A healthy primary is asked first, so that its replicas can get its last writes. If the primary
-    does not answer, it may still be serving reads until its lease expires. No winner is returned
-    before then.
+    A healthy primary is asked first, so that its replicas can get its last writes. A primary that
+    does not answer may still be serving reads. In that case, return None until its lease (the time
+    for which it may keep serving) has expired.
     """
     ballots, primary = failover.ballots, group.primary
     is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
@@ -131,9 +135,10 @@ def collect(
 def promote(
     state: State, group: Group, failover: Failover, on_reply: Callable[[Value], None]
 ) -> bool:
-    """Send `failover.chosen` the command to become primary. Return whether it was sent.
+    """Tell the server `failover.chosen` to become primary. Return whether the request was sent.
 
-    It is not sent if that server is disconnected, or was already sent it on this connection.
+    Nothing is sent if that server is disconnected, or if an election request is already in flight
+    on its current connection.
     """
     chosen, ballots = failover.chosen, failover.ballots
     assert chosen is not None

@@ -21,8 +21,8 @@ PAUSE_MS_MIN: Final = 3000
 def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
     """Ask the primary to hand its role to the replica `chosen`, with FAILOVER TO.
 
-    The command is sent only once. Every call also schedules an immediate INFO poll of both servers,
-    to track their progress.
+    This is called repeatedly during a failover, but sends the command only once. Every call
+    schedules an immediate INFO poll of both servers, to track their progress.
     """
     primary = group.primary
     for server in (primary, chosen):
