@@ -149,10 +149,10 @@ class Accounts:
             self._logins[slot] = client, user, sha256(password).hexdigest().encode()
 
     def is_revoked(self, slot: int, client: int, user: int) -> bool:
-        """Whether a client logged in with a password that its user no longer accepts.
+        """Whether the password that a client used to log in is no longer valid.
 
-        `slot` is the session's index in the dispatcher, `client` is the client ID, and `user` is
-        the user's number.
+        `slot` is the index of the client's session in the dispatcher, not a hash slot. `client` is
+        the client ID, and `user` is the numeric ID of its ACL user.
         """
         login, account = self._logins.get(slot), self.by_number.get(user)
         if login is None or account is None or login[:2] != (client, user):

@@ -248,9 +248,10 @@ class Cluster:
         return f"ASK {slot} {self.endpoint(reached)}:{self.port_for(target, reached)}".encode()
 
     def require_own(self, names: Iterable[bytes], reached: Reached) -> None:
-        """Raise CommandError unless the shard channels `names` are in one slot of this node.
+        """Raise CommandError unless all `names` hash to the same slot, and this node owns it.
 
-        `reached` says how the client is connected, which determines the address in a MOVED error.
+        `names` are sharded pub/sub channels. `reached` says how the client is connected, which
+        determines the address in a MOVED error.
         """
         if not self.nodes:  # see of_server
             return

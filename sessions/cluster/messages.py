@@ -1,4 +1,4 @@
-"""Defines size limits and a startup key for messages between a cluster node's processes.
+"""Defines constants for the messages between a cluster node's processes, such as size limits.
 
 The messages themselves are in actors/ipc/messages.py.
 """

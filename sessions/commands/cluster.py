@@ -210,7 +210,8 @@ def count_failure_reports(session: Session, args: list[bytes], reply: Reply) -> 
 def replicas(session: Session, args: list[bytes], reply: Reply) -> None:
     """List a node's replicas. O(1).
 
-    The list is always empty: this handler serves the mode in which each shard is a cluster node.
+    This handler is used when each shard is a cluster node. Such nodes have no replicas, so the list
+    is always empty.
     """
     node_of(cluster_of(session), args[2])
     reply.array(0)

@@ -26,8 +26,8 @@ NOT_A_FLAG: Final = b"ERR value is out of range, value must between 0 and 1"
 class Handshake:
     """A connection's replication options, as set by REPLCONF.
 
-    It also records whether the client connected to `primary-port`. A replica forwards the
-    connections on that port to its primary.
+    It also records whether the client connected to `primary-port`. That port always leads to the
+    primary: a replica proxies its connections there.
     """
 
     ip: str = ""

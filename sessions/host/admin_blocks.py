@@ -28,8 +28,9 @@ Some clients add such a command to every MULTI block.
 class Grant(TypedDict):
     """The router's reply to an EXEC that asks for exclusive use of the server.
 
-    If `granted` is False and `error` is empty, the EXEC must be resubmitted (see `Readmit`). The
-    checks that it passed on arrival may no longer hold: for example, a client pause may have begun.
+    If `granted` is True, the EXEC runs. If `error` is set, it fails with that message. Otherwise it
+    is retried from the start, including the checks that it passed on arrival. That matters because,
+    for example, a client pause may have begun since then.
     """
 
     granted: bool

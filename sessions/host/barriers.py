@@ -141,20 +141,20 @@ class Barriers:
     def declared_flags(self, session: Session, calls: list[list[bytes]]) -> int | None:
         """Return the combined command flags of the scripts or functions that `calls` invoke.
 
-        Each call is the arguments of an EVAL, EVALSHA or FCALL. WRITE and DENYOOM are set if they
-        apply to any script, and STALE if it applies to all.
+        Each call is the argument list of an EVAL, EVALSHA or FCALL. WRITE and DENYOOM are set if
+        they apply to any script, and STALE if it applies to all.
 
-        Return None if a script must be looked up first. The caller then pauses the session, which
-        is resumed after the lookup.
+        Return None if a script's flags must first be fetched from the shards. The caller must then
+        pause the session, which is resumed when the flags arrive.
         """
         raise NotImplementedError
 
     def only_reads(self, args: list[bytes]) -> bool:
         """Whether an EVAL, EVALSHA or FCALL calls a script that has the no-writes flag.
 
-        Such a script may run while writes are paused. If its flags are not known in this process
-        yet, return False and fetch them in the background. If it turns out to be read-only, the
-        paused clients are checked again.
+        Such a script may run while writes are paused. If this process does not know the script's
+        flags yet, return False and fetch them in the background. The paused commands are retried if
+        the fetched flags include no-writes.
         """
         raise NotImplementedError
 

@@ -142,8 +142,9 @@ def send_here(trackers: Trackers, target: Session, payload: bytes | None) -> boo
 class ClientControl:
     """Handles the router's messages about this process's clients, such as list, kill and pause.
 
-    `flush` sends the sessions' queued output. `barriers` returns the tasks that are running
-    commands on the shards, which a pause must wait for.
+    The constructor takes two callbacks. `flush()` sends the clients' queued output. `barriers()`
+    returns the asyncio tasks that have commands in flight on the shards. A pause must wait for
+    those tasks.
     """
 
     def __init__(
@@ -233,7 +234,10 @@ class ClientControl:
         return broken
 
     def find(self, client: int) -> Session | None:
-        """Return the session with this client ID, or None. O(1) if cached, else O(clients)."""
+        """Return the session with this client ID, or None.
+
+        O(clients), but O(1) for a session that an earlier call has found.
+        """
         found = self.found.get(client)
         if found is not None and found.id == client and not found.closed:
             return found
@@ -281,10 +285,9 @@ class ClientControl:
     def _still_paused(self) -> frozenset[Session]:
         """Return the sessions that must stay paused when an EXCLUSIVE pause ends.
 
-        An EXCLUSIVE pause stops other clients while an EXEC with admin commands runs. The returned
-        sessions were already waiting because of an earlier pause, such as CLIENT PAUSE, that is
-        still in force. As in Redis, their commands are not looked at again until that pause ends or
-        becomes less strict.
+        An EXCLUSIVE pause stops other clients while an EXEC with admin commands runs. Some sessions
+        may already have been waiting because of an earlier pause, such as CLIENT PAUSE. As in
+        Redis, they keep waiting unless that earlier pause has ended or become less strict.
         """
         mode, queue, sessions = self._before_block
         self._before_block = "", [], frozenset()
@@ -337,11 +340,11 @@ class ClientControl:
         return slots is None or holds_only_writes(slots) or await self.settle(shard)
 
     async def admit(self) -> None:
-        """Wait, before starting a multi-shard command, until no slots are paused for a migration.
+        """Delay a multi-shard command until no slots are paused for a migration.
 
-        A client pause, such as CLIENT PAUSE, can begin without waiting for a command that is
-        delayed here. So raise Readmit if clients were paused at any time during the delay. The
-        caller must then check again whether the command may run.
+        Raise Readmit if clients were paused, as by CLIENT PAUSE, at any time during the delay. The
+        caller must then check again whether the command may run. This is needed because a client
+        pause does not wait for the commands that are delayed here.
         """
         pauses_ended = self._pauses_ended
         if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):

@@ -43,17 +43,16 @@ async def drain(
 ) -> dict[str, float]:
     """Stop accepting connections, and close each client's connection between two commands.
 
-    Busy clients get `grace_seconds` to finish. Return when no client is left, or FAREWELL_SECONDS
-    after that grace period. In the result, "since" is when accepting stopped (time.monotonic), and
-    "late" counts the clients that did not finish in time.
+    Busy clients get `grace_seconds` to finish. Return when no client is left, or at the latest
+    FAREWELL_SECONDS after the grace period. In the result, "since" is when accepting stopped
+    (time.monotonic), and "late" counts the clients that did not finish in time.
 
-    `alone` means that no other process accepts connections. To shorten the outage, this process
-    then keeps accepting while it waits for blocked and subscribed clients, for up to
-    `grace_seconds`.
+    Pass `alone` if no other process accepts connections, so that stopping causes an outage. To
+    shorten the outage, this first waits up to `grace_seconds` for blocked and subscribed clients to
+    finish, and only then stops accepting.
 
-    `pipelining()` returns the sessions that have pipelined commands in a cross-shard batch. They
-    count as busy, because the batch may hand those commands back to the session without running
-    them.
+    `pipelining()` returns the sessions whose commands are in a cross-shard batch. These sessions
+    count as busy, because they may still have to run commands that the batch leaves undone.
     """
     dispatcher = connections.dispatcher
     deadline = time.monotonic() + grace_seconds

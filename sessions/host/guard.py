@@ -71,13 +71,14 @@ def _has_just_read(session: Session) -> bool:
 
 
 class Guard:
-    """Makes a process refuse commands when the router says so, or when the server is unhealthy.
+    """Refuses commands when the router orders it, or when the server is unhealthy.
 
-    This applies both to clients' commands and to the commands that Lua scripts call.
+    Each process has its own Guard. It covers both clients' commands and those that Lua scripts
+    call.
 
-    `reactor` serves the process's clients, and is None if it has none. `holding`, if given, delays
-    replies until min-sync-replicas is met, and can also ask for reads or writes to be refused.
-    `settings` is the live configuration.
+    `reactor` serves the process's clients, and is None in a process that accepts none. `holding` is
+    the optional object that delays replies until min-sync-replicas is met. It can make the Guard
+    refuse reads or writes too. `settings` is the live configuration.
     """
 
     def __init__(
@@ -162,9 +163,11 @@ class Guard:
     def _dismiss_clients(self, dispatcher: Dispatcher) -> None:
         """Disconnect the clients that need the primary, so that they find the new one.
 
-        These are clients that use the dataset, subscribe, or have CLIENT TRACKING on. Clients ask
-        the sentinels for the primary only when they reconnect. Sentinels tell a former primary to
-        disconnect its clients, but a stuck server may not execute that command.
+        These are clients that access keys, subscribe, or have CLIENT TRACKING on. They ask the
+        sentinels for the primary only when they reconnect.
+
+        After a failover, the sentinels normally tell the old primary to disconnect its clients. A
+        stuck server may never run that command, so it disconnects them on its own.
         """
         self._dismiss_at = time.monotonic() + DISMISS_SECONDS
         is_replica = bool(self._settings["replicaof"])

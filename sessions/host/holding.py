@@ -27,8 +27,9 @@ class Holding:
 
     `worker` is the worker's index, and `settings` is the live configuration.
 
-    The caller must set the `on_change` callback. That callback must call `refresh`, and then start
-    or stop refusing commands according to `refuses_writes` and `refuses_reads`.
+    The `on_change` callback runs when the replicas' status changes, and periodically while replies
+    are held. The caller must set it to a function that calls `refresh`, and then makes the worker
+    refuse or accept commands as `refuses_writes` and `refuses_reads` say.
     """
 
     def __init__(

@@ -1,10 +1,12 @@
 """Reserves connections beyond maxclients for replicas and sentinels.
 
-A group (a primary with its replicas and sentinels) accepts no writes unless its members can connect
-to each other. But they look like ordinary clients until they identify themselves. So any client of
-the main port may take a reserved connection, and is disconnected unless it soon identifies itself
-as a replica or sentinel. The time allowed is also enough for a health check, an INFO from another
-server of the group, or an operator's CONFIG SET.
+A primary, its replicas and its sentinels must be able to connect to each other even when a server
+is full, or writes may be refused. But a new connection from one of them looks like any other
+client. So any client of the main port may take a reserved connection. It is disconnected unless it
+identifies itself as a replica or sentinel within a short grace period.
+
+The grace period is also long enough for a health check, an INFO from another server, or an
+operator's CONFIG SET.
 """
 
 from __future__ import annotations

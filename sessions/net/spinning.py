@@ -60,7 +60,11 @@ class Spinning:
         self._timer: asyncio.TimerHandle | None = None
 
     def follow(self, topology: Topology) -> None:
-        """Recompute the busy-poll time. Call it at the start, and with each new topology."""
+        """Recompute how long this process busy-polls for input before it sleeps.
+
+        That time depends on the number of processes, so call this at startup and whenever the
+        topology changes.
+        """
         if not self._setting:
             return
         workers, shards = len(topology.workers), len(topology.shards)

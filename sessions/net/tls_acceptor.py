@@ -74,8 +74,9 @@ class TlsAcceptor:
         that error after the handshake and close the connection. Otherwise call `on_session`, if
         given, with the new session before its first command runs.
 
-        If `on_session` is None, the connection counts as a client of the main port. Only such
-        clients may use the connections reserved beyond maxclients (sessions/net/reserve).
+        A connection without `on_session` counts as a client of the main port. Only such a client
+        may exceed maxclients, by using the reserve for replicas and sentinels
+        (sessions/net/reserve).
         """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
         is_main_port = on_session is None

@@ -59,8 +59,8 @@ class Monitors:
     async def begin(self, session: Session, ask: Callable[[], Awaitable[bytes]]) -> bytes:
         """Register the session as a monitor, and return the raw reply to its MONITOR command.
 
-        `ask` sends the command to the router, and returns that reply. If the session is already a
-        monitor, return b"" without asking.
+        `ask` forwards MONITOR to the router, and returns the router's reply. If the session is
+        already a monitor, do nothing and return b"".
         """
         if session.monitoring is not None:
             return b""  # as in Redis

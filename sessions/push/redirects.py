@@ -38,10 +38,10 @@ class Redirection(Op[Literal["redirected", "drain"]]):
 
 
 class RedirectListener:
-    """Receives the invalidations that other processes redirect to this process's clients.
+    """Receives CLIENT TRACKING invalidations from other processes, for REDIRECT targets here.
 
-    The callback `deliver` passes them on, and returns the IDs of the tracking clients whose
-    REDIRECT target has disconnected.
+    The callback `deliver` sends each invalidation to its target client. It returns the IDs of the
+    tracking clients whose target has disconnected. Those IDs are the reply to the sending process.
     """
 
     def __init__(
