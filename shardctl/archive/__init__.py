@@ -1,7 +1,11 @@
 """Implements continuous backup (`shardctl backup --follow`).
 
-The follower is a process that connects like a replica. It copies a server's snapshots and
-replication stream to an archive, in a directory or in S3. The stream is stored in pieces called
-segments, which are later merged into packs. A mark records the server's replication offset at some
-time, so that a restore can stop at that time.
+The backup process connects to a server as a replica would. It copies the snapshots and the
+replication stream to a directory or to S3. The code uses these terms:
+
+    follower   the backup process
+    archive    the stored backup
+    segment    a stored piece of the replication stream
+    pack       several segments, merged into one object
+    mark       a time and the replication offset at that time, so that a restore can stop there
 """

@@ -72,9 +72,10 @@ def _has_replicated(client: Client) -> bool:
 def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> bool:
     """Return whether the old primary kept running after the promotion recorded in `branch`.
 
-    If so, the promoted server is a separate copy of the data, not a successor. Either of two signs
-    in `store` is enough: the old primary's backup grows while this function waits for
-    WATCH_SECONDS, or it extends more than OVERLAP_SECONDS_MAX past the promotion.
+    If so, the promoted server is a separate copy of the data, not a successor.
+
+    This watches the old primary's backup in `store` for WATCH_SECONDS. The result is True if the
+    backup grows in that time, or if it ends more than OVERLAP_SECONDS_MAX after the promotion.
     """
     try:
         before = Archive(store).catalog.tip(branch.parent)

@@ -57,11 +57,11 @@ class AuditedStore:
         return found
 
     def usable(self, listing: dict[str, str], replid: str) -> list[Entry]:
-        """Return the catalog entries of the objects in `listing`, except known corrupt ones.
+        """Return an Entry for each backup object in `listing` that is not known to be corrupt.
 
-        `listing` comes from `self.listing()`. First, verify the checksums of the objects needed to
-        restore the latest state of replication ID `replid`. An object that is unchanged since its
-        last check is not verified again.
+        `listing` is the result of `self.listing()`. This call verifies the checksums of the objects
+        needed to restore the latest state of replication ID `replid`. An object that is unchanged
+        since its last check is not verified again.
         """
         while True:
             entries = list(

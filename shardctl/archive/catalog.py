@@ -31,9 +31,10 @@ class Catalog:
             self.add(entry)
 
     def add(self, entry: Entry) -> None:
-        """Record a snapshot, a stream segment, or the branch point or end of a replication ID.
+        """Add a backup object to the catalog.
 
-        Amortized O(log n), where n is the number of gaps in the cataloged stream.
+        It is a snapshot, a piece of the replication stream, or a record of the offset at which a
+        replication ID began or ended. Amortized O(log n) for n gaps in the cataloged stream.
         """
         self._latest = None
         if isinstance(entry, Snapshot):
@@ -100,11 +101,11 @@ class Catalog:
         return self._latest
 
     def last_of(self, marks: Iterable[Mark]) -> Mark | None:
-        """Return the latest of `marks` (timestamped stream positions), or None if it is empty.
+        """Return the latest of `marks` (timestamped stream positions), or None if there are none.
 
-        Marks are compared by stream position, since a clock can step back. Timestamps decide only
-        between replication IDs that have diverged or are unrelated. Even then, an ID that the
-        backup records as superseded (`Ended`) counts as older.
+        Marks are compared by stream position, since a clock can step back. Positions cannot be
+        compared if their replication IDs have diverged or are unrelated. In that case, a mark is
+        older if the backup records its ID as superseded (`Ended`). Otherwise the timestamps decide.
 
         O(marks + replication IDs * ancestors per ID)
         """

@@ -164,14 +164,14 @@ def _plan(segments: Iterable[Segment]) -> Iterator[_Group]:
 
 
 def _split_at_gaps(segment: Segment) -> list[Segment]:
-    """Split a segment of the replication stream into one part per mark, if it spans a time gap.
+    """Split a segment of the replication stream into parts, if it may span a gap in time.
 
-    A mark is a recorded (time, offset) pair. There is a gap if the first and last marks are over
-    MARK_SECONDS_MAX apart. The first part keeps all the stream bytes, and the others hold only
-    their mark. They can then go into different packs (merged segments), as a pack must not span a
-    gap.
+    Compaction merges segments into packs, and a pack must not span a gap. A segment's marks are its
+    recorded (time, offset) pairs. If the first and last are over MARK_SECONDS_MAX apart, return one
+    part per mark, so that the parts can go into different packs. The first part gets all the
+    stream's bytes.
 
-    A pack, or a segment without a gap, is returned whole.
+    Otherwise, or if `segment` is already a pack, return [segment].
     """
     marks = sorted(segment.marks)
     if segment.is_pack or not marks or marks[-1].second - marks[0].second <= MARK_SECONDS_MAX:

@@ -257,11 +257,13 @@ class Destination:
             self._stored_mark = mark
 
     def maintain(self, now: Mark) -> None:
-        """Delete expired objects and compact the store, if due. `now` is the server's position.
+        """Delete expired backup objects and merge small ones, if either task is due.
 
-        This does nothing without a recent audit, which checks that the uploaded objects are still
-        there. Audits start only once replication has begun. So if the server refuses to replicate
-        to this backup process, nothing is deleted.
+        `now` holds the server's current time and replication offset.
+
+        Do nothing unless an audit has recently confirmed that the uploaded objects still exist.
+        Audits start only once replication has begun. So nothing is deleted while the server refuses
+        to replicate to this backup process.
         """
         if time.monotonic() > self.audited_until:
             return

@@ -70,21 +70,21 @@ class Segment(NamedTuple):
 
     @property
     def is_pack(self) -> bool:
-        """Whether this is a pack: a segment that covers a time range without gaps.
+        """Whether this piece of the replication stream is a pack, which spans a time range.
 
-        A pack is made by merging smaller segments, or to cover a time when the server was idle. Its
-        first line lists all its marks. A mark is a time, with the replication offset that the
-        server had reached by then.
+        A pack is made by merging smaller segments, or to cover a time when the server was idle. The
+        first line of a pack's content lists all its marks. A mark is a time, with the replication
+        offset that the server had reached by then.
         """
         return not self.name.startswith("stream-")
 
     @property
     def spans(self) -> list[tuple[Mark, Mark]]:
-        """The time ranges that this segment is known to cover without gaps, as (first, last).
+        """The gap-free time ranges that this segment is known to cover, as (first, last).
 
-        Both ends are marks: times with their replication offsets. A segment that was merged from
-        smaller ones or written for an idle period (`is_pack`) covers a single range, from its first
-        mark to its last. Any other segment covers only the instant of each mark.
+        Each end is a `Mark`: a time with its replication offset. A pack (a segment that was merged
+        from smaller ones, or written for an idle period) has one range, from its first mark to its
+        last. Any other segment has a zero-length range, (mark, mark), for each of its marks.
         """
         if self.is_pack and self.marks:
             return [(self.marks[0], self.marks[-1])]
@@ -102,9 +102,10 @@ class Branch(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """Records that a replication ID ended at `offset` and was superseded by another.
+    """A backup record which says that the replication ID `replid` was superseded at `offset`.
 
-    It is written only after the clock has stepped back, which makes the old ID look newer.
+    Timestamps normally show which ID is the newest. This record is needed only if the clock has
+    stepped back, so that an old ID has later timestamps than the current one.
     """
 
     offset: int
@@ -173,14 +174,14 @@ def stream_order(mark: Mark) -> tuple[int, int]:
 def pack_head(
     replid: str, start: int, end: int, time_ms: int, marks: Collection[Mark]
 ) -> tuple[str, bytes]:
-    """Return the start of the object name, and the header line, for a pack of merged segments.
+    """Return (object name prefix, header line) for a pack, which merges several segments.
 
-    The pack holds the replication stream from offset `start` to `end`. `marks` are its pairs of
-    time and offset. The header lists them all, and the name only the first and last.
+    The pack holds the replication stream from offset `start` to `end`. `marks` are its (time,
+    offset) pairs. The header lists them all, and the name only the first and last.
 
-    The header also holds a random ID. The full name includes a checksum, so even packs of the same
-    data get different names. If a deleted pack's name could be reused, two backup processes could
-    each delete the other's copy of that data.
+    The header also holds a random ID, which changes the checksum in the full object name. This
+    makes every pack's name unique, even for the same data. If names could be reused, two backup
+    processes could each delete the other's copy of that data.
     """
     ordered = sorted(marks)
     ends = {*ordered[:1], *ordered[-1:]}

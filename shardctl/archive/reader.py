@@ -168,10 +168,11 @@ class Archive:
         return periods
 
     def ended(self) -> list[Mark]:
-        """Return the last point of each abandoned replication history, if it is restorable.
+        """Return the restorable end points of the backup's abandoned replication histories.
 
         A history is the stream of one replication ID. It is abandoned if no other history continues
-        from its last point, and that point is not the backup's latest.
+        from its end, as when a failover discards its last writes. The backup's latest point is
+        never included.
         """
         return list(filter(self.catalog.covers, self.catalog.ends()))
 

@@ -137,12 +137,15 @@ def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Pa
 def split_writes(
     stream: Iterable[bytes], offset: int, first_database: Callable[[], int]
 ) -> Iterator[tuple[bytes, bool, Flush | None]]:
-    """Yield (data, is_complete, flush) for each run of commands in a replication stream.
+    """Split a replication stream into pieces, and yield (data, is_complete, flush) for each.
 
-    The stream begins at `offset`. Commands that write nothing, such as PING, are dropped.
-    `is_complete` is False inside MULTI. `flush` is the FLUSHALL or FLUSHDB that takes effect with
-    `data`, or None. `first_database` returns the database selected at the start of the stream, and
-    is called only for a FLUSHDB before any SELECT. Raises ProtocolError.
+    `data` has one or more whole commands. PING and similar commands are dropped. `is_complete` is
+    False if `data` ends inside a MULTI block. `flush` describes the FLUSHALL or FLUSHDB that takes
+    effect with `data`, or is None.
+
+    `offset` is the replication offset at which the stream begins, and `first_database()` returns
+    the database selected there. It is called only if a FLUSHDB comes before any SELECT. Raises
+    ProtocolError.
     """
     scanner, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), False
     database: int | None = None

@@ -260,11 +260,13 @@ class Receiver:
 
 
 def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list[Branch]:
-    """Add the server's last change of replication ID (a branch) to `catalog`, if it is new.
+    """Record the server's last change of replication ID in the backup's `catalog`, if it is new.
 
-    Return [branch] if it was added, and [] otherwise. `info` is the server's INFO replication. A
-    branch is added only if the catalog knows the previous ID, or `partial` says that the catalog is
-    incomplete.
+    Such a change is called a branch, and is read from `info`, the server's INFO replication. Return
+    [branch] if it was added, and [] otherwise.
+
+    A branch from an ID that the catalog does not know is ignored. Pass `partial` to add it anyway,
+    when the catalog is incomplete because the backup store is unreachable.
     """
     branch = branch_of(info)
     is_new = branch.offset >= 0 and branch.replid not in catalog.branches

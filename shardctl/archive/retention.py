@@ -150,9 +150,9 @@ class _Plan:
 def _window(catalog: Catalog, segments: list[Segment], now: Mark, seconds: float) -> set[Segment]:
     """Return the stream segments to retain: the newest ones that together cover `seconds`.
 
-    Gaps in the backup do not count as time. The segment that crosses the limit is included, so that
-    the start of the period can be restored. Any segment dated within `seconds` of `now` is included
-    too.
+    Gaps in the backup do not count towards `seconds`. A segment that is only partly in the period
+    is retained, so that the start of the period can be restored. Any segment whose timestamp is
+    within `seconds` of `now.time_ms` is retained too.
     """
     depths = {replid: depth for depth, replid in enumerate(catalog.lineage(now.replid))}
     tips = {replid: catalog.tip(replid) for replid in {one.replid for one in segments}}

@@ -48,10 +48,11 @@ class Segmenter:
 
     @property
     def idle_until_ms(self) -> int | None:
-        """The Unix time in ms up to which the server is known to have been idle, or None.
+        """The Unix time in ms up to which the server is known to have had no writes, or None.
 
-        Idle means that it has had no writes after the offset `self.start`. The value is None until
-        the server has been idle long enough to keep the current segment open longer than usual.
+        This covers the stream from the start of the current segment. A segment normally ends after
+        MARKS_PER_SEGMENT offset samples, and stays open longer only while the server is idle. The
+        value is None if the segment has fewer samples than that.
         """
         return self._marks[-1].time_ms if len(self._marks) >= MARKS_PER_SEGMENT else None
 

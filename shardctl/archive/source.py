@@ -1,6 +1,7 @@
 """Finds the server to back up, and samples its replication offset.
 
-It also checks that the server is the one that this backup was made from, or its successor.
+It also checks that an existing backup belongs to this server, or to a primary that this server has
+replaced in a failover.
 """
 
 from __future__ import annotations
@@ -129,11 +130,11 @@ class Source:
                     return  # a load balancer may have left this connection on an old primary
 
     def announce(self) -> None:
-        """Tell the primary that this backup exists, if the backup's storage is unreachable.
+        """Register this backup with the primary if unreachable storage keeps it from starting.
 
-        The primary's INFO can then show that the backup is not working. This first waits for one
-        attempt to list the storage. It does nothing if that succeeded, or if the backup is already
-        streaming.
+        Otherwise the primary would not know of the backup, and INFO could not show that it is
+        failing. This waits for the first attempt to list the storage. It does nothing if the
+        listing succeeded, or if the backup is already streaming.
         """
         self._destination.listing_tried.wait()
         if self.streaming or self._destination.groups is not None:

@@ -122,7 +122,7 @@ def _equals(chunks: Iterable[bytes], path: Path) -> bool:
 
 
 class DirectoryStore:
-    """A store in an existing directory.
+    """Stores a backup's objects as files in an existing directory.
 
     A missing directory is not created, because its volume may be unmounted.
     """

@@ -80,8 +80,8 @@ class UploadQueue(Spool):
     def set_group(self, name: str) -> None:
         """Record on disk which server the queued files came from, for the next backup process.
 
-        `name` is `group-` plus a hash that identifies the server or its Sentinel group, as in the
-        backup store. Pass "" to clear the record.
+        `name` is `group-` plus a hash that identifies the server or its Sentinel group. The backup
+        store identifies the server by the same name. Pass "" to clear the record.
         """
         if name:
             (self.path / name).touch()

@@ -1,9 +1,10 @@
 """Turns MONITOR lines into workload totals and a sample of requests.
 
-The sample is input for the policy of `shards auto`, which chooses the shard count.
+The sample is used to predict how many shards `shards auto` would choose.
 
-A request is a command, a script with its "lua" lines, or a client's block from MULTI to EXEC.
-MONITOR shows no durations, so costs are estimated from constants, which are rounded measurements.
+A request is a single command, a script with the commands that it calls, or a whole MULTI/EXEC
+block. MONITOR shows no durations, so execution times are estimated from measured constants such as
+COMMAND_US.
 """
 
 from __future__ import annotations
@@ -97,7 +98,10 @@ class Reservoir:
         return None
 
     def requests(self) -> list[Request]:
-        """Return the sampled requests, with weights that add up to the number seen."""
+        """Return the sampled requests, each weighted by how many requests it stands for.
+
+        The weights add up to `self.seen`, the total number of requests.
+        """
         weight, extra = divmod(self.seen, max(len(self._drafts), 1))
         return [draft.request(weight + (at < extra)) for at, draft in enumerate(self._drafts)]
 

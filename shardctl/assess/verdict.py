@@ -166,8 +166,8 @@ def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, s
 def _losses(profile: Profile, statistics: Statistics) -> Iterator[tuple[Speed, str]]:
     """Yield a verdict and an explanation for each kind of traffic that Redis may serve faster.
 
-    The verdict is SLOWER if that traffic dominates the workload. Otherwise it is FASTER, which has
-    no effect, because the overall verdict is the worst of all those given.
+    The verdict is SLOWER if that traffic dominates the workload. Otherwise it is FASTER, which here
+    only means "no objection": the overall verdict is the worst one, so FASTER never changes it.
     """
 
     def speed(share: float) -> Speed:

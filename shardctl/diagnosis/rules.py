@@ -60,13 +60,13 @@ def _with_hot_keys(sample: Sample) -> list[Request]:
 def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
     """Generalize a key group rule so that it contains no ID, such as a user number.
 
-    The prefix is cut before its first ID. Return None if nothing is left, or if the rule's tag
-    contains an ID.
+    Such a rule gives an implied hash tag to the keys with a prefix. The prefix is cut before its
+    first ID: `user:42:` becomes `user:`. Return None if no prefix is left, or if the rule has a
+    fixed hash tag that contains an ID.
 
-    A prefix without an ID loses its last segment if it names just one group of keys. For example,
-    the rule "hash `bull:mail:*` up to the second colon" covers only one queue, so its prefix
-    becomes `bull:`. This is skipped if the shorter prefix would match any of `others`, the sampled
-    keys that no rule covers.
+    A prefix without an ID is shortened too if it covers only one group of keys. For example, "hash
+    `bull:mail:*` up to the second colon" covers one queue, so the prefix becomes `bull:`. But it is
+    kept if the shorter prefix would match a key in `others`, the sampled keys that no rule covers.
     """
     prefix = _before_id(rule.prefix)
     names_one_group = rule.depth > 1 and prefix.count(rule.separator) == rule.depth

@@ -137,7 +137,7 @@ class Demo:
         member.process = _launch(member.role, member.log)
 
     def supervise(self) -> None:
-        """Restart the supervised members that have exited, as an init system would."""
+        """Restart each server in `self.supervised` that has exited, as an init system would."""
         for member in self.supervised:
             if member.pid is None:
                 time.sleep(RESTART_SECONDS)

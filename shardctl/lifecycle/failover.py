@@ -68,8 +68,8 @@ def _leads_group(client: Client) -> bool:
 def _switch(target: Target, group: str) -> tuple[str, str, str]:
     """Run a coordinated failover, and return (group name, old primary, new primary).
 
-    `group` is the name under which Sentinel monitors the primary, or "" to detect it. Exit if the
-    primary did not change.
+    `group` is the name under which Sentinel monitors the primary. If it is "", the name is detected
+    automatically. If the failover leaves the same primary in place, shardctl exits with an error.
     """
     sentinel, own_group = _connect_to_sentinel(target)
     with sentinel:

@@ -2,10 +2,10 @@
 
     pause writes -> finish verifying -> fence the source -> catch up -> promote -> unpause
 
-The pause only keeps the data still for the comparison, and may time out. Safety comes from the
-fence: a very high min-replicas-to-write, which makes the source reject every write. The offset
-that the target must reach is read only after that. In a cluster the replicas are fenced too, so
-that a failover does not make the source writable again.
+The pause only keeps the data still while both sides are compared, and it may time out. Safety comes
+from the fence: a very high min-replicas-to-write, which makes the source reject every write. Once
+the fence is up, we read the source's replication offset and wait for the target to reach it. In a
+cluster the replicas are fenced too, so that a failover does not make the source writable again.
 """
 
 from __future__ import annotations
@@ -100,10 +100,11 @@ def _writes_paused(source: Server) -> Iterator[None]:
 
 
 def _lift_fence(before: dict[Target, dict[str, str]], undo: str) -> None:
-    """Make the source's nodes accept writes again, by restoring their settings from `before`.
+    """Make the servers that are being migrated from accept writes again.
 
-    This uses new connections, because the old ones may be in the middle of a reply. If it fails, it
-    raises FenceError, which tells the operator to run the command `undo`.
+    `before` has the settings to restore on each server. This opens new connections, because the
+    existing ones may be in the middle of a reply. On failure it raises FenceError, whose message
+    tells the operator to run the command `undo`.
     """
     errors = []
     for address, settings in before.items():

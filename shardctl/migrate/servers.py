@@ -86,10 +86,10 @@ class Server(Client):
             self._database = database
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Any]:
-        """Send the commands in one pipeline, and return their replies.
+        """Send the commands in one pipeline, and return their replies. Raise the first error.
 
-        Raise the first error reply. WRONGTYPE is returned instead, since a client may have changed
-        a key's type.
+        A WRONGTYPE error is not raised, but returned among the replies as a ServerError. It is
+        expected, because a client may change a key's type during the migration.
         """
         return checked(self.call_all(commands), "WRONGTYPE")
 

@@ -20,8 +20,8 @@ SAMPLED_ELEMENTS: Final = 10_000
 def element_batches(server: Server, key: str, names: Sequence[str] | None) -> Iterator[list[str]]:
     """Yield a vector set's element names in batches small enough for the server's free memory.
 
-    The batches cover `names`. If that is None, they cover all elements, or a random sample if the
-    server has no VRANGE.
+    If `names` is given, yield only those names. Otherwise yield all of the set's names, which needs
+    VRANGE. On a server without VRANGE, yield a random sample instead.
     """
     count = server.optional("VCARD", key)
     if not count:

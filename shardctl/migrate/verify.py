@@ -290,8 +290,9 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
 def _set_digest(value: Value, reply: Any) -> None:
     """Set `value.digest` to a hash of `reply`, the key's contents as read from a server.
 
-    READS has the command that reads each type. The hash ignores the order of sets and hashes, the
-    format of scores, and the contents of a HyperLogLog, whose encoding may differ between servers.
+    `reply` comes from the command that the READS table lists for the key's type. The digest ignores
+    what may differ between servers: the order of set members and hash fields, the formatting of
+    scores, and the bytes of a HyperLogLog.
     """
     match value.type, reply:
         case "set", list():

@@ -87,7 +87,7 @@ def _status(client: Client) -> dict[str, Any]:
 
 
 def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
-    """Return the key group rules now in effect, and the rules that the next start will use."""
+    """Return the current `key-group` rules (implied hash tags), and those for the next start."""
     learned = KeyGroups.decode(status.get("learned", NONE)).rules
     return KeyGroups.decode(status["active"]).marked(learned), KeyGroups.decode(status["next"])
 

@@ -172,9 +172,10 @@ class Mover:
             self._auth = ["AUTH2", seed.user, seed.password]
 
     def run(self, moves: Sequence[tuple[list[int], int, int]], *, quiet: bool) -> list[Job]:
-        """Run each (slots, source, target) move in order, and return the finished jobs.
+        """Migrate slots between primaries. Return one dict per move, with its state and stats.
 
-        Source and target are indexes of primaries. `quiet` hides the progress bars.
+        Each move is (slots, index of the source primary, index of the target primary). The moves
+        run in order. `quiet` hides the progress bars.
         """
         signals = signal.SIGINT, signal.SIGTERM
         previous = {number: signal.signal(number, self._interrupt) for number in signals}

@@ -142,11 +142,12 @@ def convert(
 def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
     """Load an AOF's RDB preamble into `keyspace`, and return (offset, definitions, JSON rules).
 
-    The AOF's commands begin at `offset`. The definitions are the preamble's function libraries and
-    search indexes. Return (0, [], 0) if there is no preamble.
+    `offset` is where the AOF's commands begin. The definitions are the preamble's function
+    libraries and search indexes. Return (0, [], 0) if there is no preamble.
 
-    The JSON rules are protocol/json_rules flags that say how to interpret JSON paths in those
-    commands. They select Redis's behaviour only if Redis wrote the file and `is_import` is set.
+    The JSON rules are flags (protocol/json_rules) that say how to interpret JSON paths in the AOF's
+    commands. Paths are interpreted as in Redis if Redis wrote the file and `is_import` is set, and
+    otherwise as in shardis.
     """
     with mapped(path) as data:
         if not has_signature(data):

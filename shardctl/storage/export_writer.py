@@ -84,10 +84,11 @@ def _joined(*warnings: str) -> str:
 
 
 def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
-    """Check the RDB files for module types, and return a warning for the user, or "".
+    """Check that the server that will load an export supports the module types in `files`.
 
-    `wanted` describes the server that will load the export. Raise MergeError if that server lacks
-    one of the types. If `wanted` is None, return a warning that names the types found instead.
+    `wanted` describes that server. Raise MergeError if it lacks a type, and otherwise return "". If
+    the server is unknown (None), return a warning that names the module types in the files, or ""
+    if there are none.
     """
     if wanted is not None and set(MODULES) <= set(wanted.modules):
         return ""

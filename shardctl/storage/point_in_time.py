@@ -87,11 +87,12 @@ def mention_earlier_history(archive: Archive) -> None:
 class Dataset:
     """A backup's dataset at one point in time, loaded into memory.
 
-    `second` selects the point: a Unix time, an exact stream position (`Mark`), or None for the
-    latest. `before_flush` goes further back, to just before the preceding FLUSHALL or FLUSHDB.
+    If `source` is a continuous backup (`Archive`), `second` selects the point in time. It is a Unix
+    time, an exact replication position (`Mark`), or None for the latest data. With `before_flush`,
+    loading stops just before the last FLUSHALL or FLUSHDB that precedes that point.
 
-    `source` is a continuous backup (`Archive`), or the path or URL of AOF files. AOF files are
-    always loaded up to just before their last flush, and `second` must be None.
+    Otherwise, `source` is the path or URL of AOF files, and `second` must be None. Loading then
+    always stops just before the last flush.
 
     The constructor writes an AOF under `directory`. Raises ArchiveError, BackupError, OSError.
     """

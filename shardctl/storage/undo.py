@@ -247,9 +247,9 @@ def _restore(
 def _finish_interrupted(client: Client, request: str) -> bool:
     """Delete the temporary keys that interrupted runs of `shardctl undo` left on the server.
 
-    `request` identifies the current run by its point in time and options. Return True if an
-    interrupted run with the same `request` had already restored the keys, so that nothing remains
-    to do. If that run failed to restore some of them, exit with an error instead.
+    `request` describes the current undo: the point in time to restore, and the options. Return True
+    if an interrupted run has already restored the keys for this same request. If that run restored
+    only some of them, exit with an error.
     """
     from shardctl.undo import staging
 

@@ -94,13 +94,14 @@ def scan(client: Client) -> Iterator[list[bytes]]:
 def read_counters(
     client: Client, values: Values, target: int, policy: Policy, *, advance: bool
 ) -> list[Renumbering]:
-    """Read the ID counters that --renumber names, and plan new IDs for the restored keys.
+    """Plan new IDs for restored keys, such as `jobs:7`, whose IDs the server has reused.
 
-    A counter is a key such as `jobs:id`, and `policy.counters` lists them. Return a `Renumbering`
-    (a mapping from old IDs to new ones) for each counter that is in `values`, the backup's data.
+    The IDs come from counter keys such as `jobs:id`, listed in `policy.counters` (--renumber). Each
+    counter is read from the backup (`values`) and from the server's database number `target`.
+    Return a `Renumbering`, which maps old IDs to new ones, for each counter that the backup has.
 
-    With `advance`, also increase each counter in the server's database `target`, to reserve the new
-    IDs. Doing that twice is harmless: it only leaves some IDs unused.
+    With `advance`, also increase the server's counters to reserve the new IDs. Doing that twice is
+    harmless: it only leaves some IDs unused.
     """
     client.call("SELECT", str(target))
     found = []

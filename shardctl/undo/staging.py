@@ -7,10 +7,10 @@ holds a marker key, a hash with these fields:
     token   a copy of `owner`. Deleting this field makes a commit that is still in flight fail.
     done    after the commit: identifies the undo request that was committed
     left    after the commit: how many keys of the backup were not restored
-    keys:N  until the commit: hashes of the staged key names, in chunks numbered from 0
+    keys:N  until the commit: digests of the staged key names, in chunks numbered from 0
 
-An application may start to use a staging database at any time, so only staged keys are moved or
-deleted.
+An application may write its own keys to a staging database at any time. The undo never moves or
+deletes those keys.
 """
 
 from __future__ import annotations
@@ -141,11 +141,11 @@ def _in_use(database: int) -> UndoError:
 
 
 def leftovers(client: Client) -> dict[int, dict[str, str]]:
-    """Find the databases in which interrupted undos have left their staged keys.
+    """Find the databases in which interrupted runs of `shardctl undo` have left temporary keys.
 
-    Map each database number to fields of its MARKER hash: "owner" (the undo's client name) and,
-    after a commit, "done" (the committed request) and "left" (how many keys were not restored).
-    Raises UndoError if another undo is still running.
+    Return {database number: fields of the MARKER hash in that database}. The fields are "owner"
+    and, if the undo committed, "done" and "left"; the module docstring describes them. Raises
+    UndoError if another undo is still running.
     """
     markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
     found = {one: marker for one, marker in markers.items() if "owner" in marker}
@@ -198,7 +198,7 @@ def fits_one_commit(transfers: list[Transfer], policy: Policy) -> bool:
 class Staging:
     """Stages the keys to restore in unused databases, then moves them to their target databases.
 
-    Each of `pairs` is (staging database, Transfer), where a Transfer lists the keys for one target
+    `pairs` is a list of (staging database, Transfer). A Transfer lists the keys for one target
     database. Every method may raise OSError, ServerError or UndoError.
     """
 
@@ -225,10 +225,10 @@ class Staging:
                 self._client.call("HSET", MARKER, f"keys:{at}", b"".join(chunk))
 
     def yield_to_application(self, database: int, names: list[bytes]) -> NoReturn:
-        """Raise UndoError because an application wrote to a database that is used for staging.
+        """Raise UndoError because an application has written the keys `names` to `database`.
 
-        `names` are the keys that it wrote. They no longer count as staged by this undo, so cleanup
-        does not delete them.
+        `database` is a spare one, where `shardctl undo` stages the keys that it restores. The keys
+        in `names` now belong to the application, so the cleanup will not delete them.
         """
         self._staged[database].difference_update(map(fingerprint, names))
         raise _in_use(database)
@@ -314,8 +314,8 @@ class Staging:
     def abandon(self) -> None:
         """After a failed undo, delete its temporary copies of keys, using a new connection.
 
-        If the keys were already moved into their real databases, the marker key that records this
-        is kept, so that the next undo can tell.
+        The undo may in fact have committed, by moving the keys into their real databases. Its
+        marker key is then kept, so that the next undo can see that the commit happened.
         """
         with Client(self._client.target, exact=True) as client:
             for database in self._claimed:

@@ -44,7 +44,9 @@ class Writer:
     ) -> dict[bytes, ServerError]:
         """Write `keys` to `database`, and return the error for each key that the server rejected.
 
-        Each key is given as (name, memory needed, commands). `check` is called before every batch.
+        Each key is a tuple: its name, the bytes of server memory that it needs, and the commands
+        that write it. The commands are sent in batches. `check` is called before each batch, and
+        may raise to stop the writing.
         """
         rejected: dict[bytes, ServerError] = {}
         names: list[bytes] = []
