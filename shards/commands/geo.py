@@ -77,7 +77,7 @@ def geosearch() -> None:
 )
 @native_only
 def geosearchstore() -> None:
-    """Store the members that lie within a circle or a box in another key.
+    """Find the members within a circle or a box, and store them in another key.
 
     O(n log n + log m) for n members near the area and m in the set.
     """

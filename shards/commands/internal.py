@@ -59,13 +59,14 @@ GIVEN_BYTES_MAX = 192 << 10
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Lock keys for a transaction, and reply with the shard's time (see protocol/timestamps).
 
-    Arguments: `try` or `wait`; a mode; then each key with `w` (exclusive) or `r` (shared). The mode
-    `keys` locks only the keys. The mode `reads` also locks the whole shard against writes, and the
-    mode `alone` locks the whole shard exclusively.
+    Syntax: SHARDIS.LOCK try|wait keys|reads|alone [key w|r ...]
 
-    The shard's executor takes the locks before it calls this handler, and SHARDIS.RELEASE frees
-    them. With `try`, a conflicting lock causes no wait. Instead, this command and the commands that
-    were sent along with it all get the reply -REFUSED.
+    `w` locks a key exclusively, and `r` takes a shared lock. The mode `keys` locks nothing else,
+    `reads` also locks the whole shard against writes, and `alone` locks the whole shard
+    exclusively. On a conflict, `wait` waits for the locks. `try` fails at once: this command and
+    those sent along with it all get the reply -REFUSED.
+
+    The shard's executor takes the locks before it calls this handler. SHARDIS.RELEASE frees them.
     """
     reply.integer(timestamp_of(ctx.keyspace.now_ms, ctx.now_ms))
 
@@ -101,9 +102,10 @@ def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.BORROW", arity=3, flags=READS)
 def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Add a chunk to this transaction's copy of another shard's key. O(N) for N bytes.
+    """Receive one chunk of a key that is being copied from another shard. O(N) for N bytes.
 
-    Arguments: the key, and the next chunk of its serialized value.
+    Arguments: the key, and the next chunk of its serialized value. The copy is temporary, and
+    belongs to the current transaction.
     """
     ctx.transaction.borrow(ctx, args[1], args[2])
     reply.ok()
@@ -202,13 +204,14 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     SHARDIS.GIVE on another shard. These keys, and any sent earlier with SHARDIS.BORROW, are put
     into this shard's keyspace while the command runs, so handlers need no special case.
 
-    If the command needs more keys, the reply is [[key, ...]]. Otherwise it is an array of:
+    If the command turns out to need other remote keys, the reply is [[key, ...]], and the caller
+    must retry with those keys too. Otherwise the reply is an array of:
 
     1. The command's raw reply.
     2. The name and new LRU or LFU value of each SHARDIS.BORROW key that was accessed.
     3. The number of keyspace misses.
-    4. For each string, the keys in it that were accessed, packed for SHARDIS.USED. That command
-       updates the LRU or LFU values of the originals.
+    4. For each of the N strings, the keys in it that were accessed. They are packed as an argument
+       for SHARDIS.USED, which updates the LRU or LFU values of the original keys.
     """
     at = 2 + int(args[1])
     given = ctx.transaction.given + args[2:at]
@@ -240,9 +243,10 @@ def run_lent(
 ) -> None:
     """Run `command` with temporary copies of other shards' keys. O(keys)
 
-    The copies are the serialized keys in `given` (from SHARDIS.GIVE), and those received earlier by
-    SHARDIS.BORROW. `before_cleanup` is called after the command, before the copies are deleted.
-    `with_keys` describes the reply.
+    `given` holds keys serialized by SHARDIS.GIVE. Keys received earlier through SHARDIS.BORROW are
+    used too. `before_cleanup` is called after the command, before the copies are deleted.
+
+    For the format of the reply, see the function `with_keys` in this module.
     """
     lent = ctx.transaction.borrowed
     inner = Reply(reply.resp)
@@ -333,19 +337,19 @@ def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 @native_only
 def put() -> None:
-    """Store the value that a cross-shard command has computed for a key. O(N)
+    """Set a key to a value that a cross-shard command has computed in a trial run. O(N)
 
-    The command has already run once to compute its result, and was then rolled back.
+    The trial run was rolled back, so this command makes the actual write.
 
     Arguments: the key, the serialized value (empty to delete the key), the amount to add to the
-    dirty counter, and optionally OVERWRITE. With OVERWRITE the key does not count as new, so
-    blocked clients are not woken, as in Redis.
+    dirty counter, and optionally OVERWRITE. OVERWRITE updates an existing key rather than creating
+    a new one. As in Redis, such an update does not wake blocked clients.
     """
 
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Treat keys that a transaction locked late as if it had locked them at its start. O(keys)
+    """Backdate a running transaction's newly acquired key locks to its start. O(keys)
 
     Arguments: the transaction's sequence number, which orders requests across all shards, then the
     keys. Reply 1 on success. Reply 0 if a request with a higher number has already used one of the
@@ -440,10 +444,11 @@ def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.USED", arity=-2, flags=READS)
 def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set keys' LRU clocks or LFU counters, after their copies were used on another shard. O(keys)
+    """Set the LRU clocks or LFU counters of keys. O(keys)
 
-    The first argument is a packed list of (key, clock or counter) pairs. More pairs may follow
-    unpacked, as two arguments each.
+    When a command uses a temporary copy of a key on another shard, this records the access on the
+    original. The first argument is a binary list of (key, clock or counter) pairs, and may be
+    empty. More pairs may follow, as two arguments each.
     """
     set_usages(ctx, args[1])
     for at in range(2, len(args), 2):
@@ -453,12 +458,14 @@ def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.STORE", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a value copied from another shard, as the target of a command like RENAME. O(N)
+    """Store a value from another shard in the destination key of RENAME, COPY etc. O(N)
 
-    SHARDIS.BORROW must already have delivered the value under the target's name.
+    Arguments: the destination key, the keyspace event to publish, and optionally RENAME's source
+    key. SHARDIS.BORROW must already have sent the value to this shard, under the destination key's
+    name.
 
-    Arguments: the target key, the keyspace event to publish, and optionally a RENAME's source key.
-    The source's `rename_from` event is published here, as it must come between the target's events.
+    The source key's `rename_from` event is also published here, because it must come between the
+    destination key's events.
     """
     if args[2] in (b"rename_to", b"restore", b"copy_to"):
         ctx.clear(args[1])  # delete first: only a new key wakes blocked clients
@@ -546,8 +553,8 @@ def part_of_command() -> None:
     marker in its replication stream (protocol/marks.pxd). When the shards' streams are merged, the
     markers are replaced by the original command.
 
-    The command is not replicated if the shard that got argument 2 runs a write that changes
-    nothing.
+    The shard that gets the original command also decides whether to replicate it. If that shard's
+    write changes nothing, the command is not replicated.
     """
 
 

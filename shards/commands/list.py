@@ -125,7 +125,8 @@ def llen() -> None:
 def lrange() -> None:
     """Return the elements in an inclusive range of indexes.
 
-    Negative indexes count from the end. O(S+N) for N elements that start S from the nearer end.
+    Negative indexes count from the end. O(S+N), where N is the number of elements returned, and S
+    is the start's distance from the nearer end of the list.
     """
 
 
@@ -137,7 +138,7 @@ def lrange() -> None:
 )
 @native_only
 def lindex() -> None:
-    """Return the element at an index. O(S) for S listpack nodes to skip from the nearer end.
+    """Return the element at an index. O(listpack nodes between it and the nearer end of the list)
 
     The key is looked up first, so an invalid index is not reported for a missing key.
     """

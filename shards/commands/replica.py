@@ -54,8 +54,9 @@ def add_piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.APPLYPIECES", arity=-2, flags=WRITES)
 def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Like SHARDIS.APPLY, but run replicated commands sent in chunks by SHARDIS.ADDPIECE. O(N)
+    """On a replica, run a batch of the primary's commands that arrived in chunks. O(N)
 
+    The chunks were sent earlier with SHARDIS.ADDPIECE. Otherwise this works like SHARDIS.APPLY.
     Arguments: the total length in bytes, and optionally ORDERED. With ORDERED, keyspace events and
     pub/sub messages are returned instead of published.
     """
@@ -79,7 +80,8 @@ def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def pack_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply with a key's serialized value, or an empty string if it is missing. O(N)
 
-    SHARDIS.USING takes such values, to run a replicated command on copies of other shards' keys.
+    A replica uses this for a cross-shard command: it sends the value, in SHARDIS.USING, to the
+    shard that runs the command.
     """
     reply.bulk(pack(ctx, args[1]))
 
@@ -99,14 +101,15 @@ def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKREFERRED", arity=-3, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Serialize a key that a replicated SORT on another shard reads through BY or GET.
+    """Serialize a key that another shard needs for the BY or GET of a replicated SORT.
 
-    If the key is large, leave out whatever the patterns cannot read, such as other hash fields. The
-    result is passed to SHARDIS.USING, which runs the SORT. O(bytes returned)
+    The result is passed to SHARDIS.USING, which runs the SORT. If the key is large, only the parts
+    that the patterns can read are included, such as the hash fields that they name. O(bytes
+    returned)
 
-    Arguments: the key; a scratch key name; the BY and GET patterns. The trimmed copy of a hash is
-    built temporarily under the scratch name. That name must belong to another shard, so that it
-    cannot clash with a key of this one.
+    The arguments are the key, a scratch key name, and the patterns. A trimmed hash is built
+    temporarily under the scratch name. That name must hash to another shard, so that it cannot
+    clash with a real key here.
     """
     _, key, scratch, *patterns = args
     if not ctx.replica.operands.is_large(key):
@@ -130,9 +133,10 @@ def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a replicated command with temporary copies of other shards' keys. O(N)
 
-    Arguments: `destination`, the command's length, the command, the names of the copied keys, and
-    then their serialized values. If the command writes to another shard's key, `destination` is
-    that key's index in the command. Otherwise it is 0.
+        SHARDIS.USING destination argc <command of argc words> <key names> <serialized values>
+
+    The names and values are those of the copied keys. If the command writes to another shard's key,
+    `destination` is that key's position in the command. Otherwise it is 0.
 
     The reply is normally the command's own, with two exceptions:
 
@@ -145,11 +149,11 @@ def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RESULT", arity=3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """On a replica, store a result that another shard computed in its destination key. O(N)
+    """On a replica, store the result of a cross-shard command such as SUNIONSTORE. O(N)
 
-    That shard ran a cross-shard command, such as SUNIONSTORE, on copies of the keys it lacks
-    (SHARDIS.USING). Arguments: the destination key, and that shard's reply, which has the form
-    "keyspace-event change-count serialized-value". An empty value deletes the key.
+    Another shard has computed the result with SHARDIS.USING. The arguments are the destination key
+    and that shard's reply. The reply has the form "keyspace-event change-count serialized-value".
+    An empty value deletes the key.
     """
     event, changes, parcel = args[2].split(b" ", 2)
     if parcel:

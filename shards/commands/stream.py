@@ -257,8 +257,8 @@ def open_group(ctx: Context, key: bytes, group: bytes, *, write: bool = False) -
 def see_consumer(ctx: Context, view: StreamView, key: bytes, group: bytes, name: bytes) -> None:
     """Update a consumer's seen time, creating the consumer if needed.
 
-    As in Redis, the creation counts as a change but is not propagated: replaying the XCLAIM that is
-    propagated for a claimed entry creates the consumer too.
+    As in Redis, creating a consumer marks the key as modified, but propagates no command. None is
+    needed: each claimed entry is propagated as an XCLAIM, which creates the consumer too.
     """
     if view.see_consumer(group, name, ctx.now_ms):
         ctx.propagate_nothing()

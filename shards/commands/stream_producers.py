@@ -109,10 +109,10 @@ class Producers:
         return original or self.view.last_id
 
     def configure(self, duration: int, maxsize: int) -> bool:
-        """Remember idempotency IDs for `duration` seconds, up to `maxsize` per producer. O(n)
+        """Set how long idempotency IDs are kept (`duration` seconds), and how many per producer.
 
-        Changing either limit forgets all the IDs. Return True if the limits were written, or False
-        if the same ones were already stored.
+        Changing either limit forgets all the IDs, in O(IDs). Return True after storing the limits
+        in the stream, or False if it already had the same ones stored.
         """
         name = SETTINGS + LIMITS.pack(duration, maxsize)
         if self._names(name, 1):

@@ -50,10 +50,11 @@ class References:
         The policy is DELREF or ACKED. If `below` is given, delete only entries with lower IDs.
         Return the number deleted, and the last deleted ID (LOWEST if there is none).
 
-        As in Redis, trimming goes one listpack node at a time. If `limit` is nonzero, it stops
-        before a node that could take the number deleted above `limit`. It also stops after a node
-        that has more entries than were left to delete. So if the policy protects some entries of
-        that node, the stream may stay longer than `length`.
+        As in Redis, trimming goes one listpack node at a time, and can stop early in two ways:
+
+        - With a nonzero `limit`, it stops if deleting the whole next node would exceed `limit`.
+        - It stops after the first node that has more entries than remained to be deleted. If the
+          policy protects some of them, the stream may stay longer than `length`.
         """
         view = self.view
         max_deleted = view.max_deleted_id

@@ -320,9 +320,9 @@ def mset() -> None:
 
 
 def none_may_exist(args: list[bytes], now_ms: int) -> bool:
-    """Validate MSETNX's arguments, and return False, meaning that the keys must not exist.
+    """Validate the arguments of a cross-shard MSETNX, and always return False.
 
-    This is the `must_exist` callback of MSETNX's cross-shard strategy.
+    This is a `must_exist` callback, so False means "write only if none of the keys exists".
     """
     pairs(args)
     return False

@@ -1,8 +1,8 @@
 """Implements the internal commands for a shard's part of WATCH, EXEC and cross-shard scripts.
 
-Watches are stored on the shard that owns the key (shards/execution/state/watches). Workers use
-these commands to reach the table of watches. A client that is connected to the shard's own port
-uses the same table directly.
+Each shard records which clients are watching its keys (shards/execution/state/watches). Workers
+read and update those records through these commands. Clients of the shard's own port do not need
+the commands, because their sessions run in the shard's process.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ def watch() -> None:
 @command("SHARDIS.WATCHNOW", arity=-3, flags=F.READONLY | F.INTERNAL)
 @native_only
 def watch_now() -> None:
-    """Start watching keys for a client's WATCH, even if they are locked. O(keys)
+    """Start watching keys for a client's WATCH, without waiting for locks on them. O(keys)
 
-    SHARDIS.WATCH takes the same arguments, but waits for the locks, which a busy script may hold
-    forever.
+    This is the non-blocking variant of SHARDIS.WATCH, and takes the same arguments. It exists
+    because a busy script may hold its locks forever.
     """
 
 
@@ -60,10 +60,12 @@ def unwatch() -> None:
 
 @command("SHARDIS.DISCARD", arity=-2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Undo the changes to Lua state made by scripts whose transaction will not commit.
+    """Discard the Lua state changes made by the scripts of an aborted transaction.
 
     The scripts ran speculatively, and may have changed state such as the random number generator.
-    Arguments: the transaction ID, then the names of the functions that were called.
+
+    Arguments: the transaction ID, then the names of the functions that it ran with FCALL. Their
+    libraries' variables may have changed too, so they are marked as unsafe to reuse.
     """
     ctx.scripts.discard_speculation(int(args[1]), args[2:])
     reply.ok()
@@ -89,10 +91,10 @@ def calls() -> None:
     protocol/calls.pxd describes the encoding of the commands and of the reply. Arguments:
 
     1. The encoded commands.
-    2. A limit in bytes on the size of their replies plus their memory growth, or 0 for no limit.
-    3. The transaction's position: its sequence number in the request order that all shards share.
-       SHARDIS.ANCHOR reports it. Pass CALLS_WITH_LOCKS (-1) if it is not known yet.
+    2. The most bytes that their replies and the memory they allocate may total, or 0 for no limit.
+    3. The transaction's position in the order of requests that all shards share, as returned by
+       the internal command SHARDIS.ANCHOR. Pass CALLS_WITH_LOCKS (-1) if it is not known yet.
     4. Optional: the time in microseconds that the script got from TIME, or 0.
-    5. Optional, after the time: extra keys to lock before the commands run. Locking fails if a key
-       is already locked, or was used at a later position or time than arguments 3 and 4.
+    5. Optional: extra keys to lock first. No command runs if one of these keys is already locked,
+       or was used after the position in argument 3 or the time in argument 4.
     """

@@ -48,8 +48,11 @@ def xpeek() -> None:
     """Check whether an XREAD or XREADGROUP would block, without running it. O(keys)
 
     Arguments: the key count, the group (empty for XREAD), the consumer, the keys, then the read
-    command. The reply is 1 if the read would not block. Otherwise it is a simple string of XREAD's
-    IDs, separated by spaces, with each `$` replaced by the stream's last ID.
+    command.
+
+    Reply 1 if the read would not block. Otherwise reply with a simple string, which is empty for
+    XREADGROUP. For XREAD, it has the command's ID arguments, separated by spaces, with each `$`
+    replaced by the stream's last ID.
     """
 
 
@@ -78,13 +81,13 @@ def xblockgroup() -> None:
 
 @command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
 def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Prepare to receive a blocked BLMOVE's element directly from the source shard. O(1)
+    """Tell a blocked BLMOVE's destination shard to expect an element from the source shard. O(1)
 
-    This runs on the shard that owns the target key. The key is not locked, so the element is
-    accepted only as long as the key is a list or does not exist.
+    The destination key is not locked, so its type may change in the meantime. The element is
+    accepted only if the key is then a list or does not exist.
 
-    Arguments: the move's transaction ID; a packed `Terms` struct that describes the client and its
-    command (actors/ipc/delegations); the target key.
+    The arguments are the move's transaction ID, a description of the client and its command, and
+    the destination key. The description is a packed `Terms` struct (actors/ipc/delegations.pxd).
     """
     _, id, terms, key = args
     ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
@@ -93,11 +96,13 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Remove a blocked client from this shard's wait queues, unless it may be served here. O(keys)
+    """Remove a blocked client from this shard's wait queues, if its keys are missing. O(keys)
 
-    The client is identified by the current transaction's ID, and the arguments are keys that it
-    waits for. Reply 0 if it was removed. Reply 1 and leave it queued if one of those keys exists,
-    or if this shard has already woken it and reserved keys for it.
+    The arguments are keys that the client waits for. The current transaction's ID identifies the
+    client. Reply 0 if it was removed.
+
+    Reply 1, and leave the client queued, if one of the keys exists. Do the same if this shard has
+    already woken the client and is holding keys for it to read.
     """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])
@@ -120,8 +125,7 @@ def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def waking(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply 1 if a blocked client is about to get data from slot `args[1]`, otherwise 0.
 
-    That is the case if the key that it waits on has data for it, but is still locked. O(locked
-    keys)
+    This happens when the awaited key already has data, but is still locked. O(locked keys)
     """
     reply.integer(bool(ctx.serving.locked_awaited_keys(int(args[1]))))
 
@@ -162,12 +166,14 @@ def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TURN", arity=-2, flags=FLAGS)
 def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Pause, resume or end a blocked client's wait. O(keys)
+    """Pause, resume or end the wait of a client that is blocked on keys, as in BLPOP. O(keys)
 
-    The arguments are `PAUSE [id ...]`, `RESUME [id ...]` or `END`. PAUSE keeps the client queued
-    but stops waking it, RESUME undoes that, and END removes it from the queues. Each `id`
-    identifies a client by the transaction that queued it. Without one, the current transaction's ID
-    is used.
+        PAUSE [id ...]   keep the client in the keys' wait queues, but do not wake it
+        RESUME [id ...]  undo PAUSE
+        END              remove the client from the queues
+
+    Each `id` is the ID of the transaction that queued a client. Without an `id`, the command
+    applies to the client that the current transaction queued.
     """
     if args[1] == b"END":
         ctx.serving.unregister(ctx.transaction.id)

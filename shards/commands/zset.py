@@ -42,7 +42,7 @@ def zadd() -> None:
 )
 @native_only
 def zincrby() -> None:
-    """Add to the score of a member, which is 0 if it is new. O(log n)."""
+    """Increment a member's score. A new member starts at 0. O(log n)."""
 
 
 # Lookups

@@ -59,10 +59,11 @@ class AofFiles:
         return owner_of(self._index, self._shards, active_groups())
 
     async def link(self, target: Path, shards: int) -> None:
-        """Hard-link this shard's AOF files, except the current incr file, into `target`. O(files)
+        """Hard-link this shard's AOF files, except the current incr file, under `target`. O(files)
 
-        These files no longer change. Across file systems they are copied instead. Their directory
-        and manifest are laid out for a server with `shards` shards. Raises OSError.
+        The linked files are no longer written to. If `target` is on another file system, they are
+        copied instead. They get a subdirectory and a manifest as on a server with `shards` shards.
+        Raises OSError.
         """
         manifest = self.manifest.copy()
         manifest.increments.pop()

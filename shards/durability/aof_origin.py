@@ -1,10 +1,12 @@
 """Chooses the JSON path rules for replaying an AOF whose base file was written by Redis.
 
-Redis and shardis interpret some JSON paths differently. shardis up to 0.3.0 appended to such an AOF
-without marking where it took over, so either may have logged the commands after the base.
+Redis and shardis interpret some JSON paths differently, and it is not always known which of them
+logged the commands after the base file. That is because shardis 0.3.0 and earlier appended to a
+Redis AOF without marking where they took over.
 
-A server replays them with the shardis rules, because it must load its data as it did before. An
-import uses Redis's rules. Both warn about any write for which the choice matters.
+A server that loads its own AOF uses the shardis rules, so that it gets the same data as on earlier
+starts. `shardctl import` uses Redis's rules. Both warn about any write for which the choice
+matters.
 """
 
 from __future__ import annotations

@@ -132,10 +132,12 @@ class AofRewrite:
     def cut(self, generation: Generation | None, second: int) -> None:
         """Switch logging to the new incr file, at the moment when the rewrite takes its snapshot.
 
-        Do nothing if `prepare` did not create that file. All shards get the same two arguments, and
-        write them at the start of the file. `second` is a Unix time later than everything logged so
-        far. `generation` marks a point common to all shards' AOFs, so that recovery can align them.
-        It is None if this AOF is independent of other shards.
+        Do nothing if `prepare` did not create that file.
+
+        Every shard writes the same `second` and `generation` at the start of its new file. `second`
+        is a Unix time later than everything logged so far. `generation` identifies this switch, so
+        that recovery can align the shards' AOFs. It is None if this AOF does not depend on other
+        shards' AOFs.
         """
         if self._next is None:
             return

@@ -1,8 +1,10 @@
-"""Logs the AOF annotations that let recovery keep the shards' AOFs consistent with each other.
+"""Writes the annotations that let recovery keep the shards' AOFs consistent with each other.
 
-There are two kinds. A generation header is written to every shard's AOF at the same point, such as
-a server start. A pending redo ("debt") holds the writes of a committed transaction that a crashed
-shard missed. `LogHistory.redo` runs those writes after the shard restarts.
+There are two kinds:
+
+- A *generation header* marks a point that all shards' AOFs have in common, such as a server start.
+- A *debt* holds the writes of a committed transaction that a shard missed because it crashed.
+  `LogHistory.redo` runs those writes when that shard restarts.
 """
 
 from __future__ import annotations
@@ -61,11 +63,14 @@ class LogHistory:
         )
 
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
-        """Log the header of `generation`, which marks a point common to all shards' AOFs.
+        """Write the header that starts `generation` to this shard's AOF.
 
-        Pass None if this AOF is independent of the other shards' from now on. If the AOF already
-        contains a header, an annotation then records that change. `was_sharded` says whether the
-        files loaded at startup contained a header.
+        A generation is a period of writes. All shards log its header, which gives their AOFs a
+        common starting point for recovery.
+
+        Pass None if this AOF is independent of other shards from now on. If it has an earlier
+        header, an annotation is logged to say that the header no longer applies. `was_sharded` says
+        whether the files loaded at startup had a header.
         """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
@@ -82,11 +87,11 @@ class LogHistory:
         self._header_end = self._log.logged
 
     def guard_format(self) -> None:
-        """Append a line to the AOF that makes older shardis versions refuse to load it.
+        """Append a line to the AOF so that older shardis versions refuse to load it.
 
-        Those versions do not understand this AOF's format. Does nothing if the AOF is off, if there
-        is only one shard, if the line is already there, or while a live upgrade may still roll
-        back.
+        Those versions do not understand the current multi-shard format. Does nothing if the line is
+        already there, the AOF is off, or there is only one shard. Also does nothing while a live
+        upgrade may still roll back to the old version.
         """
         if self.generation and not self._is_guarded and not self._board.may_roll_back:
             self._is_guarded = True

@@ -57,11 +57,11 @@ class LogRecovery:
     allow_torn: bool
 
     async def run(self, ask: Callable[[Recovering], Awaitable[Any]]) -> Recovered:
-        """Wait until this shard's AOF is repaired after any crash, and fsynced. Raises LoadError.
+        """Repair any crash damage in this shard's AOF, and fsync it. Raises LoadError.
 
         Return what recovery found, such as the transactions that this shard must redo. `ask` sends
-        a request to the router and returns its answer. The router may choose this shard to repair
-        the AOFs of all shards.
+        a request to the router and returns its answer. The router may choose one shard to repair
+        the AOFs of all shards, while the others wait.
         """
         answer = await ask({"op": "recover"})
         if "lead" in answer:

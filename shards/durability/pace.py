@@ -40,7 +40,9 @@ class Pace:
     def next_step_us(self, now: float, commands: int) -> int:
         """Return how long the snapshot's next step may take, in microseconds.
 
-        `commands` is the number of commands run so far. Its growth shows whether the shard is busy.
+        `commands` is the total number of commands that the shard has run. If that total is rising
+        fast, the shard counts as busy, and the step is limited to a share of the time since the
+        last step.
         """
         if now - self._counted >= SERVED_SECONDS:
             self.is_busy = commands - self._commands >= SERVED_MIN

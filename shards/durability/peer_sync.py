@@ -24,7 +24,7 @@ NEVER_MS: Final = (1 << 63) - 1
 
 
 class PeerSync:
-    """Fsyncs the AOFs of other shards that are late with their own fsync.
+    """Lets this shard fsync the AOF of any other shard that has missed its fsync deadline.
 
     `board` holds all shards' AOF positions and fsync deadlines in shared memory. `index` is this
     shard's number. `directory_of` returns a shard's AOF directory, and `name` is appendfilename.

@@ -3,12 +3,12 @@
 The router pauses all shards before any starts its snapshot. So all files reflect one point in time,
 at which each transaction has been applied everywhere or nowhere.
 
-The shard walks its keyspace and serializes the keys, and a background thread compresses and writes
-them. While clients are active, both are throttled: the walk gets 5% of the shard's time, and the
-thread runs 25% of the time. If a client changes a key before the walk reaches it, the key is copied
-first, which takes extra time.
+The shard scans its keyspace and serializes the keys, and a background thread compresses and writes
+them. While clients are active, the scan is limited to 5% of the shard's time, and the thread runs
+25% of the time. If a command changes a key that the scan has not reached, the old value is copied
+first. That copying is not counted in the 5%.
 
-See router/control/durability/snapshots/saving for the pause, shards/durability/pace for the walk's
+See router/control/durability/snapshots/saving for the pause, shards/durability/pace for the scan's
 speed, and persistence/snapshot/snapshot_file for the thread.
 """
 

@@ -318,8 +318,8 @@ class Leaving:
     def _send_large(self, database: int, key: bytes) -> Iterator[bool]:
         """Serialize a large key into the send buffer, `self.cargo`, one chunk at a time.
 
-        Yields True after each chunk, which tells the caller that work was done. A locked key is
-        queued for later instead.
+        This generator yields after each chunk. The value is always True, meaning that it made
+        progress. If the key is locked, it is queued to be sent later, and nothing is yielded.
         """
         changes, cargo, following = self.changes, self.cargo, self.following
         if self._is_locked(key):
@@ -358,12 +358,13 @@ class Moving:
     `owned` is the shard's slot mask, or None if it owns all slots. `moved(slot, session)` builds
     the redirection error for a client on the shard's own port.
 
-    At the cutover, the source stops serving the slots and the target starts serving them. The
-    topology changes only afterwards. The router gives the cutover a deadline, measured by `clock`.
+    At the cutover, the source shard stops serving the slots and the target shard starts serving
+    them. The slot map is updated only afterwards. The router sets a deadline for the cutover, and
+    `clock` returns the time to compare with it.
 
-    Each shard records that it has cut over by setting its "sealed" flag in `passage` (shared
-    memory). It sets the flag first, then checks the deadline, and clears the flag if it is too
-    late. So after the deadline, the router can tell from the flags whether the cutover happened.
+    To cut over, a shard first sets its "sealed" flag in `passage` (shared memory). It then checks
+    the deadline, and clears the flag again if the deadline has passed. Because of this order, the
+    router can read the flags after the deadline to learn whether the cutover happened.
     """
 
     def __init__(
@@ -546,10 +547,11 @@ class Moving:
     # The source
 
     async def _fit(self, slots: list[int], room: int, indivisible_max: int) -> int:
-        """Return how many of `slots`, from the first, fit together in `room` bytes.
+        """Return the largest N for which the data of `slots[:N]` fits in `room` bytes.
 
-        Counting also stops at a slot with a value that cannot be split into chunks of at most
-        `indivisible_max` bytes. O(keys in those slots), but yields to the event loop regularly.
+        Large values are sent in chunks. A slot also does not fit if it would need a chunk of more
+        than `indivisible_max` bytes. O(keys in those slots), but yields to the event loop
+        regularly.
         """
         until = time.perf_counter() + STEP_SECONDS
         for count, slot in enumerate(slots):
@@ -569,10 +571,11 @@ class Moving:
         self._tell_search(slots)
 
     def _read(self, message: ReadSlots) -> dict[str, Any]:
-        """Write the next migrating keys to the shared transfer buffer, and return progress stats.
+        """Write the next batch of migrating keys to the shared transfer buffer. O(keys written)
 
-        Return just {"void": True} if no migration is running, or if a flush or SWAPDB has
-        invalidated the keys sent so far. O(keys)
+        Return the progress, such as the "bytes" written and the bytes "left" to send. Return just
+        {"void": True} if no migration is running, or if a flush or SWAPDB has invalidated the keys
+        sent so far.
         """
         place, seals = message["place"], message.get("seals", False)
         leaving = self._leaving
@@ -644,10 +647,10 @@ class Moving:
             self._leaving = None
 
     def _unseal(self) -> None:
-        """Undo this shard's part in handing over migrating slots to their new owner.
+        """Roll back the cutover of a slot migration on this shard.
 
-        A source shard serves the slots again. On a target shard, the received keys become invisible
-        to clients again.
+        A source shard resumes serving the slots. On a target shard, the received keys are hidden
+        from clients again.
         """
         if self._leaving is not None and self._leaving.sealed:
             self._show(self._leaving.slots)
@@ -852,8 +855,8 @@ class Moving:
     async def forget_others(self, ask_router: Callable[[ToRouter], Awaitable[Any]]) -> None:
         """After a restart from a snapshot, delete the loaded keys that another shard now holds.
 
-        In a slot that is migrating key by key (CLUSTER SETSLOT), keys may have moved since the
-        snapshot. This asks the router which keys have. O(keys in migrating and importing slots)
+        If a slot is migrating key by key (CLUSTER SETSLOT), some of its keys may have moved since
+        the snapshot. The router is asked which ones. O(keys in migrating and importing slots)
         """
         for slot, gives in list(self._open.items()):
             for database in self._keyspace.slot_databases(slot):

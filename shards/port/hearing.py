@@ -47,11 +47,11 @@ class Hearing:
     def send_subscriptions(
         self, shard: int, number: int, entries: bytes, since_ns: int = 0
     ) -> None:
-        """Send the encoded subscription changes `entries` to a shard.
+        """Tell a shard about changes to pub/sub subscriptions, which are encoded in `entries`.
 
-        `number` is the request ID for the shard to acknowledge, or 0 for no acknowledgement. If
-        `since_ns` is not 0, the shard also sends back the matching messages that were published
-        since that time.
+        `number` is the request ID for the shard to acknowledge, or 0 for no acknowledgement.
+        `since_ns` is the monotonic time of the client's SUBSCRIBE, or 0 if unknown. If it is given,
+        the shard also delivers the messages that the client has missed since then.
         """
         epoch, link = self.links[shard]
         link.post(subscribe_message(epoch, number, entries, since_ns))

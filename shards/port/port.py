@@ -57,10 +57,11 @@ Replies are immediate here, so polling again is cheaper than a loop iteration.
 def without(
     ranges: Sequence[tuple[int, int, int]], dropped: bytes, node: int
 ) -> list[tuple[int, int, int]]:
-    """Return the (first, last, owner) slot `ranges`, minus the slots marked in `dropped`. O(slots)
+    """Return the slot `ranges` without the slots that `node` regards as unassigned. O(slots)
 
-    `dropped` has one byte per slot, and marks those that CLUSTER DELSLOTS or a similar command has
-    unassigned on `node`. See `SlotAssignment.mask` for its format.
+    Each range is (first, last, owner). `dropped` marks the slots that were unassigned on `node`,
+    for example by CLUSTER DELSLOTS. It has one byte per slot, as described in
+    `SlotAssignment.mask`.
     """
     found = []
     for first, last, owner in ranges:
@@ -182,10 +183,11 @@ class ShardPort(Barriers):
         self.install(self.topology)
 
     def set_open_slots(self, states: Sequence[Sequence[int]]) -> None:
-        """Apply CLUSTER SETSLOT: set the migrating and importing slots.
+        """Record which slots CLUSTER SETSLOT has marked as migrating or importing.
 
-        Each of `states` is (node, slot, other node, flag). The flag is true if the node is
-        migrating the slot, and false if it is importing it.
+        Each of `states` is (node, slot, peer, is_migrating), where `node` and `peer` are shard
+        indexes. If `is_migrating` is true, `node` is migrating the slot to `peer`. Otherwise it is
+        importing the slot from `peer`.
         """
         self.cluster.set_open(states)
         gives = {(slot, node) for node, slot, peer, gives in states if gives and peer == self.index}
@@ -194,7 +196,10 @@ class ShardPort(Barriers):
         )
 
     def apply(self, changes: Mapping[str, Any]) -> None:
-        """Apply a CONFIG SET. `settings` already has the new values."""
+        """Apply the directives that CONFIG SET has changed to this port and its connections.
+
+        The shard's settings must already contain the new values.
+        """
         self.connections.apply(changes)
         self.refresh()
 

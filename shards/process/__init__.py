@@ -1,1 +1,1 @@
-"""Runs the shard process: startup, the event loop, messages from the control process, and stats."""
+"""Runs the shard process: startup, the event loop, messages from the router, and stats."""

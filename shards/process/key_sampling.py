@@ -1,7 +1,7 @@
-"""Samples a shard's keys for per-slot statistics and the largest, longest and busiest keys.
+"""Samples a shard's keys to find the largest, longest and busiest ones.
 
-Sampling runs for as long as clients keep requesting the results. With `key-survey always`, it never
-stops.
+The samples also provide per-slot statistics. Sampling runs for as long as clients keep requesting
+the results. With `key-survey always`, it never stops.
 """
 
 from __future__ import annotations

@@ -137,11 +137,11 @@ class ShardLinks:
         link.close()
 
     def _link(self, worker: int, epoch: int, turn: int = 0) -> None:
-        """Listen for connections from a worker, replacing any existing connections to it.
+        """Open the sockets that a worker connects to, and close its previous ones.
 
-        `epoch` identifies the worker's current process, and `turn` counts that process's
-        reconnections. If `turn` is 0 and that process is already connected, do nothing. Messages in
-        flight on the old connections are lost.
+        Messages in flight on the old sockets are lost. `epoch` identifies the worker's current
+        process. `turn` is 0 for that process's first connection, and goes up with each
+        reconnection. Repeating the call for a first connection does nothing.
         """
         if known := self._epoch_of(worker):
             if known == epoch and not turn:
@@ -173,7 +173,7 @@ class ShardLinks:
         return (self.links.get(worker) or self._deferred.get(worker, (0, 0)))[0]
 
     def _bind(self, path: str) -> tuple[SocketLink, SocketLink] | None:
-        """Listen for a peer at the socket `path`. Return the main link and the link for bulk data.
+        """Listen for a worker at the socket `path`. Return (the main link, the link for bulk data).
 
         Return None if the socket directory is gone or belongs to another user.
         """
@@ -213,11 +213,12 @@ class ShardLinks:
     def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int, int]]:
         """Disconnect a dead worker, and return the transactions that it left open.
 
-        Each is (ID, commit number, time in ms), with a commit number of 0 if it has not committed.
-        `epoch` identifies the worker's dead process among its restarts.
+        A transaction is returned as (ID, commit number, time in ms). The commit number is 0 if it
+        has not committed. `epoch` is the worker's restart counter, which tells the dead process
+        from its replacement.
 
-        `parts` are the commits and writes in the worker's intent log. The worker may have died
-        before sending them, so this shard first takes over any that it has not received.
+        `parts` are the commits and writes that the worker logged before sending them. It may have
+        died in between, so this shard first runs or queues any that never arrived.
         """
         self.executor.catch_up()
         self.executor.adopt(parts)

@@ -33,9 +33,10 @@ logger = logging.getLogger("shardis")
 class ShardNode:
     """Connects a shard to the cluster bus process, by way of the router.
 
-    To forward pub/sub to other nodes, the router subscribes to all of the shard's messages as if it
-    were a worker. The same rules therefore apply as for a worker: a message waits for the AOF, is
-    withdrawn by a rollback, and is dropped if the router falls too far behind.
+    The shard sends its pub/sub messages to the router, which forwards them to other nodes. The
+    shard treats the router like a worker with subscribers. So a message is sent only after earlier
+    writes are in the AOF, and never if its transaction rolls back. Messages are dropped if the
+    router falls too far behind.
     """
 
     def __init__(

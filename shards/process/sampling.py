@@ -33,8 +33,8 @@ class Sampling:
     def answer(self, message: TakeSample) -> dict[str, Any]:
         """Return the requests sampled since the last call, and a random sample of stored keys.
 
-        `message["keys"]` is how many keys to sample. Each call also starts or prolongs the sampling
-        of requests.
+        `message["keys"]` is how many keys to sample. The first call starts sampling requests in the
+        background. Sampling stops by itself when the calls stop.
         """
         self._bursts_left = BURSTS_MAX
         self._pause = message["tick"] / BURSTS_PER_TICK

@@ -73,13 +73,13 @@ class ShardReplica:
         self._large_part.append(piece)
 
     def apply_pieces(self, length: int, *, is_ordered: bool) -> Outcome:
-        """Run the replicated commands that `add_piece` has buffered.
+        """Run the replicated commands that `add_piece` has buffered, `length` bytes in all.
 
-        Return (replies, messages to publish, errors of failed commands); see `run_replicated`.
-        Keyspace events and pub/sub messages are normally published at once. With `is_ordered`, they
-        are returned instead, for the caller to publish in order.
+        Return (replies, deferred messages, errors of failed commands); see `run_replicated`. With
+        `is_ordered`, keyspace events and pub/sub messages are deferred, so that the caller can
+        publish them in order. Otherwise they are published at once.
 
-        Raises CommandError unless exactly `length` bytes are buffered.
+        Raises CommandError if the buffer's size is not `length`.
         """
         part, self._large_part = self._large_part, Assembly()
         if len(part) != length:

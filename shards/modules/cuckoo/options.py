@@ -57,7 +57,8 @@ def defaults(settings: Settings, capacity: int = 0) -> Options:
 def parse_reserve(settings: Settings, args: list[bytes]) -> Options:
     """Parse the arguments of CF.RESERVE.
 
-    Unknown arguments are ignored, because RedisBloom skips them and replicates them.
+    Unknown arguments are ignored, as in RedisBloom. A RedisBloom primary passes them on to its
+    replicas, so rejecting them would break replication.
     """
     if len(args) % 2 == 0:
         raise wrong_count(b"cf.reserve")

@@ -4,8 +4,8 @@ This applies to writes from a primary or an AOF. Versions of Redis and shardis i
 differently; protocol/json_rules lists how.
 
 Our own AOFs do not say which version logged a command, so they are always loaded with the semantics
-of shardis 0.2.0. A write that would have a different effect under those semantics is logged as its
-result instead: a JSON.SET or JSON.DEL that means the same to every version.
+of shardis 0.2.0. Some writes would then have a different effect on replay. For those, we log the
+result instead of the command, as a JSON.SET or JSON.DEL that every version interprets alike.
 """
 
 from __future__ import annotations
@@ -219,11 +219,11 @@ def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
 
 
 def log_write(ctx: Context, key: bytes, path: Path, has_repeats: bool = False) -> None:
-    """Propagate a JSON write's result instead of its command, if replay could differ.
+    """Propagate a JSON write as a plain JSON.SET or JSON.DEL, if its command is unsafe to replay.
 
-    The result is a plain JSON.SET or JSON.DEL. It is needed if another Redis or shardis version
-    would read the path differently (`path.old_steps` is set), or if the path matched a value twice
-    (`has_repeats`). Call this after the change, with the path that `path_for_write` returned.
+    It is unsafe if another Redis or shardis version would interpret the path differently
+    (`path.old_steps` is set), or if the path matched a value twice (`has_repeats`). Call this after
+    the write. `path` must come from `path_for_write`.
     """
     if (path.old_steps or has_repeats) and ctx.logs:
         ctx.propagate(result_of(ctx, key, path))

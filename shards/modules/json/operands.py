@@ -125,9 +125,12 @@ class Update:
     ) -> tuple[dict[Address, Result], list[Result]]:
         """Compute the new value of each match of the JSON path, without changing the document.
 
-        `read` gives a match's starting value, such as a number or an array's length. `step` updates
-        that value, once for each time that the path selects the match. Return ({location in the
-        document: final value}, the result of every step in order).
+        `read` returns a match's starting value, such as a number or an array's length, and `step`
+        returns the updated value. A path such as `$[0,0]` selects one match twice, so `step` is
+        applied to it twice.
+
+        Return a dict of the final value at each location, and a list of every step's result in
+        order.
         """
         states = {address: read(match) for address, match in self.matches.items()}
         history = []

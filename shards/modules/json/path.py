@@ -30,7 +30,10 @@ class Wildcard(NamedTuple):
 
 
 class Descent(NamedTuple):
-    """The `..` path step: passes a value and all arrays and objects below it to the next step."""
+    """The recursive descent step (`..`) of a JSON path.
+
+    It selects the current value, and all arrays and objects nested in it at any depth.
+    """
 
     has_scalars: bool = False
 
@@ -149,9 +152,10 @@ def _compile(raw: bytes) -> Path:
 
 
 def steps_under(path: Path, rules: int) -> tuple[Step, ...]:
-    """Recompile a path's text as another Redis or shardis version would, and return its steps.
+    """Return the steps that another Redis or shardis version would parse `path` into.
 
-    `rules` holds that version's compatibility flags (protocol/json_rules).
+    A step is one selector of the path, such as `.name` or `[0]`. `rules` is a bit mask of the ways
+    in which that version differs from this one (protocol/json_rules).
     """
     is_short = len(path.source) <= CACHED_PATH_BYTES_MAX
     return (_steps_cached if is_short else _steps_under)(path.source, rules)

@@ -1,7 +1,8 @@
 """Rounds numbers to low-precision float types, for JSON.SET FPHA and typed arrays in RDB files.
 
-Numbers are always stored as doubles. A low-precision number is stored as the double with the fewest
-digits that converts to the same float32, so 1.1 still reads as 1.1.
+A rounded number is still stored as a double. Of all the doubles that convert to the same float32,
+the one with the fewest digits is used. So 1.1 rounded to FP32 reads as 1.1, not as
+1.100000023841858.
 """
 
 from __future__ import annotations

@@ -40,8 +40,8 @@ def outermost(addresses: Iterable[Address]) -> list[Address]:
 def targets(document: Document | None, path: Path, condition: bytes = b"") -> list[Address]:
     """Return the distinct locations that JSON.SET would write, as tuples of keys and indexes.
 
-    These are the matches of `path` or, if it has none, the object member that it would create.
-    `condition` is NX, XX or empty. The result is [] if the condition is not met.
+    These are the matches of `path`. If nothing matches, return the location of the object member
+    that JSON.SET would create. `condition` is NX, XX or empty. Return [] if it is not met.
     """
     if document is None:
         if path.steps:

@@ -25,9 +25,9 @@ ROUND_KEYWORDS: Final = frozenset({b"WITHCURSOR", b"ADDSCORES", b"LIMIT"})
 def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
     """Run one aggregation operation on this shard, and return its serialized result.
 
-    `name` selects a function in aggregate/operations, and `arguments` are its extra arguments.
-    `subject` says what to run it on: a query, given as the command's full argument list, or an
-    index's cursors, given as the index name.
+    `name` selects a function in aggregate/operations, and `arguments` are its extra arguments. For
+    an operation on a query, `subject` is the query command's full argument list. For an operation
+    on cursors, it is the index name.
     """
     is_query = not isinstance(subject, bytes)
     # Look up the index first, so that a shard without it never imports the aggregation modules.
@@ -58,9 +58,9 @@ def results(replies: list[bytes]) -> list[Any]:
 def on_shards(steps: Steps[bytes]) -> Exchange:
     """Drive an aggregation from an I/O worker, and return the client's reply.
 
-    `steps` is a generator from aggregate/rounds. For each operation that it yields, this yields a
-    command for the shards, and then sends their results back into `steps`. Operations in
-    CURSOR_OPERATIONS go only to the first shard, and the others go to all shards.
+    This generator wraps `steps`, a generator from aggregate/rounds. It turns each operation that
+    `steps` yields into a command for the shards, and passes their results back to `steps`. Cursor
+    operations go only to the first shard, and all others go to every shard.
     """
     try:
         request = next(steps)

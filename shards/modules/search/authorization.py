@@ -27,8 +27,8 @@ NO_DELETION: Final = b"NOPERM No permissions to delete all keys that the index c
 def change_rounds(args: list[bytes], resp: int) -> Exchange:
     """Authorize an index-changing command on the first shard, then run it on all shards.
 
-    This generator yields (internal command to send, whether only the first shard gets it), and
-    returns the client's reply.
+    This generator yields (command, first_shard_only) pairs for the caller to send. Its return value
+    is the reply for the client.
     """
     yield [b"SHARDIS.FT.AUTHORIZE", *args], True
     yield [b"SHARDIS.FT.CHANGE", *args], False

@@ -157,10 +157,10 @@ def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's ranking data, as a preliminary step of an FT.SEARCH.
+    """Reply with this shard's scoring statistics, as a preliminary step of an FT.SEARCH.
 
-    The data is its scoring statistics or, with SORTBY, the sort values of its top matches. The next
-    step, SHARDIS.FT.RANK, receives the data of all shards, which lets each shard return fewer
+    With SORTBY, reply with the sort values of this shard's top matches instead. The next step,
+    SHARDIS.FT.RANK, passes all these replies to every shard. Each shard can then return fewer
     candidate matches.
     """
     from shards.modules.search.query.search import survey
@@ -176,11 +176,11 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.RANK", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's candidate matches for an FT.SEARCH, serialized for merging.
+    """Return this shard's best matches for an FT.SEARCH, serialized for query/merge to combine.
 
-    The last argument holds all shards' scoring statistics or sort values, if an earlier step
-    (SHARDIS.FT.SURVEY) collected them. The module query/merge combines the candidates of all
-    shards.
+    The arguments are those of FT.SEARCH, plus a final one with every shard's reply to
+    SHARDIS.FT.SURVEY, if that ran first. Those replies hold scoring statistics or sort values. They
+    let this shard omit matches that cannot be on the requested page.
     """
     from shards.modules.search.query.merge import payloads
 

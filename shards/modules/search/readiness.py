@@ -1,7 +1,7 @@
-"""Finds the fields that a query reads, so that it can wait until they are fully indexed.
+"""Finds the fields that a query reads, so that the query can wait until they are indexed.
 
-Fields added by FT.ALTER are indexed in the background. Any process may import this module, not only
-shards.
+The wait is needed because fields added by FT.ALTER are indexed in the background. Any process may
+import this module, not only shards.
 """
 
 from __future__ import annotations

@@ -104,4 +104,4 @@ def tdigest_trimmed_mean() -> None:
 @command("TDIGEST.INFO", arity=2, tips=("dont_cache",), **READS_FAST)
 @native_only
 def tdigest_info() -> None:
-    """Return the size and counts of a t-digest. O(1)"""
+    """Return a t-digest's compression, capacity, node counts, weights and memory usage. O(1)"""

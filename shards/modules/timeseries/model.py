@@ -1,4 +1,7 @@
-"""Represents a time series' options and compaction rules in Python, and defines shared errors."""
+"""Defines the Python types for a time series' options and compaction rules.
+
+It also has the error replies that several TS.* commands share.
+"""
 
 from __future__ import annotations
 

@@ -201,9 +201,11 @@ def run_output(ctx: Context, args: Args) -> None:
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
     """Propagate the write command `args`, and update the series' compaction destinations.
 
-    `outputs` lists the internal commands that update the destinations. If it is None, `args` is
-    simply propagated. Otherwise the AOF gets `args` wrapped in SHARDIS.LINKED, so that a replay
-    does not update the destinations twice. Replicas always get plain `args`.
+    `outputs` lists the internal commands that update the destinations. The AOF gets `args` wrapped
+    in SHARDIS.LINKED, so that replaying `args` does not repeat those updates. Replicas get plain
+    `args`.
+
+    If `outputs` is None, nothing is updated, and the AOF gets plain `args` too.
     """
     if outputs is None:
         ctx.propagate(args)

@@ -241,10 +241,11 @@ def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.LATEST", arity=-4, **INTERNAL)
 def latest(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's results for a multi-series query with LATEST.
+    """Return this shard's results for a multi-series query with the LATEST option.
 
-    The first argument maps source series to their compaction rules, as SHARDIS.TS.PEERS collected
-    them from all shards. The rest is the query, such as TS.MRANGE with its arguments.
+    `args[1]` maps source series to their compaction rules. A source may be on another shard, so the
+    map was collected from all shards with SHARDIS.TS.PEERS. `args[2:]` is the query, such as
+    TS.MRANGE with its arguments.
     """
     links = marshal.loads(args[1])
     part = _query(ctx, args[2], args[3:], reply.resp, lambda key: links.get(key, b""))

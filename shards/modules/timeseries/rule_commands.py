@@ -110,15 +110,17 @@ def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.LINKED", arity=-5, flags=WRITES, keys=CHANGED)
 @command("SHARDIS.LINKED_RO", arity=-5, flags=READS, keys=READ)
 def linked(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command on a series without accessing its compaction source or destinations.
+    """Run a TS.* command whose compaction rules may involve series on other shards.
 
-    A series' *links* name that source and those destinations. The arguments are the series' key,
-    the number of other keys, each of those keys with its packed links, and then the command.
+    The command cannot read those series, so the caller passes their *links*: the names of each
+    one's compaction source and destinations. Writes to them are returned for the caller to run.
+
+    Arguments: the key, a count N, N pairs of (other key, its encoded links), and then the command.
 
     The reply is one of:
-    - The command's raw reply, if no other series must be written.
-    - [raw reply, key, command, ...], listing the writes to other series in MessagePack.
-    - ["", key, ...], if the command needs the links of these keys and they were not passed.
+    - The command's raw reply, if it writes to no other series.
+    - [raw reply, key, write, ...], where each write is a command encoded in MessagePack.
+    - ["", key, ...], if the caller must retry with the links of these keys.
     """
     peers.run_planned(ctx, args, reply)
 
@@ -143,10 +145,10 @@ def rules(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.DELIVER", arity=-3, flags=WRITES, keys=Keys(1, -1, 2, flags="RW update"))
 def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Apply the writes that a command on another series has caused through compaction rules.
+    """Apply writes that compaction rules have derived from a command on another time series.
 
-    The arguments are pairs of a key and a msgpack-encoded command. The worker got these commands in
-    the reply to SHARDIS.LINKED, which ran the original command.
+    The arguments are pairs of a key and a msgpack-encoded command. The worker runs the original
+    command with SHARDIS.LINKED, and gets these commands in the reply.
     """
     for packed in args[2::2]:
         peers.run_output(ctx, msgpack.unpackb(packed))
@@ -156,10 +158,11 @@ def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.WINDOWS", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
 @native_only
 def windows() -> None:
-    """Tell the workers the time range of each key's open compaction bucket. O(keys x databases)
+    """Tell the workers the time range of the compaction bucket that each series is filling.
 
     Appending a sample within that range changes no other series, so a worker can send the append
     without a transaction. The ranges are kept in shared memory; see protocol/link_windows.pxd.
+    O(keys x databases)
     """
 
 

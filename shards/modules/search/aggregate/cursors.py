@@ -229,11 +229,12 @@ class Cursors:
     def find(self, cursor_id: int, reader: Reader, *, is_reading: bool = False) -> Cursor | None:
         """Return the cursor with this ID, or None if it is gone or `reader` may not use it. O(1)
 
-        `is_reading` skips the idle timeout, for a read that is already in progress.
+        With `is_reading`, the cursor's idle timeout is ignored, because a read is already in
+        progress.
 
-        Any reader may use the cursor if its key permissions equal those that the cursor was opened
-        with. The user who opened it may use it even with different permissions, unless it holds
-        GROUPBY results, which cannot be filtered by key.
+        The reader needs the same key permissions that the cursor was opened with. The user who
+        opened it is exempt from that rule. That exemption does not cover GROUPBY results, because
+        they cannot be filtered by key.
         """
         cursor = self._open.get(cursor_id)
         if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):

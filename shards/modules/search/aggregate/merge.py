@@ -50,9 +50,9 @@ class Request(NamedTuple):
 class Part(NamedTuple):
     """One shard's partial result of an aggregation.
 
-    The shard has run the first `steps_done` steps of the pipeline, and may have begun the next.
-    `is_grouped` means that the result holds partial GROUPBY groups instead of rows. `is_page` means
-    that it holds only the rows for one page of a cursor, sorted by key name.
+    The shard has completed the first `steps_done` steps of the pipeline. If the next step is a
+    GROUPBY, `is_grouped` is set, and the result holds this shard's groups instead of rows.
+    `is_page` means that the result holds only enough rows for one cursor page, sorted by key name.
     """
 
     resp: int

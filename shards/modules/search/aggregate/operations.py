@@ -42,7 +42,7 @@ AHEAD_LOAD_BYTES_MAX = 4 << 20
 
 
 def survey_in_time(view: View, plan: Plan) -> Any:
-    """Return this shard's scoring statistics.
+    """Return this shard's statistics for scoring a query, such as document frequencies.
 
     On a timeout, return None if the query allows partial results, and raise an error otherwise.
     """
@@ -91,10 +91,11 @@ def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ..
 
 
 def read_ahead(view: View, plan: Plan, name: str, *arguments: Any) -> Any:
-    """Run the query operation called `name` to prefetch a cursor's rows, and return its result.
+    """Run one step of a query to prefetch a cursor's rows. Return None on CommandError.
 
-    `name` is a key of ON_QUERIES. The query's memory limit (`plan.bytes_max`) is first lowered to
-    AHEAD_LOAD_BYTES_MAX. Return None if the operation raises CommandError.
+    `name` selects the step's function from ON_QUERIES, and that function's result is returned. The
+    step runs under the memory limit for prefetching: `plan.bytes_max` is set to
+    AHEAD_LOAD_BYTES_MAX.
     """
     plan.bytes_max = AHEAD_LOAD_BYTES_MAX
     try:
@@ -117,7 +118,8 @@ def _find(
 def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
     """Return a value that changes whenever a query's results on this shard may have changed.
 
-    It includes the number of visible documents, because expiry hides them without an event.
+    The index's version is not enough, because a document can expire without changing it. So the
+    value also includes the number of unexpired documents.
     """
     if not ctx.search.follower.catch_up(index, 0):
         index.version += 1
@@ -183,10 +185,11 @@ def take(
 ) -> bytes | None:
     """Return the reply for a cursor's next page from its prefetched rows, and advance the cursor.
 
-    Return None if the cursor is gone, or its prefetched rows are missing or stale. `name` is the
-    index, a nonzero `count` sets the page size, and `resp` is the RESP version. `stamps` has each
-    shard's current index version, to detect stale rows. It may be omitted if there is only one
-    shard.
+    Return None if the cursor is gone, or its prefetched rows are missing or stale.
+
+    `name` is the index name, and `resp` is the RESP version. A `count` of 0 keeps the cursor's page
+    size. `stamps` has each shard's current version of the index, which is used to detect stale
+    rows. A server with one shard may omit `stamps`.
     """
     index, reader, cursor = _find(ctx, name, cursor_id, is_reading=bool(stamps))
     if cursor is None or cursor.ahead is None:
@@ -211,7 +214,8 @@ def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: An
     1. The cursor's new position, or None after the last page.
     2. The number of rows returned.
     3. The index's version on each shard. If one changes later, the prefetched rows are stale.
-    4. Whether to keep prefetching as before. False resets it, as after a change to the index.
+    4. False to reset the prefetch size, which otherwise grows with the rows read. It is False if
+       the index has changed or a prefetch has failed.
     5. The average row size in bytes.
     6. The rows prefetched for later pages (`Batch.rest`).
     """

@@ -68,7 +68,7 @@ def needs_survey(plan: Plan) -> bool:
 
 
 def is_deep(plan: Plan) -> bool:
-    """Whether a query's LIMIT offset is so large that LOAD should be deferred until after it.
+    """Whether a query's LIMIT offset is so large that LOAD should run after LIMIT.
 
     Otherwise the shards would load the fields of many documents that the offset then skips.
     """
@@ -165,7 +165,11 @@ def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
 
 
 def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
-    """Fetch and encode a cursor's next `count` rows, omitting rows whose documents are gone."""
+    """Fetch a cursor's next `count` rows, and return them encoded in RESP version `resp`.
+
+    `page` has the cursor's query and position. Rows whose documents no longer exist are omitted.
+    This generator yields the requests to send to the shards.
+    """
     (command, _, *rest), total, outputs, shards = unpack(page.query)
     args, start = [command, index, *rest], page.mark
     end: Mark | None
@@ -190,9 +194,11 @@ def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
 def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
     """Prefetch a cursor's next rows by running `steps`, a generator from `_batch`.
 
-    Return the rows as a Batch, or None after an error. The error is not raised, because it may come
-    from a row beyond the page that the client asked for. While prefetching, each shard's memory use
-    is limited to AHEAD_LOAD_BYTES_MAX, which is less than for a normal read.
+    Return the rows as a Batch, or None if the prefetch fails. Errors are not raised, because they
+    may come from rows that the client has not asked for yet.
+
+    Each shard may use only AHEAD_LOAD_BYTES_MAX of memory for a prefetch, less than for a normal
+    read.
     """
     try:
         name, args, *rest = next(steps)

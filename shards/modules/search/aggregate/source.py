@@ -59,8 +59,8 @@ def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
     """Run this shard's part of an FT.AGGREGATE, and return rows or groups for the worker to merge.
 
     The shard runs the query, and then the pipeline up to the first step that needs results from
-    other shards. `request` is the worker's `merge.Request`, unpacked into separate arguments.
-    Raises CommandError.
+    other shards. `request` holds the fields of a `merge.Request`, which the worker sent. Raises
+    CommandError.
     """
     return _Source(view, plan, Request(*request)).part(resp)
 

@@ -1,8 +1,10 @@
 """Defines and evaluates the syntax tree nodes of an APPLY or FILTER expression.
 
-A node takes a Frame (a set of rows), and returns a column, or one value for all rows. A frame is
-never empty, and a short-circuited operand is evaluated only for the rows that need it. An
-expression therefore fails only if it would fail for one of the rows alone.
+A node takes a Frame (a set of rows), and returns a column, or one value for all rows.
+
+Evaluating many rows at once must not cause errors that row-by-row evaluation would avoid. So a node
+is never given an empty frame, and a short-circuited operand, such as `b` in `a && b`, is evaluated
+only for the rows that need it.
 """
 
 from __future__ import annotations

@@ -40,9 +40,11 @@ def _first(values: Column, keys: list[bytes], ids: Rows, count: int, descending:
 def first_by_field(
     field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """Sort the document `ids` by their values in `field`, and return the first `count`.
+    """Sort the documents in `ids` by their values in `field`, and return the first `count`.
 
-    Ties are ordered by key name, which `keys` lists by document ID. O(ids + count log count)
+    Ties are ordered by key name. `keys` maps a document ID to its key name.
+
+    O(ids + count log count)
     """
     listed = ids.to_array()
     return _first(sort_column(field, listed), keys, listed, count, descending)
@@ -60,10 +62,10 @@ def first_by_values(
 
 
 def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool) -> bytes:
-    """Sort the documents `ids` by `field`, and return the first `count` as MessagePack.
+    """Return the sort values and keys of this shard's first `count` matches, as MessagePack.
 
-    The result holds their sort values and their keys. `keys` gives the key for each document ID.
-    `page_keys` merges these results from all shards.
+    The matching documents `ids` are sorted by `field`. `keys` gives the key for each document ID.
+    The function `page_keys` later merges the results of all shards.
     """
     first = first_by_field(field, keys, ids, count, descending)
     column = sort_column(field, first)

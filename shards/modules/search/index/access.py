@@ -102,11 +102,11 @@ def open_index(
 ) -> View:
     """Return a view of an index that reflects every write so far. Raises CommandError.
 
-    If the index is being built, this continues the build, and fails if that takes more than
-    `timeout()` seconds. Workers normally avoid this case by delaying queries until the build ends.
+    If the index is still being built, finish the build first, or fail after `timeout()` seconds.
+    This is rare, because workers normally delay queries until the build ends.
 
-    The optional callback `fields` returns the fields that the caller will read. If FT.ALTER has
-    added only other fields, this does not wait for them to be indexed.
+    `fields()`, if given, returns the fields that the caller will read. Fields added by FT.ALTER may
+    still be unindexed, but they are waited for only if the caller will read one.
     """
     index = find_index(ctx, name)
     gate = ctx.runner.gate

@@ -364,9 +364,9 @@ class Catalog:
     def build_mask(self) -> int:
         """Return a Bloom filter, as an integer, of the indexes and fields that are not ready yet.
 
-        These are still being built, or have a backlog of expired hash fields. Workers check each
-        query against the filter, and delay it on a match. An index is listed under its name and all
-        its aliases.
+        An index is not ready while it is being built, or while it is behind on removing expired
+        hash fields. Each such index is added under its name and all its aliases. Workers delay any
+        query whose index or fields are in the filter.
         """
         version = self.follower.builds_version, self.follower.is_replaced
         if version != self._mask_version:

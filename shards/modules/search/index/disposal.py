@@ -29,9 +29,10 @@ class Disposal:
         self._pending += objects
 
     def step(self) -> None:
-        """Visit up to STEP_ITEMS queued objects.
+        """Free a small part of the queued objects, in at most STEP_ITEMS steps.
 
-        A container has its contents queued, and any other object is freed.
+        A container is taken apart by moving its contents to the queue, so that no step frees much
+        at once.
         """
         pending = self._pending
         for _ in range(STEP_ITEMS):

@@ -275,9 +275,11 @@ class Follower:
         return self._indexes if self._changed.is_replaced else self._builds
 
     def is_usable(self, index: Index) -> bool:
-        """Whether an index is fully built and up to date enough for queries to use it.
+        """Whether queries can use an index without waiting for background indexing.
 
-        An index counts as usable even while fields that FT.ALTER added are still being filled.
+        They must wait while the index is being built or is due for a rebuild, or while it has a
+        backlog of expired hash fields. Filling the fields that FT.ALTER added does not count as a
+        build.
         """
         if self._changed.is_replaced or index in self.lagging:
             return False
@@ -317,11 +319,11 @@ class Follower:
     def catch_up(
         self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
     ) -> bool:
-        """Bring an index up to date for a query. Return False if that takes over `seconds`.
+        """Bring an index up to date for a query. Return False if time runs out first.
 
-        Outstanding writes are always applied, however long that takes. The time limit covers only
-        reindexing hashes whose fields have expired, and finishing the index's build. Pass
-        `needs_pending=False` to skip building the fields that FT.ALTER has added.
+        First apply all outstanding writes, with no time limit. Then spend up to `seconds`
+        reindexing hashes whose fields have expired, and finishing the index's build. With
+        `needs_pending=False`, the fields that FT.ALTER has added are left unbuilt.
         """
         now_ms = self._keyspace.now_ms
         if self._changed.keys or self._changed.is_replaced:
@@ -439,10 +441,10 @@ class Follower:
         self._sweep_after_ms = min(self._sweep_after_ms, time_ms)
 
     def _sweep(self, until: float) -> bool:
-        """Remove expired documents from the indexes, and any others that await removal.
+        """Remove expired and masked documents from the indexes. Return True if none are left.
 
-        The others are those in `Index.masked`, which queries already ignore. Stop at the monotonic
-        time `until`. Return True if none are left to remove.
+        A masked document is already hidden from queries, and only awaits removal (`Index.masked`).
+        Stop early at the monotonic time `until`.
         """
         for index in list(self._expiring):
             while self._sweep_step(index):
@@ -468,10 +470,11 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Reindex the keys that were treated as expired too early for the current command.
+        """Reindex the keys whose expired data is still live at the current command's time.
 
-        Commands can run out of timestamp order. So a key or hash field may have been left out of
-        the indexes for a command with a later timestamp, and still exist for the current one.
+        Commands can run out of timestamp order. For example, a command at time 10 drops a key that
+        expires at 9 from the indexes. If the next command has time 8, it must find that key again.
+        The same applies to hash fields.
         """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
@@ -589,9 +592,9 @@ class Follower:
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
         """Reindex a key in one index. `deadline_ms` is the key's expiry time, or NEVER.
 
-        Return False if the key turns out to be missing, or not of the type that the index covers.
-        Otherwise return True, even if the index's FILTER excludes the key or indexing fails. True
-        tells the caller to reindex the key when one of its hash fields expires.
+        Return whether the caller should track the expiry of the key's hash fields. The result is
+        False only if the key is found to be missing, or of a type that the index does not cover. It
+        is True even if the index's FILTER excludes the key, or indexing fails.
         """
         if not passes_filter(self._keyspace, index.definition, key):
             index.delete(key)

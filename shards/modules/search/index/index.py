@@ -268,7 +268,8 @@ class Index:
         """Return the IDs of the documents that queries may see at `now_ms`.
 
         This excludes documents that have expired, await background removal, or are in slots that
-        the shard does not serve. If there are none, the result is `self.live` itself, not a copy.
+        the shard does not serve. If nothing is excluded, the result is `self.live` itself, not a
+        copy.
         """
         if self.deadlines.earliest >= now_ms and not (self.masked or self.foreign):
             return self.live

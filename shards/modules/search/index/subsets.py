@@ -41,8 +41,8 @@ class Subsets:
     def added(self, doc_id: int) -> None:
         """Record that a document was added with the ID `doc_id`, which may be a reused one.
 
-        Cached results are updated lazily: the next `get` for each predicate checks whether this
-        document's key satisfies it. Amortized O(1)
+        The cached sets of documents are not updated yet. Each set catches up when `get` next reads
+        it. Amortized O(1)
         """
         if self._cached:
             self._log.append(doc_id)
@@ -51,10 +51,10 @@ class Subsets:
                 del self._log[:-kept]
 
     def get(self, includes: Callable[[bytes], bool]) -> BitMap:
-        """Return the IDs of the documents whose keys pass `includes`.
+        """Return the IDs of the documents for which `includes(key)` is true.
 
-        If the result for `includes` is cached and recent, only the documents added since are
-        tested.
+        The result is cached per function. The next call tests only the documents added in between,
+        unless too many were added.
         """
         found = self._current(includes)
         if includes in self._cached:

@@ -2,9 +2,9 @@
 
 In dialect 2, `-`, `~` and `@field:` bind tightest, then intersection, then `|`.
 
-In dialect 1, a run of plain words is one operand, and `|` binds tighter than intersection. `-`
-applies to all operands up to the next `-`, `~` or quote, and `~` to all operands up to the next
-`~`.
+In dialect 1, consecutive plain words are one operand, and `|` binds tighter than intersection.
+Also, `-` and `~` cover several operands, so `-a b` means `-(a b)`. The scope of `-` ends at the
+next `-`, `~` or quote. The scope of `~` ends at the next `~`.
 """
 
 from __future__ import annotations
@@ -112,10 +112,11 @@ class Parser(Scanner):
         return union(choices)
 
     def scope(self, operator: bytes, fields: Fields) -> nodes.Node:
-        """Parse the operands that `operator` (`-` or `~`) applies to, and intersect them.
+        """Parse the operands that follow a `-` or `~` operator. Return their intersection.
 
         In dialect 1, these operators apply to several operands: `-a b` means `-(a b)`. The operands
-        of `-` stop at the next `-`, `~` or quote, and those of `~` at the next `~`.
+        of `-` stop at the next `-`, `~` or quote. The operands of `~` stop at the next `~`.
+        `fields` are the fields to search.
         """
         operands = [self.operand(fields)]
         while self.skip_separators() not in SCOPE_ENDS[operator] or NEGATIVE_NUMBER.match(

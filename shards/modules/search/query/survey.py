@@ -41,8 +41,9 @@ def loads_late(args: list[bytes]) -> bool:
 def needs_survey(args: list[bytes]) -> bool:
     """Whether an FT.SEARCH should first collect statistics or sort values from all shards.
 
-    The extra round trip pays off with a large LIMIT offset, or when ranking by the scores of many
-    alternative terms, as in `a|b|c|...`.
+    This costs a round trip, but each shard can then return fewer candidate matches. It pays off if
+    the LIMIT offset is large, or if the results are ranked by score and the query ORs many terms,
+    as in `a|b|c|...`.
     """
     if len(args[2]) > QUERY_BYTES_MAX:
         return False
@@ -62,7 +63,9 @@ def needs_survey(args: list[bytes]) -> bool:
 def scored_terms(node: nodes.Node) -> int:
     """Count the words and tags in a query, other than those in a negation or a KNN filter.
 
-    A pattern such as `foo*` can match many words, so it counts as SURVEYED_TERMS_MIN terms.
+    From SURVEYED_TERMS_MIN terms on, it pays to collect term statistics from all shards first (see
+    `needs_survey`). A pattern such as `foo*` can match many words, so one pattern counts as
+    SURVEYED_TERMS_MIN terms.
     """
     texts: list[object] = []
     for leaf in nodes.leaves(node):

@@ -4,8 +4,8 @@ The NumKong library computes distances, except for FLOAT32 vectors on CPUs with 
 own kernels, which read the stored vectors in place. For HNSW graph traversal, our kernels sum in
 single precision, which is faster than NumKong's double precision.
 
-Either way, each distance is computed separately, so it cannot depend on where the vector is stored.
-The alternatives fall short:
+Both NumKong and our kernels compute one distance at a time. This guarantees that a vector's
+position in storage does not affect the result. Other libraries were rejected for these reasons:
 
 - A BLAS matrix-vector product does not give that guarantee.
 - NumPy has no bfloat16, and cannot compute L2 distances without a temporary matrix.

@@ -34,17 +34,16 @@ SCALARS = {
 class Graph:
     """An HNSW graph of stored vectors, which are called rows.
 
-    A new row is queued, and inserted (linked) into the graph later, so a search scans the queue as
-    well as the graph. The graph only proposes candidates: their distances are then computed as in a
-    FLAT index. The nodes point into the rows' memory, so rows must not move or be freed before
-    `unlink`.
+    A new row waits in a queue until it is inserted into the graph, so a search scans the queue too.
+    The graph only proposes candidates, whose distances are then computed as in a FLAT index. Its
+    nodes point into the rows' memory, so rows must stay in place until `unlink` frees the nodes.
 
     Searches still pass through a removed node until a new vector reuses it. Reuse breaks the paths
-    through that node, so vectors that never change could become unreachable. To repair this, each
-    reuse advances two round-robin sweeps over the rows:
+    through that node, which can make other vectors unreachable. To repair this, each reuse advances
+    two round-robin sweeps over the rows:
 
-    - The repair sweep reinserts each row that has not been rewritten since the previous pass.
-    - The faster lookup sweep searches for each row, and reinserts it if it is not found.
+    - The repair sweep reinserts each row, unless it got a new vector since the previous pass.
+    - The lookup sweep, which is faster, searches for each row and reinserts it if it is not found.
     """
 
     def __init__(self, space: Space) -> None:
