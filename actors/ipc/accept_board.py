@@ -20,9 +20,9 @@ OPEN: Final = 2
 class AcceptBoard:
     """Shared memory that shows which workers are accepting connections.
 
-    It also holds a deadline for each worker that has been woken to accept pending connections.
-    After that deadline, the other workers stop waiting for that worker. Create the board before
-    forking the processes that share it.
+    A worker can leave a pending connection to a less busy worker. It then wakes that worker and
+    records a deadline here. A worker that misses its deadline is passed over until it responds.
+    Create the board before forking the processes that share it.
     """
 
     def __init__(self) -> None:

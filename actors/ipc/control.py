@@ -257,10 +257,10 @@ class ControlLink(asyncio.Protocol, Generic[M]):
     def request_now(self, message: M, on_request: OnRequest, seconds_max: float) -> Any:
         """Send a request, block the event loop for up to `seconds_max`, and return the reply.
 
-        This is for code that cannot await. While the call blocks, `on_request` handles the peer's
-        requests. Notifications, and requests for which `on_request` returns NotImplemented, go to
-        the link's regular handler afterwards. Raises ControlClosed (also on a timeout) or
-        ControlFailure.
+        This is for code that cannot await. Requests that arrive from the peer meanwhile are passed
+        to `on_request`, which returns an answer, or NotImplemented to defer the request. The link's
+        regular handler gets deferred requests and all notifications after this call. Raises
+        ControlClosed (also on a timeout) or ControlFailure.
         """
         if self._closed or self._transport is None or self._transport.get_write_buffer_size():
             raise ControlClosed("the control link is not available for a synchronous request")

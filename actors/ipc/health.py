@@ -109,10 +109,11 @@ class Health:
             self._evaluate()
 
     def set_failing(self, process: int, is_failing: bool) -> None:
-        """Record whether a shard keeps failing to load its data. `process` is its `Vitals` index.
+        """Record whether a shard keeps failing to load its data.
 
-        If it fails for longer than `grace_ms` (see `configure`), the shard counts as down, even
-        though each restart records new heartbeats.
+        `process` is the shard's index in `Vitals`, the table of heartbeats. A shard that keeps
+        failing for longer than `grace_ms` (see `configure`) counts as down. Heartbeats alone would
+        not show this, because they resume with each restart.
         """
         since = self._failing_since[process] or self.vitals.clock()
         self._failing_since[process] = since if is_failing else 0

@@ -16,12 +16,13 @@ SocketLink = ZmtpLink | ZmqLink | PyzmqLink
 def open_links(
     context: zmq.Context[zmq.Socket[bytes]], path: str, *, bind: bool, io_threads: bool
 ) -> tuple[SocketLink, SocketLink]:
-    """Open and return the main and the bulk connection at the IPC endpoint `path`.
+    """Open two connections at the IPC endpoint `path`, and return them as (main, bulk).
 
-    The main connection uses libzmq if `io_threads` is true, and otherwise our own implementation of
-    the same wire format, so the two ends need not agree on `io_threads`. The bulk connection, for
-    large values, always uses libzmq, which transfers buffers without copying and writes them on its
-    own threads while other commands run.
+    The main connection uses libzmq if `io_threads` is true, and our own implementation otherwise.
+    Both have the same wire format, so the two ends may differ in `io_threads`.
+
+    The bulk connection is for large values. It always uses libzmq, which transfers buffers without
+    copying, and writes them on its own threads while other commands run.
     """
     threaded = ZmqLink if DIRECT else PyzmqLink
     main = threaded(context, path, bind) if io_threads else ZmtpLink(path, bind)

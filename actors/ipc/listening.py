@@ -36,7 +36,10 @@ def listener_from(descriptor: int, kind: str) -> Listener:
 
 
 def send_listeners(channel: socket.socket, listeners: Sequence[socket.socket]) -> None:
-    """Send listeners without blocking. Raises OSError if the channel is full or closed."""
+    """Pass listening sockets to another process over the Unix socket `channel`.
+
+    This never blocks. Raises OSError if the channel is full or closed.
+    """
     descriptors = [listener.fileno() for listener in listeners]
     # Include one byte of data, because an empty message would look like end-of-file.
     socket.send_fds(channel, [b"l"], descriptors, socket.MSG_DONTWAIT)

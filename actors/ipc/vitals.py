@@ -80,7 +80,8 @@ class Vitals:
     def disk_of(self, process: int) -> memoryview:
         """Return a process's disk I/O counters, indexed by DISK_COMPLETED, DISK_IN_FLIGHT, etc.
 
-        `process` is a process number (see FIRST_SHARD), not a PID. Only that process updates them.
+        `process` is an index, such as ROUTER or FIRST_SHARD + 2, and not a PID. Each process
+        updates only its own counters.
         """
         return self._disk[process * DISK_FIELDS : (process + 1) * DISK_FIELDS]
 

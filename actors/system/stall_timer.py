@@ -1,4 +1,7 @@
-"""Times out a polling loop that makes no progress, not counting time when it was suspended."""
+"""Times out a polling loop when the work that it waits for stops making progress.
+
+If the polling process itself is suspended, that gap counts as at most GAP_SECONDS_MAX.
+"""
 
 from __future__ import annotations
 
