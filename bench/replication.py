@@ -108,7 +108,7 @@ def catch_up(primary: Server, replica: Server, poll: Callable[[], object] = int)
 
 @contextmanager
 def replica_of(primary: Server, name: str) -> Iterator[Server]:
-    """Start SERVERS[name] as a replica of `primary`, and yield it once it applies the stream.
+    """Start SERVERS[name] as a replica of `primary`, and yield it once it has caught up.
 
     Raises ServerFailed at the end of the block if the replica needed a second full sync.
     """

@@ -44,7 +44,7 @@ class Connection:
 
 @contextlib.contextmanager
 def connected(server: Server, count: int) -> Iterator[list[socket.socket]]:
-    """Open `count` connections to the server."""
+    """Open `count` connections to the server, yield the sockets, and close them afterwards."""
     with contextlib.ExitStack() as stack:
         sockets = []
         for _ in range(count):

@@ -1,12 +1,13 @@
 """Fragmentation and eviction benchmarks, compared with redis-server.
 
-fragmentation   RSS growth per byte of used_memory, after keys were deleted, have grown, or have
-                expired at different times. redis-server defragments if it can.
+fragmentation   RSS growth divided by used_memory growth. There are three workloads: keys are
+                deleted, values grow, or keys expire at different times. Active defragmentation
+                is turned on if the server has it.
 eviction        The hit rate for three access patterns, when each server has room for a tenth of
                 the keys. Also the write throughput when every write evicts, and how far memory
                 use exceeds the limit.
-resident        How much more memory (PSS) the server uses than when idle, with `maxmemory 100mb`
-                and LRU. It is measured during writes of changing size, at rest, and after FLUSHALL.
+resident        How far memory use (PSS) rises above the idle level, with `maxmemory 100mb` and LRU.
+                It is sampled after writes of each value size, after a pause, and after FLUSHALL.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ def deleted(keys: int) -> Iterator[Words]:
 
 
 def growing(keys: int) -> Iterator[Words]:
-    """Yield commands that SET `keys` / 2 small values, then APPEND to them at random."""
+    """Yield SETs that create `keys // 2` small strings, then APPENDs to random ones of them."""
     chance = random.Random(2)
     for number in range(keys // 2):
         yield "SET", f"key:{number}", "x" * 16

@@ -1,7 +1,8 @@
-"""The datasets and commands of the sweep of large requests (large_sweep.py).
+"""Defines the datasets and commands for large_sweep.py, the benchmark of large requests.
 
-In a command, an argument with `{0}` is repeated for each number below the dataset's `count`, so
-`DEL k{0}` names all keys. A comma repeats several arguments together, as in `MSET k{0},v`.
+Commands are templates. An argument that contains `{0}` is repeated with the numbers from 0 to the
+dataset's `count` - 1. Commas join arguments that repeat as a group. With a count of 2, `DEL k{0}`
+expands to `DEL k0 k1`, and `MSET k{0},v` to `MSET k0 v k1 v`.
 """
 
 from __future__ import annotations

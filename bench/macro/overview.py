@@ -81,9 +81,9 @@ def values(samples: Sequence[dict[str, Any]], row: str, workload: str, field: st
 
 
 def margin(samples: Sequence[dict[str, Any]], workload: str) -> float:
-    """Return the margin of error of a workload's throughput ratio to Redis 8; 0.05 means 5%.
+    """Return the margin of error of shardis's throughput relative to Redis 8; 0.05 means 5%.
 
-    It is the larger of the margins with and without the AOF.
+    `workload` is measured both with and without the AOF, and the larger margin is returned.
     """
     rates = partial(values, samples, workload=workload, field="rate")
     return max(

@@ -66,12 +66,14 @@ def _imprecise(result: dict[str, Any]) -> list[str]:
 
 
 def publish(result: dict[str, Any], root: Path) -> None:
-    """Publish a benchmark run: save its result and update the docs. Exits if it is unsuitable.
+    """Publish a benchmark run: save its result and update the docs.
 
-    The published result comes from the "overview" scenario, with an extra section for each scenario
-    in PARTS. A run of a PARTS scenario replaces only its own section. An overview run replaces the
-    whole result, but keeps any extra section for which it has no new data. Each section records the
-    commit that it was measured at.
+    The saved result is an "overview" run, plus one section for each scenario in PARTS. Publishing a
+    PARTS scenario replaces only its section. Publishing an overview replaces everything except the
+    sections that it did not measure. Each section records the commit that it was measured at.
+
+    Exit with an error if the run is of any other scenario, had failures, is too noisy, or used
+    uncommitted code.
     """
     old = json.loads((root / RESULT).read_text()) if (root / RESULT).exists() else {}
     part = PARTS.get(result["scenario"]) if old else None

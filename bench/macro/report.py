@@ -132,7 +132,7 @@ TABLES: dict[str, Callable[[dict[str, Any]], str]] = {
 
 
 def overview(result: dict[str, Any]) -> str:
-    """Return the tables of an overview run that docs/benchmarks.md shows."""
+    """Format the `overview` benchmark's result as Markdown tables for docs/benchmarks.md."""
     return f"{_head(result)}\n\n{Overview(result).details()}"
 
 

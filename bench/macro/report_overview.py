@@ -38,9 +38,10 @@ class Overview:
             self._ratios[f"Throughput, {self.labels[FIXED]}"] = ("rate", FIXED)
 
     def details(self) -> str:
-        """Return Markdown tables of each workload's ratio to Redis 8, and of memory and startup.
+        """Return the overview benchmark's full results as Markdown tables.
 
-        The results of the scaling benchmark follow, if it was run.
+        They show each workload's throughput and CPU time relative to Redis 8, then memory use and
+        startup time. The results of the scaling benchmark follow, if it was run.
         """
         options = self.result["options"]
         parts = [

@@ -89,10 +89,10 @@ class Report:
         ) + table(["Emulated CPUs", *map(_clients, self._clients)], rows)
 
     def svg(self) -> str:
-        """Return an SVG plot of throughput by CPU count.
+        """Return an SVG plot of throughput by CPU count, or "" if there is too little data.
 
-        It shows the runs on real CPUs if they cover at least two CPU counts, and otherwise the runs
-        on emulated CPUs. Return "" if those do not cover two either.
+        A plot needs results for at least two CPU counts. Results from real CPUs are preferred. If
+        there are too few, results from emulated CPUs (bench/macro/virtual_cores.py) are used.
         """
         if len(sizes := sorted(_distinct(self._measured, "cpus"))) > 1:
             samples, rows, method, title = self._measured, list(self._labels), "measured", ""

@@ -57,11 +57,11 @@ class Point:
 
 
 def points(cpus: Sequence[int], wanted: Sequence[int] = ()) -> list[Point]:
-    """Return a Point for each server CPU count to benchmark.
+    """Return the ways to split `cpus` between the server and the load generator.
 
-    A Point gives that many of `cpus` to the server, and the rest to the load generator. The counts
-    are those in `wanted`, or by default CPU_COUNTS and half the number of `cpus`. Counts below 2 or
-    above that half are skipped.
+    `wanted` lists how many CPUs to give the server, with one Point for each count. The default is
+    CPU_COUNTS, and also `len(cpus) // 2`. A count is skipped if it is below 2 or above `len(cpus)
+    // 2`.
     """
     half = len(cpus) // 2
     counts = sorted(wanted or {*CPU_COUNTS, half})
@@ -89,10 +89,10 @@ def sweep(
     cpu_counts: Sequence[int] = (),
     client_counts: Sequence[int] = (),
 ) -> dict[str, Any]:
-    """Measure throughput by CPU count, on real CPUs and on emulated ones, and return the results.
+    """Measure how throughput scales with the number of CPUs, and return the results.
 
-    Real CPUs are used only for the counts that this machine has enough CPUs for. The emulation
-    covers all counts, and is checked against a run on real CPUs.
+    Each CPU count is measured on emulated CPUs (see emulation.py), and also on real ones if this
+    machine has enough. The emulation's accuracy is checked against a run on real CPUs.
     """
     cpus = usable_cpus()
     releases = [release for release in THREADED if oracles.find(release)]

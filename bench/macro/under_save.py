@@ -35,9 +35,9 @@ VALUE: Final = "".join(f"{n * n % 65521:04x}" for n in range(1, 251))
 class Data:
     """A benchmark dataset, and the write `command` to run against it.
 
-    `items` is its size as a multiple of --memory-keys: 0.5 means half that many keys or elements.
-    `fill` is the command that loads the data, such as "RPUSH list". For a collection, `item` has
-    the arguments to append to `fill` for each element.
+    `items` scales the dataset: 0.5 means half as many keys or elements as --memory-keys. `fill` is
+    the command that loads the data, such as "RPUSH list". For a collection, the arguments in `item`
+    are appended to that command once per element.
     """
 
     items: float

@@ -110,9 +110,11 @@ def emulated(
 class Machine:
     """Runs workloads against a server on emulated CPU cores (see virtual_cores.c).
 
-    Any method may raise ServerFailed or OSError. Automatic resharding (`shards auto`) is on only
-    during `adapt`. Otherwise it would react to the loading of the data, and its sampling, which
-    runs far more often here than normally, would distort the results.
+    Any method may raise ServerFailed or OSError.
+
+    Automatic resharding (`shards auto`) is kept off except during `adapt`. If left on, it would
+    reshard while the data is being loaded. Its sampling would also distort the results, because it
+    runs far more often under emulation.
     """
 
     def __init__(self, server: Server, generator: Path, prefix: Prefix, keys: int) -> None:

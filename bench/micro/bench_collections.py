@@ -1,11 +1,13 @@
-"""Measures the time and memory per element of a large set, hash, sorted set and ID tree.
+"""Measures the time and memory per element of large collections.
 
     python -m bench.micro.bench_collections [elements [redis-server]]        (default: 1000000)
 
-The loops are in Cython (collection_loops.pyx, built into a temporary folder). Memory is reported as
-the allocator's count and as RSS growth. Except for the ID tree, the output also has redis-server's
-used_memory and RSS for the same data, and the slowest single operation while the structure grows
-from empty and shrinks back. That time is thread CPU time, and the best of three runs.
+It covers a set, a hash, a sorted set, and the tree that indexes stream IDs. The loops are in Cython
+(collection_loops.pyx, built into a temporary folder). Memory is reported both as bytes allocated
+and as RSS growth.
+
+For the set, hash and sorted set, it also reports redis-server's memory for the same data, and our
+slowest single insert and removal. Those two times are thread CPU time, and the best of three runs.
 """
 
 from __future__ import annotations
