@@ -103,10 +103,11 @@ def make_plan(
 
 
 def mixed_loads(keys: Sequence[int]) -> list[float]:
-    """Return a load for each slot: its key count in `keys`, plus the average count (at least 1).
+    """Return each slot's load for rebalancing: its key count plus a constant. O(slots)
 
-    Slot count and key count thus weigh equally. An empty server balances its slots evenly, and a
-    server with a few large slots spreads them over the shards. O(slots)
+    `keys` holds the key count of each slot. The constant is the average of those counts, so that a
+    shard's number of slots matters as much as its number of keys. It is at least 1, so that an
+    empty server still spreads its slots evenly.
     """
     average = max(sum(keys) / len(keys), 1.0)
     return [average + count for count in keys]

@@ -150,9 +150,10 @@ def parse_dropped(text: str, identities: Sequence[Identity]) -> dict[int, int]:
 
 
 def parse_going(text: str, identities: Sequence[Identity]) -> int | None:
-    """Return the index of the node marked for removal in a nodes file.
+    """Return the index in `identities` of the node that the nodes file marks for removal.
 
-    Return None if no node is marked; the last node is then the one to remove.
+    `text` is the file's contents. Return None if no node is marked. In that case, reducing the
+    shard count removes the last node.
     """
     going = {line[:40] for line in text.splitlines() if GOES in line.split()}
     return next((place for place, one in enumerate(identities) if one.id in going), None)
@@ -236,13 +237,13 @@ class NodesFile:
         *,
         logged: bool = False,
     ) -> list[Identity]:
-        """Lock and load the file, update it, and return the identity of each node.
+        """Lock and load the nodes file, update it, and return the identity of each node.
 
         Each shard is one node. `ports` lists each node's (port, bus port), and `slots` lists the
         slot ranges as (first, last, node). The file is updated to match both.
 
-        Set `logged` if an AOF may exist. It is then an error to change the shard count while a slot
-        migration is unfinished. Raises NodesFileError.
+        Pass `logged=True` if an AOF may exist. In that case, the shard count must not differ from
+        the file's while a slot migration is unfinished. Raises NodesFileError.
         """
         try:
             text = self._file.open()
@@ -285,8 +286,8 @@ class NodesFile:
     def let_go(self, place: int | None, slots: Slots) -> None:
         """Record in the nodes file which node is about to be removed. Raises OSError.
 
-        If the server restarts midway and has one shard fewer, it removes that node. `place` is the
-        node's index, or None to cancel. `slots` has the slot owners to write to the file.
+        `place` is the node's index, or None to cancel. `slots` has the slot owners to write to the
+        file. The record lets a server that restarts with one shard fewer finish the removal.
         """
         self.going = place
         self.save(slots, self.open_slots, self.dropped)

@@ -102,11 +102,11 @@ class Advisor:
         return self._evidence
 
     def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
-        """Delay a resize: return `advice` once it has persisted, and until then advise no change.
+        """Return `advice` if it has been steady for long enough, or else advice to change nothing.
 
-        The advice must keep asking for more shards, or for fewer, for STEADY_TICKS seconds. Adding
-        shards waits longer if their number was recently reduced more than once. `shards` is the
-        current count, and `ticks` is how many seconds of load `advice` is based on.
+        The advice must point in one direction (more shards, or fewer) for STEADY_TICKS seconds. The
+        wait for more shards is longer if the shard count was recently reduced more than once.
+        `shards` is the current count, and `ticks` is how many seconds of load `advice` is based on.
         """
         direction = (advice.shards > shards) - (advice.shards < shards)
         if direction != self._direction:

@@ -134,8 +134,8 @@ def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
     """Return whether the rules `groups` would put most sampled keys or bytes into one slot.
 
     The rules give keys an implied hash tag by prefix. Only slots that hold a key starting with one
-    of `prefixes` are considered. Having most of the bytes counts only if the slot would hold more
-    than SMALL_BYTES of the whole dataset.
+    of `prefixes` are considered. The test on bytes applies only if the slot's estimated size,
+    scaled up from the sample, exceeds SMALL_BYTES.
     """
     fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
     counts: Counter[bytes] = Counter()
@@ -228,10 +228,11 @@ def _tag_component(
 
 
 def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
-    """Map each key to its stem: its longest prefix that many requests use, or b"" if none.
+    """Map each key to its stem: its longest commonly used prefix, or b"" if it has none.
 
-    A stem ends at a word boundary. For example, with many users the stem of `user:7:cart` is
-    `user:`. `requests` maps each set of keys to the number of requests that use it.
+    For example, if requests name many different user IDs, the stem of `user:7:cart` is `user:`. A
+    stem ends at a word boundary. `requests` maps each set of keys to the number of requests that
+    use it.
     """
     uses: Counter[bytes] = Counter()
     for keys, count in requests.items():

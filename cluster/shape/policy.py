@@ -1,12 +1,12 @@
 """Decides the shard count from the load, and from a sample of requests and keys.
 
-One shard is split into several only if the gain outweighs the cost of cross-shard coordination.
-With spare CPUs and little predicted coordination, the split happens early, while the load is still
-low. Otherwise it waits until the shard is the bottleneck, or until the data is large enough for
-saves and restarts to matter.
+One shard is split into several only if the gain outweighs the cost of cross-shard coordination. If
+there are spare CPUs and that cost is predicted to be small, the split happens while the load is
+still low. Otherwise it waits until the shard is the bottleneck, or until the dataset is so large
+that saves and restarts are slow.
 
-The thresholds for splitting and for merging back are far apart. All functions are pure; advisor.py
-keeps the state between decisions.
+The thresholds for splitting and for merging back are far apart, so that the count does not flap.
+All functions are pure; advisor.py keeps the state between decisions.
 """
 
 from __future__ import annotations
@@ -118,9 +118,9 @@ class Advice:
 
 
 def allowance(machine: Machine, load: Load) -> tuple[int, float]:
-    """Return the limits for choosing a shard count: (maximum shards, maximum overhead).
+    """Return (shard limit, overhead limit), the two bounds for choosing a shard count.
 
-    The maximum shards is how many this load can make use of on this machine. Overhead is the time
+    The shard limit is the most shards that `load` can put to use on `machine`. Overhead is the time
     spent on cross-shard coordination, divided by the time spent on useful work.
     """
     worker_us = load.round_trips * WORKER_ROUND_TRIP_US + load.commands * WORKER_COMMAND_US
@@ -205,8 +205,9 @@ def advise_quiet(machine: Machine) -> Advice:
 def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
     """Return the advice to keep one shard, explaining why `shards` shards would not help.
 
-    The reason is the cost of cross-shard requests if that exceeds `overhead_max` times the useful
-    work. Otherwise it is that one key or key group has too much of the data or the load.
+    If the predicted cross-shard overhead exceeds `overhead_max`, the advice blames requests that
+    would span shards. Otherwise it blames a single key or key group for having too much of the data
+    or the load.
     """
     if forecast.overhead(shards) > overhead_max:
         share = forecast.share(Kind.DEPENDENT, shards) + forecast.share(Kind.EXEC, shards)
@@ -223,9 +224,11 @@ def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
 def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -> Advice:
     """Advise whether a server with several shards should have fewer, more or the same number.
 
-    The advice is based on the measured cross-shard load. `has_learned` says whether the server has
-    learned key groups: rules that keep keys with a common prefix in one slot. If it has, and one
-    shard holds most of the keys, the imbalance is blamed on such a rule.
+    The advice is based on the measured cross-shard load.
+
+    `has_learned` is true if the server has created key groups by itself: rules that keep keys with
+    a common prefix in one slot. Such a rule can put most keys on one shard. The advice is then to
+    merge into one shard, if that is feasible, so that the rule can be reviewed.
     """
     shards = load.shards
     if shards > machine.shards_max:

@@ -1,6 +1,7 @@
-"""Defines the samples of requests and keys from which `shards auto` chooses a shard count.
+"""Defines the samples of requests and keys from which the server picks its own shard count.
 
-Requests are classified by what they cost when their keys are on several shards.
+They are used with the `shards auto` setting. Each request has a `Kind`, which says how much
+coordination it needs when its keys are on several shards.
 """
 
 from __future__ import annotations

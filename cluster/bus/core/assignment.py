@@ -51,11 +51,12 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
     If not, it is enough to publish the new routing table, `wanted.view`, in shared memory. The
     caller must have checked that the server loses none of the slots that it owns or replicates.
 
-    Most changes need the router. Those of slot owners or migrations need it only in two cases:
+    Most changes need the router. If only slot owners or slot migrations have changed, it is needed
+    in just two cases:
 
-    - This node stops importing a slot that it does not own, or a third node takes that slot.
-      Clients blocked on the slot must be redirected.
-    - A slot changes owner while `asked_for_channel` is true. That flag means that a client may have
+    - This node was importing a slot, but the import was cancelled or a third node took the slot.
+      Clients blocked on that slot must be redirected.
+    - A slot changes owner, and `asked_for_channel` is true. That flag means that a client may have
       used ASKING to subscribe to a channel in another node's slot, and may need unsubscribing.
     """
     old, new = applied.view, wanted.view

@@ -135,9 +135,10 @@ def newer_owner(state: State, packet: Packet) -> Node | None:
 
 
 def on_heartbeat(state: State, sender: Node, packet: Packet) -> None:
-    """Record the role and slots in a heartbeat, and send an UPDATE if its slots are outdated.
+    """Record the role and the slots that `sender` claims in the heartbeat `packet`.
 
-    Also resolves a config epoch collision between the sender and this node.
+    If its claim to the slots is outdated, send it an UPDATE packet. Also resolve a config epoch
+    collision between the sender and this node.
     """
     myself = state.myself
     if packet.primary:

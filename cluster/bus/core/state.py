@@ -146,11 +146,11 @@ class State:
 
     @property
     def offers_handover(self) -> bool:
-        """Whether this primary is ready to let a replica take over in a manual failover.
+        """Whether this primary may send a replica its final offset, for a manual failover.
 
-        If so, it may send the replica the final replication offset to catch up to. Writes must be
-        paused, and the replica must share this primary's replication history. The replica cannot
-        check the history itself, because bus packets carry no replication ID.
+        That requires writes to be paused, and the replica to have synced with this primary. The
+        replica cannot check for itself that their offsets are comparable, because bus packets carry
+        no replication ID.
         """
         handover = self.handover
         if handover is None or handover.pause_until != self.server.paused_until:

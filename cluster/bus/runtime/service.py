@@ -210,9 +210,10 @@ class Service:
     def _query_unsaved(self, call: Call) -> Answer:
         """Answer a read-only command while a slow save of the nodes file is still running.
 
-        Return (reply, b"") or (b"", error message). This node may serve clients only while the
-        cluster bus keeps renewing its lease. If the lease has expired during the save, the reply
-        reports the cluster as down.
+        Return (reply, b"") or (b"", error message).
+
+        This node needs a lease, a time-limited permission, to serve keys. The cluster bus renews it
+        only after the save. If it has expired meanwhile, the reply reports the cluster as down.
         """
         state = copy.copy(self._state)
         state.ok = state.ok and now_ms() < self._served_at + state.settings.lease_ms
