@@ -1,12 +1,12 @@
 """Computes the headline latency that the dashboard displays.
 
-It is the recent p99 of the slowest command, or the time that commands spend queued for a shard if
-that is longer.
+That latency is the larger of two values:
 
-A percentile over all calls would hide a slow command behind a frequent fast one. The shards' own
-histograms would also miss the time that a cross-shard command waits for locks and other shards. No
-histogram includes the time that a single-shard command spends queued, so the workers measure it by
-timing round trips to the shards.
+- The highest recent p99 of any command. One percentile over all calls would hide a slow command
+  behind a frequent fast one. The shards' own histograms are not enough here, because they miss the
+  time that a cross-shard command waits for locks and for other shards.
+- The time that commands wait in a shard's queue. No histogram includes this for single-shard
+  commands, so the workers measure it by timing round trips to the shards.
 """
 
 from __future__ import annotations
@@ -56,9 +56,11 @@ class CommandLatency:
     def totals(self) -> dict[str, Any]:
         """Return the recent p99 latency of the slowest command, and that command's name.
 
-        The keys are "latency", in microseconds, and "slowest_command". If the wait in a shard's
-        queue exceeds that p99, "latency" is that wait and "slowest_command" is None. Both are None
+        The dict's keys are "latency", in microseconds, and "slowest_command". Both values are None
         if there is no data.
+
+        INFO's queue_wait_usec, the longest recent round trip to a shard, may exceed every command's
+        p99. It is then returned as "latency", and "slowest_command" is None.
         """
         latency: float | None = self._queue_wait
         slowest = None

@@ -64,7 +64,10 @@ def address_of(request: Request) -> ipaddress.IPv4Address | ipaddress.IPv6Addres
 
 
 def is_local(request: Request) -> bool:
-    """Return whether the request comes from this machine, and not through a local proxy."""
+    """Return whether the request comes from a loopback address and has no proxy headers.
+
+    A header such as X-Forwarded-For means that a proxy on this machine may have forwarded it.
+    """
     if not FORWARDED.isdisjoint(request.headers.keys()):
         return False
     address = address_of(request)

@@ -66,8 +66,9 @@ class Session:
     async def check(self) -> None:
         """Check that the credentials still work, at most once every CHECK_SECONDS.
 
-        This needs a new connection, because an open one survives a password change. Raises Refusal
-        if the server rejects the credentials or INFO, and OSError if it is unreachable.
+        This logs in on a new connection and runs INFO, because an open connection would survive a
+        password change. Raises Refusal if the server rejects either step, and OSError if it is
+        unreachable.
         """
         now = time.monotonic()
         if now - self._checked_at < CHECK_SECONDS:
@@ -120,9 +121,9 @@ class TooManyAttempts(Exception):
 
 @dataclass(slots=True)
 class Turn:
-    """Makes the sign-in attempts from one client address run one at a time.
+    """The lock that makes sign-in attempts from one client address run one at a time.
 
-    It holds their lock, and counts the attempts in the queue.
+    `waiting` counts the attempts that hold the lock or are waiting for it.
     """
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
