@@ -141,8 +141,9 @@ class Console:
     """Holds the state of one debugging session, and runs the client's debugger commands.
 
     `script` is the Lua source. `ask` sends output to the client and returns the client's next
-    command, or [] if it has disconnected. `busy_ms` is the busy-reply-threshold: a script that runs
-    that long without stopping is stopped as a possible infinite loop.
+    command, or [] if the client has disconnected. `busy_ms` is the busy-reply-threshold. If the
+    script runs uninterrupted for that long, the debugger pauses it and reports a possible infinite
+    loop.
     """
 
     def __init__(self, script: bytes, ask: Callable[[bytes], list[bytes]], busy_ms: int) -> None:
