@@ -105,8 +105,9 @@ def require_released_map(directory: Path, log: Path, manifest: manifests.Manifes
     The map is newer if it has a dataset ID and the AOF's `manifest` has none. Raises OSError if the
     map cannot be read.
 
-    Call this before dropping the keys that an old-format AOF has in other shards' slots. They look
-    like leftovers of a slot migration, but with the wrong map they could be live data.
+    After loading an old-format AOF, call this before deleting keys that the map assigns to other
+    shards. Such keys are normally left over from a slot migration. But if the map does not match
+    the AOF, they could be live data.
     """
     path = directory / slot_files.SLOT_MAP
     if dataset_of(path) and not manifest.dataset:

@@ -61,11 +61,11 @@ class Generation(NamedTuple):
     def after(
         cls, number: int, positions: Iterable[Sequence[int] | None], *, is_start: bool
     ) -> Generation:
-        """Create AOF generation (period of writes) `number` + 1, with a new random ID.
+        """Create the generation that follows generation `number`, with a new random ID.
 
-        `positions` says where each shard's AOF currently ends, as (generation ID, sequence number).
-        It has None for a shard whose AOF begins with the new generation. `is_start` means that the
-        server is starting up.
+        A generation is a period of writes in the shards' AOFs. `positions` says where each shard's
+        AOF currently ends, as (generation ID, sequence number). It has None for a shard whose AOF
+        begins with the new generation. `is_start` means that the server is starting up.
         """
         id = FIRST_RANDOM_ID | int.from_bytes(os.urandom(7))
         checkpoint = (
@@ -82,11 +82,12 @@ class Generation(NamedTuple):
         return cls(number, id, is_start, tuple(Position(*position) for position in checkpoint))
 
     def header(self, sequence: int, stamps: tuple[int, int]) -> Iterator[bytes]:
-        """Yield the AOF comment lines that start or resume this generation (period of writes).
+        """Yield the AOF comment lines that mark where this generation's writes start or resume.
 
-        `sequence` is the AOF's current sequence number. `stamps` identifies two slot maps: the
-        current one, and a new one that the router is about to commit. Each stamp combines a map's
-        version and checksum, or is 0 if there is no such map.
+        A generation is a period of writes, and `sequence` is the AOF's current sequence number.
+        `stamps` identifies two slot maps: the current one, and a new one that the router is about
+        to commit. Each stamp combines a map's version and checksum, or is 0 if there is no such
+        map.
         """
         for shard, position in enumerate(self.checkpoint):
             yield b"#CHECKPOINT %d %d %d" % (shard, *position)
@@ -102,13 +103,13 @@ def has_header(path: Path) -> bool:
 
 
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
-    """Yield the AOF comment lines that record `debt`: a transaction's writes that a shard missed.
+    """Yield the AOF comment lines for `debt`, a transaction's writes that one shard missed.
 
-    `tag` is b"#REDO" for the AOF of the shard that missed the writes and must redo them. It is
-    b"#OWE" for the AOF of a surviving shard.
+    That shard is `debt.shard`. Pass b"#REDO" as `tag` if the lines go into its own AOF, or b"#OWE"
+    if they go into another shard's.
 
-    With b"#OWE", `assigned` is the sequence number of the last write on `debt.shard`. Recovery uses
-    it to tell whether that shard went on writing, in which case a redo would overwrite newer data.
+    With b"#OWE", `assigned` is the sequence number of the last write on `debt.shard`. If recovery
+    finds later writes there, it skips the redo, which would overwrite newer data.
     """
     size = 0
     for at in range(0, len(debt.commands), DATA_BYTES_MAX):

@@ -77,12 +77,11 @@ def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
 
 
 def append_unchecked_generation(repairs: Sequence[Repair]) -> None:
-    """Add a header to each planned AOF repair, so that startup accepts the repaired AOFs.
+    """Make each repair append a header to its AOF, so that startup accepts the repaired AOFs.
 
-    The header goes at the end of the AOF, and begins a new generation (period of writes). Startup
-    normally uses such a header for two checks: that the shards' AOFs agree with each other, and
-    that they match the stored slot map. This one has no checkpoint and names no slot map, so both
-    checks are skipped.
+    Such a header begins a new generation (period of writes). Normally it has a checkpoint, with
+    which startup checks that the shards' AOFs agree with each other. It also names a slot map,
+    which must match the stored one. This header has neither, so startup skips both checks.
     """
     newest = newest_generation([repair.log for repair in repairs])
     generation = Generation.after(newest.number, (), is_start=True)

@@ -1,8 +1,8 @@
-"""Detects that the shards' AOFs, or the slot map, were copied at different times.
+"""Detects whether the shards' AOFs and the slot map file were copied at different times.
 
-A mismatch is reported only if a crash could not have caused it. The evidence is the fsyncs and
-checkpoints (the durable positions of all shards) recorded in the AOFs, since they prove that a
-write was on disk. The amount of missing data is not used as evidence.
+A mismatch is reported only if a crash could not have caused it. Each AOF records how far the other
+shards' AOFs had been fsynced. A crash cannot lose an fsynced write, so an AOF that lacks one must
+be an older copy. How much data is missing does not matter.
 """
 
 from __future__ import annotations
@@ -59,11 +59,12 @@ def log_conflicts(logs: Sequence[ScannedLog]) -> Iterator[Conflict]:
 def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
     """Return whether `log`, the AOF of a restarting shard, is consistent with the other AOFs.
 
-    A generation is a period of writes that begins with the same header in every shard's AOF.
-    `generation` is the one that the running shards are in.
+    AOFs are divided into generations, each of which starts with a header written to every shard's
+    AOF. `generation` is the one that the running shards are writing.
 
-    `log` must have no gaps, and must end in that generation. If a crash lost the header, `log` must
-    instead contain all the writes that `shard` had fsynced when the generation began.
+    `log` must have no gaps, and must end in `generation`. A crash may have lost that generation's
+    header, though. It is then enough that `log` has every write that `shard` had fsynced when the
+    generation began.
     """
     is_member = log.generation.id == generation.id
     return (is_member or not _checkpoint_problem(shard, log, generation)) and not any(

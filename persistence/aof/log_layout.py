@@ -125,11 +125,13 @@ def has_shard_logs(directory: Path, folder: str) -> bool:
 
 
 def root_in(directory: Path, folder: str = "") -> Path:
-    """Return the directory that holds the AOF folders, which is normally `directory` itself.
+    """Return the directory under which the AOFs are stored: normally `directory` itself.
 
-    A server that has grown from one shard to several keeps them in `directory`/`folder`/shards (see
-    nesting.py). That path is returned if it exists and `directory` has no other AOF. `folder` is
-    appenddirname. Tools that do not know that name pass "", and all subdirectories are searched.
+    If the server has grown from one shard to several, its AOFs may have moved to
+    `directory`/`folder`/shards (see nesting.py). That path is returned instead, unless `directory`
+    also has an AOF in one of the usual places.
+
+    `folder` is appenddirname. If it is "" (unknown), every subdirectory is tried.
     """
     for root in [nested_root(directory, folder)] if folder else directory.glob(f"*/{NESTED}"):
         manifests = list(root.parent.glob("*.manifest")) if root.is_dir() else []
@@ -142,9 +144,9 @@ def root_in(directory: Path, folder: str = "") -> Path:
 def place_of(directory: Path) -> Path:
     """Return the directory that holds all shards' AOFs, for a server whose `dir` is `directory`.
 
-    That is usually `directory` itself, but a log-elsewhere file may point to another directory.
-    With `shards auto`, the AOFs may also be nested in appendonlydir/shards. Raises LayoutError,
-    OSError.
+    That is usually `directory` itself. After CONFIG SET dir, a file named "log-elsewhere" may point
+    to another directory. If `shards auto` has grown the server from one shard to several, the
+    result is the subdirectory appendonlydir/shards. Raises LayoutError, OSError.
     """
     return root_in(base_of(directory))
 
@@ -190,17 +192,18 @@ def _is_copy(directory: Path, origin: str) -> bool:
 def write_pointer(directory: Path, place: Path) -> None:
     """Make a server that starts in `directory` load the AOFs in `place`. Raises OSError.
 
-    This writes the pointer file log-elsewhere in `directory`.
+    This stores the path `place` in a file named "log-elsewhere" in `directory`.
     """
     note = b"%b %b\n" % (quote(os.fsencode(directory.resolve())).encode(), os.fsencode(place))
     replace_bytes(directory / ELSEWHERE, note)
 
 
 def write_nested_pointer(directory: Path, folder: str) -> None:
-    """Write a pointer file that tells earlier releases that the AOF is in `folder`/shards.
+    """Write a file that points older shardis versions to the AOF in `folder`/shards.
 
-    Without it, they would miss the AOF and start empty. The file is `directory`/log-elsewhere, and
-    is left alone if it exists. `folder` is appenddirname. Raises OSError.
+    Those versions do not look there on their own, and would start empty. `folder` is appenddirname.
+    The file is named "log-elsewhere" and goes in `directory`. An existing file is left unchanged.
+    Raises OSError.
     """
     note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
     if not (directory / ELSEWHERE).exists():
@@ -254,8 +257,8 @@ def active_aofs(
     """Return the AOF directories that startup loads, and the shard count used to name them.
 
     A single shard keeps its AOF under `directory`, while several shards use shard-N subdirectories.
-    An online resize does not rename them, so the returned count is then still the one with which
-    the server last started.
+    An online resize does not rename these directories. After one, the returned count is the number
+    of shards at the server's last start, not the current number.
 
     `folder` is appenddirname, `shards` is the server's shard count (0 if unknown), and `read`
     returns the manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
@@ -296,9 +299,9 @@ def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> N
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
     """Return the text of the marker file (log-begins or log-begun) used while enabling the AOF.
 
-    It has a line `0 0 PATH` for each manifest, and an extra one for a path that never exists.
-    Earlier releases consider the AOF unfinished while any listed path is missing, so the extra line
-    ensures that they do.
+    It has a line `0 0 PATH` for each manifest, plus one for a path that never exists. That extra
+    line makes earlier releases treat the AOF as unfinished, because they check that every listed
+    path exists.
     """
     names = [str(path.relative_to(directory)) for path in manifests]
     return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
@@ -372,7 +375,7 @@ def next_of(manifest: Path) -> Path:
 
 
 def strays(log: Path, manifest: Manifest) -> list[Path]:
-    """Return where the symlinks point, for the files in `manifest` that are symlinks in `log`.
+    """Return the targets of any symlinks among the AOF files that `manifest` lists.
 
     `log` is the AOF directory. Such symlinks remain after a rewrite fails to move the AOF to
     another directory.

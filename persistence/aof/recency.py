@@ -1,12 +1,12 @@
 """Decides whether the AOF or the RDB snapshot has the newer data, from the files' contents.
 
-Each snapshot records where every shard's AOF ended when it was taken, even if `appendonly` was off.
-The format is `INDEX:BASE:BYTES`: the shard's index, a fingerprint of the base file, and the size of
-the incr files. The AOF is newer if it has commands past that point, or has been rewritten since.
+When a snapshot is taken, it records where each shard's AOF ends (see `aof_ends`), even if
+`appendonly` is off. The AOF is newer if it has commands past that point, or has been rewritten
+since.
 
-Snapshots from Redis and from earlier releases have no such record. If such a snapshot exists when
-the AOF is switched off, the snapshot's fingerprint is saved in dir/log-ended, to show that the AOF
-is newer.
+Snapshots from Redis and from earlier shardis releases lack that record. So when the AOF is switched
+off, the fingerprint of any such snapshot is saved in dir/log-ended. A snapshot with that
+fingerprint is known to be older than the AOF.
 """
 
 from __future__ import annotations
@@ -122,13 +122,13 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
-    """When the AOF is turned off, record that it has newer data than the snapshot.
+    """Record that the AOF has newer data than the snapshot. Call when turning the AOF off.
 
-    The record is the file `logs`/log-ended, which holds the snapshot's fingerprint. It is written
-    only if `which_is_newer` could not decide without it. Errors are ignored.
+    This writes the snapshot's fingerprint to `logs`/log-ended, for `which_is_newer` to read.
+    Nothing is written if the existing files already show which is newer. Errors are ignored.
 
-    The AOF is in `logs`, and the snapshot in `directory`. `folder`, `file` and `name` are
-    appenddirname, appendfilename and dbfilename.
+    The AOF is in `logs`, and the snapshot in `directory`. `folder`, `file` and `name` are the
+    values of appenddirname, appendfilename and dbfilename.
     """
     with contextlib.suppress(LayoutError, OSError):  # the result then stays Newer.UNKNOWN
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:

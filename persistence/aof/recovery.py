@@ -1,18 +1,18 @@
 """Decides how much of each shard's AOF to load, so that the shards restart in a consistent state.
 
-After a power failure, the AOFs may end at different times. Recovery keeps the acknowledged writes
-up to some point, with no gaps:
+After a power failure, the AOFs may end at different times. Recovery may lose the latest writes,
+but it never keeps a write while losing one that was acknowledged before it:
 
 1. It examines only the newest generation: the writes after the last header that all AOFs share.
    All writes before that header are known to be on disk.
-2. Each write depends on the earlier writes of the other shards. Each AOF is truncated after its
-   last write whose dependencies have all survived.
+2. Each write records which writes the other shards had made before it. An AOF is truncated at the
+   first write that depends on a lost one.
 3. A cross-shard transaction may now lack one shard's writes. They are redone if there is a redo
    record (a "debt") for them. Otherwise the rest of the transaction is erased, by overwriting it
    with blank comments. Truncating at the transaction instead would lose acknowledged writes.
 
-Erasing is safe because no client has seen the transaction. It held its locks until it committed, so
-any write based on its results depends on all its writes, and was dropped in step 2.
+Erasing is safe because no remaining write is based on the transaction. Its keys stayed locked until
+it committed, so such a write would also depend on the lost part, and step 2 would have dropped it.
 
 The files are edited by persistence/aof/repair. See docs/internals/recovery.md.
 """
@@ -200,9 +200,10 @@ def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
 
 
 def plan_rewind(logs: Sequence[ScannedLog], slot_map: SlotMapFile | None = None) -> Plan | None:
-    """Plan to roll the AOFs back until they agree with each other, and with `slot_map` if given.
+    """Plan to drop the newest writes from the shards' AOFs until the AOFs are consistent.
 
-    Return None if that would require undoing writes that are already in a base file.
+    `slot_map` is the stored assignment of slots to shards. If it is given, the AOFs must match it
+    too. Return None if this would require undoing writes that are already in a base file.
     """
     logs = list(logs)
     while True:

@@ -35,11 +35,11 @@ UNEXPECTED_END: Final = (
 
 
 class Header(NamedTuple):
-    """The lines that start a generation in an AOF, and their location in that AOF.
+    """A generation header found in one shard's AOF, with its byte offsets.
 
-    The shards' AOFs are divided into generations, which begin at the same point on all shards and
-    with identical headers. A shard that restarts logs the current header again, and continues the
-    same generation.
+    All shards write an identical header to their AOFs to mark a common point in time. A generation
+    is the period from one such point to the next. A shard that restarts writes the current header
+    again, which does not start a new generation.
     """
 
     generation: Generation
@@ -70,14 +70,15 @@ class DebtAnnotation(NamedTuple):
 
 
 class ScannedLog:
-    """The result of scanning the incr files of one shard's AOF.
+    """The result of scanning the incremental files of one shard's AOF.
 
     The constructor does the scan, in O(commands), and raises OSError or LogError. `shards` is the
     shard count. Offsets refer to the files as if they were concatenated, and data from offset
     `limit` on is ignored.
 
-    `wanted` lists cross-shard transactions to look for, by transaction number. The attribute
-    `parts` maps each one that was found to the (start, end) offsets of this shard's commands.
+    `wanted` holds the numbers of cross-shard transactions to look for. The attribute `parts` maps
+    each number that was found to the (start, end) offsets of that transaction's commands in this
+    AOF.
     """
 
     def __init__(
@@ -115,18 +116,19 @@ class ScannedLog:
 
     @property
     def generation(self) -> Generation:
-        """This AOF's latest generation (period of writes), according to its last header.
+        """The generation that this AOF's last header began, or generation 0 if it has no header.
 
-        It is an empty generation numbered 0 if the AOF has no header.
+        A generation is a numbered period of writes. Every shard marks its start with the same
+        header in its own AOF.
         """
         return self.headers[-1].generation if self.headers else Generation(0, 0, False, ())
 
     @property
     def first_header(self) -> Header:
-        """The first header of this AOF's newest generation.
+        """The header (a block of comment lines) that starts this AOF's newest generation.
 
-        A generation is a period of writes that begins with the same header (comment lines) in every
-        shard's AOF. A shard repeats that header whenever it restarts, so there can be several.
+        A generation is a section of the AOF that all shards start together, by writing the same
+        header. A shard writes that header again whenever it restarts. This is the first copy.
         """
         entered = (
             one for one in reversed(self.headers) if one.before.generation != self.generation.id
@@ -161,10 +163,10 @@ class ScannedLog:
         return self.paths[-1] if self.paths else self.directory, 0
 
     def unpaid(self, end: int) -> list[DebtAnnotation]:
-        """Return the redo records that are still pending if the AOF ends at byte offset `end`.
+        """Return the #REDO records in the AOF's first `end` bytes that have yet to be replayed.
 
-        Each holds this shard's writes for one cross-shard transaction. A record is pending until a
-        later #PAID line marks it as done.
+        Each record holds this shard's writes for one cross-shard transaction. It counts as replayed
+        if a #PAID line for that transaction follows it within those bytes.
         """
         pending = (note for note in self._redo if note.offset < end)
         return [note for note in pending if not note.offset < self._paid.get(note.number, 0) < end]
@@ -186,11 +188,11 @@ class ScannedLog:
     def _record_annotation(
         self, offset: int, start: int, sequence: int, words: list[bytes]
     ) -> None:
-        """Record the AOF comment line at `offset`, which has been split into `words`.
+        """Parse and record one AOF annotation, a comment line such as "#LOG ...".
 
-        The line belongs to a write or a header that begins at offset `start`. `sequence` is the
-        last write sequence number that the AOF reached before that point. Raises ValueError or
-        TypeError if the line is malformed.
+        The line is at byte `offset`, and has been split into `words`. It is part of a logged write
+        or of a file header, which begins at byte `start`. `sequence` is the sequence number of the
+        last write before `start`. Raises ValueError or TypeError if the line is malformed.
         """
         before = Position(self.generation.id, sequence)
         if words[0] == b"#ERA":

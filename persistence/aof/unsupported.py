@@ -14,11 +14,11 @@ KEY_SHOWN_BYTES_MAX: Final = 200
 
 
 def command_refusal(args: Sequence[bytes], error: bytes = b"") -> str | None:
-    """Explain why a command from a primary or an AOF cannot be applied, or return None.
+    """Return a message that explains why a command from a primary or an AOF cannot be applied.
 
-    Two causes are recognized. If the command writes an unsupported data type, the message names the
-    key and type. If it belongs to a built-in module and failed with `error`, the message has that
-    error and the key.
+    If the command writes an unsupported data type, the message names the key and type. If it
+    belongs to a built-in module and failed with `error`, the message has that error and the key.
+    Return None if neither is the case.
     """
     command = args[0].upper().decode(errors="replace")
     if error and len(args) > 1 and module_of(command):

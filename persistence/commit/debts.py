@@ -78,10 +78,11 @@ class Owed:
 
 
 class Debts:
-    """One worker's records of how to resolve the transactions that dead shards left unfinished.
+    """One worker's list of the transactions that were in flight on a shard when it died.
 
-    A record says whether the shard must redo or discard its writes, or that they are in doubt. The
-    records are in an in-memory file that is shared across a fork, so they outlive the worker.
+    Each record tells the restarted shard to redo its writes or to discard them, or says that the
+    outcome is not yet known. The records are kept in an in-memory file that is shared across a
+    fork, so they outlive the worker.
     """
 
     def __init__(self) -> None:
@@ -100,10 +101,10 @@ class Debts:
         return self._file
 
     def owe(self, shard: int, number: int, time_ms: int, database: int, raw: bytes) -> None:
-        """Record that `shard` may have missed its writes in the committed transaction `number`.
+        """Record the commands that a crashed `shard` must redo for committed transaction `number`.
 
-        `raw` has the commands to redo, in RESP, and `time_ms` is the transaction's timestamp. If
-        the commands cannot be stored, record the transaction as in doubt instead.
+        `raw` has the commands in RESP, and `time_ms` is the transaction's timestamp. If there is no
+        space to store the commands, record only that the transaction is in doubt.
         """
         try:
             self._note(shard, OWED, [number, time_ms, database, raw])
@@ -156,7 +157,7 @@ class Debts:
             self._note(shard, PAID, None)
 
     def clear(self) -> None:
-        """Drop all records."""
+        """Drop all recorded transaction outcomes, for every shard."""
         os.ftruncate(self._file, 0)
 
     def read(self) -> dict[int, Owed]:

@@ -1,12 +1,13 @@
 """Reads and writes dir/shards.groups: the key groups to use if no `key-group` directive is given.
 
-Key groups are rules that give keys an implied hash tag by prefix. This file is only a preference.
-Multi-shard snapshots and AOFs record their rules in their own manifests, so a stale or missing file
-can cause the data to be converted, but never misread. The file exists because a single shard's
-files stay in Redis's format, which has no place for rules, and because rules can be chosen before
-any data is written with them.
+Key groups are rules that give keys an implied hash tag by prefix. The file is needed because a
+single shard's RDB and AOF stay in Redis's format, which has no place for rules. It also keeps rules
+that were chosen before any data was written with them.
 
-A second line, such as `learned q:=2`, lists the rules that the server chose itself.
+Multi-shard snapshots and AOFs record their rules in their own manifests. So if this file is stale
+or missing, the keys may be redistributed at startup, but are never misread.
+
+An optional second line, which starts with `learned`, lists the rules that the server chose itself.
 """
 
 from __future__ import annotations

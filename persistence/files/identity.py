@@ -30,7 +30,10 @@ def use_dataset(stored: str) -> None:
 
 
 def active_dataset() -> str:
-    """Return this server's dataset ID, or "" outside a server."""
+    """Return the ID that marks this server's data files as belonging to one dataset.
+
+    Return "" if this process is not part of a server.
+    """
     return _dataset
 
 

@@ -1,8 +1,8 @@
 """Defines where a server's snapshot files are, and the manifest that says which are current.
 
-    one shard   dir/dump.rdb            as with redis-server, so either server can load it
-    more        dir/shard-N/dump.rdb    one directory per shard, each with a valid RDB file
-                dir/shards.manifest     the shards' slots, and the committed snapshot's number
+    one shard       dir/dump.rdb          as with redis-server, so either server can load it
+    several shards  dir/shard-N/dump.rdb  one directory per shard, each with a valid RDB file
+                    dir/shards.manifest   the shards' slots, and the committed snapshot's number
 
 The manifest is text, with one fact per line, and unknown lines are preserved. This one describes
 snapshot number 12:
@@ -13,8 +13,8 @@ snapshot number 12:
     shard key-groups bull:=2
 
 The last line is present if the files were written with key groups (rules that give keys an implied
-hash tag by prefix). It starts with "shard" so that versions without key groups reject it; otherwise
-they would skip the keys that seem to belong to another shard.
+hash tag by prefix). An older shardis without key groups would assign some keys to the wrong shard,
+and skip them when loading. The line starts with "shard" to make such a version reject the manifest.
 """
 
 from __future__ import annotations

@@ -1,19 +1,19 @@
 """Decides whether the server wrote dir/dbfilename, or an operator put it there.
 
-The server writes that file by merging the shards' RDB files. To recognize it later, shards.manifest
-has a "copy" line for each recent dbfilename. The line has a snapshot number, and the fingerprints
-(hashes) of the known files with that name:
+The server writes that file by merging the shards' RDB files. To recognize the file later, it stores
+the file's fingerprint (a hash) in shards.manifest. Each recent dbfilename has a "copy" line there,
+with a snapshot number and the fingerprints of the known files of that name:
 
     copy dump.rdb 12 current=9f... older=03...
 
-The server records a merged file before renaming it into place. Each new snapshot also records the
-file that it makes obsolete. So even after a crash, a file with an unknown fingerprint must be an
-operator's. There is one exception: older versions of shardis save snapshots without updating the
-line. After such a save, an unknown fingerprint proves nothing.
+A merged file's fingerprint is stored before the file is renamed into place. Each new snapshot also
+stores the fingerprint of the file that it makes obsolete. So even after a crash, an unknown
+fingerprint means that an operator put the file there. This does not hold if an older version of
+shardis saved the last snapshot, because those versions do not update the line.
 
-The manifest's slot ranges describe only the last snapshot. So when a snapshot is saved under a new
-dbfilename, the old name's line gets `layout=`, a hash of its slot ranges. Shard files with the old
-name can be loaded only while the manifest's ranges still match that hash.
+If dbfilename changes, the shards' files with the old name stay on disk, but the manifest lists only
+the last snapshot's slot ranges. So the old name's line gets `layout=`, a hash of the slot ranges
+that those files were saved with. They can be loaded only while the manifest's ranges match it.
 
 Fingerprints depend only on content, so a copied directory loads like the original.
 """
@@ -170,8 +170,9 @@ def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
 def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
     """Classify the RDB file `directory`/`name` by its origin and age. Raises OSError.
 
-    For example, it may be the server's merged copy of the shards' current snapshot, a copy of an
-    older one, or a file that an operator put there. `Standing` lists all cases.
+    For example, the server may have built the file by merging the shards' RDB files, from either
+    the current snapshot or an older one. Or an operator may have put the file there. `Standing`
+    lists all cases.
     """
     if not (directory / name).is_file():
         return Standing.ABSENT
@@ -243,10 +244,11 @@ def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> Non
 
 
 def record_present(directory: Path, name: str, manifest: Manifest) -> None:
-    """Record the fingerprint of the RDB file `name` in the snapshot manifest.
+    """Record a hash of the RDB file `directory`/`name` in the snapshot manifest.
 
-    It replaces the fingerprints of any earlier files with that name. Do not call this for a file
-    that an operator has restored (Standing.RESTORED). Raises OSError.
+    Startup uses the hash to tell this file from one that an operator puts there later. Any hashes
+    recorded earlier for `name` are dropped. Do not call this for a file that an operator has
+    restored (Standing.RESTORED). Raises OSError.
     """
     if standing(directory, name, manifest) is Standing.CURRENT:
         record = _Record(manifest.saving, fingerprint(directory / name))

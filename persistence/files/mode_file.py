@@ -64,8 +64,8 @@ _active: ModeRecord | None = None
 def use_mode(record: ModeRecord | None) -> None:
     """Set whether the shard count is automatic or fixed, for `remember_mode` to save later.
 
-    Pass None if there should be no shards.mode file. That is so if the count is configured
-    explicitly, in cluster mode, or if existing data came without that file.
+    Pass None if no shards.mode file should be saved. There are three such cases: the count is
+    configured explicitly, cluster mode is on, or the existing data has no such file.
     """
     global _active
     _active = record

@@ -1,8 +1,11 @@
 """Detects that a data directory is in use by a server that does not lock the directory.
 
-Redis, Valkey and shardis 0.3.0 take no such lock. But they have `dir` as their working directory,
-and keep their AOF open for writing. /proc reveals the working directory, but only within this PID
-namespace. A file lease reveals the open AOF from any container.
+Redis, Valkey and shardis 0.3.0 take no such lock, so they are detected in two other ways:
+
+- Their working directory is the data directory. /proc shows this, but only for processes in our
+  own PID namespace.
+- They keep their AOF open for writing, so Linux refuses us a read lease (F_SETLEASE) on that file.
+  This works even if they run in another container.
 """
 
 from __future__ import annotations
@@ -88,10 +91,12 @@ def _servers() -> Iterator[Process]:
 def server_in(directory: Path, data: Iterable[Path], *, unlocked_only: bool = False) -> str:
     """Return a description of a server that is running in `directory`, or "" if there is none.
 
-    Servers are matched by working directory. If that is unreadable because the server runs as
-    another user, the server matches if that user owns one of the `data` files.
+    This checks each server process's working directory in /proc. Another user's process may not
+    allow that check. Such a server is assumed to run in `directory` if its user owns one of the
+    `data` files.
 
-    With `unlocked_only`, ignore servers that have the directory open, and so hold a lock on it.
+    With `unlocked_only`, ignore servers that have locked `directory`. An open file descriptor for
+    the directory is taken as the sign of a lock.
     """
     for process in _servers():
         try:
@@ -166,9 +171,9 @@ def _current_size(path: Path) -> int:
 def _is_open_for_writing(path: Path, *, may_fork: bool) -> bool | None:
     """Return whether any process has the file open for writing, or None if unknown.
 
-    The test is to take a read lease (F_SETLEASE), which fails if there is a writer. It does not
-    work on another user's file, for example. In that case, if `may_fork` is set and we are root,
-    try again in a child process that runs as the file's owner. Raises OSError.
+    This tries to take a read lease (F_SETLEASE), which fails if there is a writer. The kernel may
+    deny a lease on another user's file. If so, and `may_fork` is set, a root process retries in a
+    child that runs as the file's owner. Raises OSError.
     """
     with path.open("rb") as file:
         status = os.fstat(file.fileno())

@@ -10,11 +10,13 @@ Owner = tuple[int, int]
 
 
 def service_owner(directory: Path) -> Owner | None:
-    """Return the (uid, gid) that new files in `directory` should get, or None for no change.
+    """Return the (uid, gid) that root should give to new files in `directory`.
 
-    Return None unless this process runs as root. Otherwise use the owner of the directory, or of
-    its nearest existing ancestor. If root owns that directory, as with a mounted volume, use the
-    owner of the data files instead. Raises OSError.
+    This is the owner of `directory`, or of its nearest existing ancestor. If that owner is root, as
+    with a mounted volume, the owner of the data files is used instead.
+
+    Return None if this process is not root, or if no owner other than root is found. Raises
+    OSError.
     """
     if os.geteuid():
         return None

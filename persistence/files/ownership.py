@@ -148,11 +148,11 @@ class DirectoryLocks:
 
 
 def _pauses(seconds: float) -> Iterator[bool]:
-    """Sleep and then yield True before each retry to lock a directory.
+    """Pace the retries to lock a directory: sleep briefly, yield True, and repeat.
 
-    Stop after `seconds`. A killed server keeps its files open until it has finished exiting, so
-    that timer restarts whenever a server process is seen exiting. Stop after EXIT_SECONDS_MAX in
-    any case.
+    The iterator ends once no server process has been seen exiting for `seconds`. Exiting servers
+    extend the wait because a killed server keeps its files open until it is gone. The total wait is
+    limited to EXIT_SECONDS_MAX.
     """
     began = quiet_since = time.monotonic()
     while (now := time.monotonic()) - began < EXIT_SECONDS_MAX:

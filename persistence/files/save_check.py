@@ -1,12 +1,11 @@
 """Checks that the shards' snapshot files all come from the save that shards.manifest lists.
 
-The manifest has a line for each recent dbfilename, with the snapshot's number and save ID:
+For each recent dbfilename, the manifest has a line with the snapshot's number and save ID:
 
     save dump.rdb 12 18f3...
 
-Older shardis releases write RDB files without a save ID. They also increment the manifest's
-snapshot number but leave this line as it was. Their files are taken to be from one save if they
-were created at about the same time.
+Older shardis releases do not update this line when they increment the snapshot number, and their
+RDB files have no save ID. Such files pass the check if they were created at about the same time.
 """
 
 from __future__ import annotations

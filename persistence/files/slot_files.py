@@ -1,20 +1,20 @@
 """Reads and writes the files that record which shard owns each slot, now and in the past.
 
 dir/shards.slots holds the current slot map, in the format of shards.manifest. It exists once any
-slot has moved (router/control/topology/slot_migration), and is authoritative, whatever the AOFs
-contain. If the shard count changes at run time, the AOFs' names and manifests are not updated until
-the next start (persistence/aof/log_layout). Until then, this file also records the original shard
-count, in a line such as `began 2`, and the AOFs' key groups (rules that give keys an implied hash
-tag by prefix).
+slot has moved, and takes precedence over anything that the AOFs say.
 
-dir/shards.moved is the slot history, which point-in-time restores need. It has one line per moved
-range, with the Unix time, the previous owner and the slots:
+After a resize at run time, the AOFs' names and manifests are out of date until the next start
+(persistence/aof/log_layout). Meanwhile, shards.slots also records the shard count at startup, as in
+`began 2`, and the key groups (rules that give keys an implied hash tag by prefix).
+
+dir/shards.moved is the history of slot moves, which point-in-time restores need. It has one line
+per moved range, with the Unix time, the previous owner and the slots:
 
     1798052300 0 0-511
 
-dir/shards.logged is a copy of the slot map, made when the AOF is disabled or is rewritten while
-disabled (`keep_logged_map`). The existing AOFs can be loaded only with that map, so it is kept for
-as long as they predate the current slot map.
+dir/shards.logged is a copy of the slot map that the AOFs were written with (`keep_logged_map`).
+While `appendonly` is off, slot moves are not logged, so the existing AOFs can be loaded only with
+this copy. It is kept for as long as they predate the current slot map.
 """
 
 from __future__ import annotations
@@ -137,9 +137,10 @@ def _read_moved(path: Path) -> list[tuple[int, int, Ranges, str]]:
 
 
 def previous_owners(directory: Path) -> list[tuple[int, Ranges]]:
-    """Return (previous owner, slots) for each recorded slot move, oldest first.
+    """Read the history of slot moves in the data directory `directory`, oldest first.
 
-    Raises LayoutError, OSError.
+    Return (index of the shard that gave up the slots, slot ranges) for each move. Raises
+    LayoutError, OSError.
     """
     path = directory / MOVED_SLOTS
     return [(shard, slots) for _, shard, slots, _ in _read_moved(path)] if path.exists() else []

@@ -1,15 +1,16 @@
 """Commits the shards' RDB files together as one snapshot, and chooses which files to load.
 
-A sharded snapshot is committed atomically. Each shard writes a temporary file, named after the
-snapshot's number, beside its current one. When all are on disk, that number is written to the
-manifest, and then the files are renamed. After a crash in between, the next start finishes the
-renames (`settle`).
+The commit is atomic. Each shard writes a temporary file that has the snapshot's number in its name.
+When all are on disk, that number is written to the manifest, and then the files get their final
+names. If a crash interrupts the renames, the next start finishes them (`settle`).
 
-Without a manifest there is a plain dump.rdb, possibly from redis-server, and each shard loads the
-keys of its own slots from it. Shards read each other's files in the same way if the shard count or
-the slots have changed. Each reads all files if the key groups (rules that give keys an implied hash
-tag by prefix) have changed. A slot that was migrating key by key
-(router/control/topology/shard_ports/open_slots) has keys in two files, and its owner loads both.
+Each shard loads the keys of its own slots. Normally they are in its own file, but:
+
+- Without a manifest, they are in a plain dump.rdb, possibly from redis-server.
+- If the shard count or the slot assignment has changed, some are in other shards' files.
+- If the key groups (rules that hash keys by prefix) have changed, they may be in any file.
+- A slot that was migrating key by key (router/control/topology/shard_ports/open_slots) has keys in
+  two files, and its owner reads both.
 
 If both a manifest and dump.rdb exist, dump.rdb is either the server's merge of the shards' files or
 an operator's backup; see merged_copy.py.
@@ -111,10 +112,11 @@ def shard_files(directory: Path, name: str) -> list[Path]:
 
 
 def is_restored(directory: Path, name: str) -> bool:
-    """Return whether startup would load the RDB file dir/`name` instead of a sharded snapshot.
+    """Whether startup would load the RDB file `name` instead of the per-shard snapshot.
 
-    That happens after an operator restores the file, or if it is the only complete data. Return
-    False if there is no sharded snapshot. Raises LayoutError, OSError.
+    It would if an operator has put the file in `directory`, or if the per-shard files are
+    incomplete or mismatched. Return False if there is no per-shard snapshot. Raises LayoutError,
+    OSError.
     """
     manifest = read_manifest(directory)
     return (
@@ -161,7 +163,7 @@ def check(directory: Path, name: str) -> list[str]:
 
 
 def _problem(directory: Path, name: str, manifest: Manifest) -> str:
-    """Return why the shards' RDB files called `name` cannot be loaded, or "" if they can."""
+    """Return why the snapshot files shard-N/`name` cannot be loaded, or "" if they can."""
     for path in listed_files(directory, name, manifest):
         if not path.exists():
             return f"{MANIFEST} lists {path}, which is missing"
@@ -201,11 +203,11 @@ def require_accounted(directory: Path, name: str) -> None:
 
 
 def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
-    """Raise LayoutError unless the manifest is known to describe the shards' RDB files.
+    """Raise LayoutError if `manifest` may not match the snapshot files shard-N/`name`.
 
-    `name` is the files' dbfilename. A manifest written for another dbfilename might list different
-    slots, and loading the files with the wrong slots would lose keys. Do nothing if there are no
-    such files.
+    `name` is dbfilename. A manifest written for another dbfilename might list different slots, and
+    loading the files with the wrong slots would lose keys. Do nothing if no shard has a file called
+    `name`.
     """
     if not merged_copy.describes(manifest, name) and shard_files(directory, name):
         without = f"load {directory / name}" if (directory / name).is_file() else "start empty"

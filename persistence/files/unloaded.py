@@ -34,7 +34,7 @@ class DataFiles:
     name: str
 
     def fingerprint(self) -> str:
-        """Return a line of text with a hash that changes when the files are replaced or deleted."""
+        """Return a one-line hash that changes when this snapshot or AOF is replaced or deleted."""
         if self.kind == RDB:
             paths = [self.directory / self.name, self.directory / MANIFEST]
         else:

@@ -32,11 +32,11 @@ class StagingKey:
         self._file = ctx.settings.aof_file
 
     def is_in_aof(self, ctx: Context) -> bool:
-        """Return whether the AOF's current incr file is the one in which this key was created.
+        """Return whether the AOF is still writing to the incr file in which this key was created.
 
-        A staging key is a temporary key under which a large value is logged in pieces. It exists in
-        only one file. So after a switch to a new file, as in an AOF rewrite, the pieces logged so
-        far are useless.
+        A large value is written to the AOF in pieces, under this temporary key. All pieces must be
+        in the same file. So if the AOF switches files, as in a rewrite, the pieces written so far
+        are useless.
         """
         return ctx.settings.aof_file is self._file
 
@@ -47,9 +47,10 @@ class StagingKey:
 
 
 class StagedParcel:
-    """A value that another shard sends in pieces, each logged to the AOF as it arrives.
+    """A value that arrives in pieces from another shard, as part of a transaction.
 
-    Its database must not be flushed or swapped until the transaction that receives it commits.
+    Each piece is logged to the AOF on arrival. Until the transaction commits, the database that
+    receives the value must not be flushed or swapped.
     """
 
     def __init__(self, ctx: Context) -> None:
@@ -68,9 +69,10 @@ class StagedParcel:
             self._parcel.add(ctx, piece)
 
     def is_staged(self, ctx: Context) -> bool:
-        """Return whether every piece received so far has been logged to the current AOF file.
+        """Return whether the current AOF file has all of the value that has arrived so far.
 
-        Logging stops if the AOF switches to a new file, or if disk space cannot be reserved.
+        Logging of the value stops if the AOF switches to a new file, or if disk space cannot be
+        reserved.
         """
         self._check_file(ctx)
         return self._parcel.is_logged

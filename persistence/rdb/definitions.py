@@ -48,10 +48,10 @@ def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
 
 
 def pack_search(commands: list[list[bytes]]) -> list[bytes]:
-    """Serialize the commands that recreate all search indexes, and return a one-item list.
+    """Serialize the commands that recreate all search indexes into one blob.
 
-    The item can be added to a list of definitions (function libraries and search indexes). Return
-    [] if there are no commands.
+    Return [blob], or [] if there are no commands. The result is a list so that the caller can add
+    it to a snapshot's other definitions, the function libraries.
     """
     return [SEARCH_MARKER + msgpack.packb(commands)] if commands else []
 

@@ -56,10 +56,12 @@ def restore_libraries(
 class Loading:
     """Loads a sequence of RDB files. On failure, it logs the reason and raises LoadError.
 
-    `slots` is a mask of the slots to load, one byte each, or None for all. `checked` verifies
-    checksums, and `replace` allows overwriting existing keys. `preamble` marks an AOF base file,
-    whose expired keys are loaded too. After each file that has function libraries or search
-    indexes, `on_libraries` is called with their definitions.
+    `slots` is a mask of the slots to load, one byte each, or None for all. Checksums are verified
+    if `checked` is set, and existing keys may be overwritten if `replace` is set. Set `preamble`
+    for an AOF base file, so that its expired keys are loaded too.
+
+    After each file that has function libraries or search indexes, `on_libraries` is called with
+    their definitions.
     """
 
     def __init__(
