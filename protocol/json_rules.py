@@ -36,9 +36,10 @@ FIXES: Final = {
 
 
 def rules_of_redis(module_version: int) -> int:
-    """Return bit flags for the ways in which a RedisJSON version's writes differ from ours.
+    """Return the compatibility flags needed to replay JSON writes from a RedisJSON version.
 
-    `module_version` is a number such as 20803, for 2.8.3.
+    Each bit, such as CLAMPS_INDEXES, is one way in which that version behaves differently from
+    shardis. `module_version` is a number such as 20803, for 2.8.3.
     """
     rules = CLAMPS_INDEXES
     for rule, fixes in FIXES.items():
@@ -50,11 +51,12 @@ def rules_of_redis(module_version: int) -> int:
 
 
 def rules_of_release(major: int, minor: int) -> int:
-    """Return flags for how JSON writes in Redis `major`.`minor` differ from this server's.
+    """Return bit flags for how JSON writes in Redis `major`.`minor` behave unlike this server's.
 
-    The Redis version gives only a range of RedisJSON versions: any 8.2.x for Redis 8.2, for
-    example, and 2.0 to 2.8 for Redis before 8.0. Flags that apply to the oldest version in the
-    range but not to the newest are shifted left by UNCERTAIN_SHIFT.
+    A Redis version does not identify the exact RedisJSON version. For example, Redis 8.2 may have
+    any 8.2.x, and Redis before 8.0 may have 2.0 to 2.8. The flags of the newest possible version
+    are returned as they are. Any further flags of the oldest possible version are uncertain, and
+    are returned shifted left by UNCERTAIN_SHIFT.
     """
     branch = major * 10000 + minor * 100
     oldest, newest = map(rules_of_redis, (20000, 20899) if major < 8 else (branch, branch + 99))

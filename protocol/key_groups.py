@@ -1,9 +1,13 @@
-"""Key groups: rules that give keys an implied hash tag.
+"""Key groups: rules that give keys an implied hash tag, so that related keys share a slot.
 
-The rule `bull: 2` hashes a key that starts with `bull:` up to its second colon, so `bull:mail:7`
-shares a slot with `{bull:mail}`. `user_ 2x_` does the same up to the second underscore. A key with
-too few separators is hashed whole. `celery {jobs}` gives every key that starts with `celery` the
-tag `jobs`. An explicit tag wins, then the longest prefix.
+A rule is a key prefix, followed by what to hash for the keys that start with it:
+
+    bull: 2          the key up to its second colon: `bull:mail:7` is hashed as `bull:mail`
+    user_ 2x_        the key up to its second underscore
+    celery {jobs}    the fixed hash tag `jobs`
+
+A key with too few separators is hashed whole. A key's own hash tag overrides all rules. If several
+rules match, the one with the longest prefix applies.
 
 This module is pure Python because shardctl uses it. `protocol.slots` has the native equivalent.
 """
@@ -172,7 +176,11 @@ class KeyGroups:
         return KeyGroups(self.rules, frozenset(learned).intersection(self.rules))
 
     def words(self) -> list[str]:
-        """Return the rules as config arguments for `from_words`, such as ["bull:", "2"]."""
+        """Return the key group rules as config arguments, the inverse of `from_words`.
+
+        Each rule gives two arguments. For example, ["bull:", "2"] means that keys starting with
+        "bull:" are hashed up to their second colon.
+        """
         pairs = ((rule.prefix, rule.form()) for rule in self.rules)
         return [text_of(word) for pair in pairs for word in pair] or [NONE]
 

@@ -2,15 +2,16 @@
 
     INLINE_BYTES_MAX: Final = knob("merge-inline-bytes", 1 << 20, lowest=0)
 
-Clients must not be able to tell any two values of a knob apart, except by speed. A limit that
-refuses or drops something is therefore not a knob. C code uses native_knobs.pxd.
+A knob's value may affect speed, but nothing else that clients can see. A limit that refuses or
+drops something is therefore not a knob. C code uses native_knobs.pxd.
 
-SHARDIS_KNOBS is read once, at import, and has items separated by commas:
+The environment variable SHARDIS_KNOBS is read once, at import. It is a comma-separated list of:
 
-    seed=WORD       shrink about half the knobs, to values that depend on the seed and their names
+    seed=WORD       shrink about half the knobs, to random values seeded by WORD and the knob's name
     seed=lowest     shrink all knobs as far as they go
     NAME=NUMBER     set one knob
-    report=FOLDER   create NAME.below or NAME.above there when that code path first runs
+    report=FOLDER   record coverage in FOLDER: create the file NAME.below or NAME.above when the
+                    knob NAME is first compared with a smaller or a larger value
 """
 
 from __future__ import annotations
@@ -68,11 +69,11 @@ SETTING: Final = Setting(os.environ.get(VARIABLE, ""))
 
 
 class _Observed(int):
-    """An int threshold that records whether it was compared with smaller or larger values.
+    """An int threshold that lets tests see whether values fell below it, above it, or both.
 
-    The first smaller value creates one marker file, and the first larger value another. Tests can
-    thus see which code paths ran. All ordering comparisons count, including those in `min` and
-    `max`.
+    It creates one marker file when it is first compared with a smaller value, and another for a
+    larger value. Tests read these to learn which code paths ran. All ordering comparisons count,
+    including those in `min` and `max`.
     """
 
     markers: dict[int, bytes]
@@ -99,9 +100,11 @@ class _Observed(int):
 def knob(name: str, default: int, lowest: int) -> int:
     """Return the value of the threshold `name`, which is normally `default`.
 
-    Tests can reduce it, down to `lowest`, with the SHARDIS_KNOBS environment variable. They can
-    also add `report=FOLDER` to that variable, to see whether the code paths on both sides of the
-    threshold ran. The result is then an int subclass that records its comparisons in FOLDER.
+    Tests can lower it, as far as `lowest`, with the SHARDIS_KNOBS environment variable.
+
+    If that variable contains `report=FOLDER`, the returned value is an int subclass that records in
+    FOLDER how comparisons with it turned out. This shows whether the tests ran the code on both
+    sides of the threshold.
     """
     value = SETTING.value(name, default, lowest)
     if not (markers := SETTING.markers(name)):

@@ -1,8 +1,9 @@
 """Lists the read-only commands with which the dashboard polls the server.
 
-They are left out of the slow log, where they would displace real entries, and out of the
-dashboard's list of busiest commands. Any client can use the dashboard's client name, so commands
-that access keys or change state must never be listed here.
+The dashboard's polls are left out of the slow log, where they would displace real entries, and out
+of its own list of busiest commands. The slow log recognizes the dashboard by its client name, which
+any client could take in order to hide commands. So never list a command here that accesses keys or
+changes state.
 """
 
 from __future__ import annotations

@@ -102,9 +102,10 @@ class Reduction:
 
 
 def sketches(args: Args, first: int, store: bytes) -> Reduction:
-    """Return the Reduction that splits a PFCOUNT or PFMERGE into one union per shard.
+    """Return a plan for running PFCOUNT or PFMERGE on keys from several shards.
 
-    The source keys are `args[first:]`. `store` names the command that stores a shard's union.
+    Each shard first merges its own HyperLogLogs into one, using the command named by `store`. The
+    original command then runs on those partial results. The source keys are `args[first:]`.
     """
     kinds = frozenset({MISSING, SKETCH})
     return Reduction(kinds, [store], args[:first], args[first:], fold=FOLD_REGISTERS)

@@ -259,9 +259,9 @@ class Survey:
 class FanOut:
     """The strategy for a keyless command that runs on every shard, such as DBSIZE.
 
-    All shards run the command at the same position in the global transaction order. It needs locks
-    only if it writes, or if the field `rounds` or `survey` makes it take several round trips to the
-    shards.
+    All shards run the command at the same position in the global transaction order. The command
+    needs locks only if it writes, or if it takes several round trips to the shards (see `Rounds`
+    and `Survey`).
     """
 
     merge: Response | Callable[[Args, list[bytes]], bytes]

@@ -13,10 +13,10 @@ DEFAULT_BYTES_MIN: Final = 64 << 20
 
 
 def transit_budget(values: Mapping[str, Any]) -> int:
-    """Return the most bytes that values being copied between shards may use; 0 means no limit.
+    """Return the memory limit, in bytes, for copying values between shards; 0 means no limit.
 
-    `values` is the configuration. The limit is transit-memory-budget. If that is 0 and maxmemory is
-    set, it is DEFAULT_PERCENT of maxmemory, but at least DEFAULT_BYTES_MIN.
+    `values` is the configuration. A nonzero transit-memory-budget is used as is. Otherwise, if
+    maxmemory is set, the limit is DEFAULT_PERCENT of maxmemory, but at least DEFAULT_BYTES_MIN.
     """
     budget: int = values.get("transit-memory-budget", 0)
     maximum: int = values.get("maxmemory", 0)

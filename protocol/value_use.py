@@ -35,8 +35,9 @@ VALUELESS: Final = frozenset(
 def value_rules(table: CommandTable) -> bytes:
     """Return one byte per command ID, which says whether that command reads its keys' values.
 
-    A byte is READS_ALL, READS_NONE or READS_BY_OPTION. Any other byte is the argument index of the
-    only key whose value is not read. `reads_value` in value_checks.pxd uses the result.
+    A byte is READS_ALL, READS_NONE, or READS_BY_OPTION for SET, where it depends on options such as
+    GET. Any other byte means that the command reads all values but one, and is the argument index
+    of that key. `reads_value` in value_checks.pxd uses the result.
     """
     return bytes(map(_rule_of, table.by_id))
 

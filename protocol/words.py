@@ -55,7 +55,11 @@ def split_words(line: str) -> list[str] | None:
 
 
 def _quoted(line: str, at: int, word: list[str]) -> int | None:
-    """Append the quoted text at `at` to `word`. Return the index after it, or None if unclosed."""
+    """Parse the quoted string that starts at `line[at]`, and append its characters to `word`.
+
+    Escapes are decoded. Return the index after the closing quote, or None if there is no such
+    quote.
+    """
     quote = line[at]
     at += 1
     while at < len(line):
