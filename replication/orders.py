@@ -117,7 +117,7 @@ class Freeze(Order):
 class RequestAcks(Order):
     """A request to add one REPLCONF GETACK to the replication stream.
 
-    It is added even if a `Freeze` request has suspended the usual PINGs and GETACKs.
+    It is added even while the usual PINGs and GETACKs are suspended (see `Freeze`).
     """
 
 

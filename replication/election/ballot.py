@@ -133,8 +133,11 @@ def may_still_serve(ballots: Collection[Ballot]) -> bool:
 def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
     """Pick the new primary when all servers have reported, but several may have lost data.
 
-    `ballots` has each server's report. Return the chosen server's key in `ballots`, or None if the
-    operator must decide. `named` is the key of the server that the sentinels now regard as primary.
+    `ballots` has each server's report. Return the key in `ballots` of the server with the newest
+    intact data, or None if the operator must decide.
+
+    `named` is the key of the server that the sentinels regard as primary. If it is unclear whose
+    data is newest, `named` is the only server that may be picked.
     """
     intact = {key: one for key, one in ballots.items() if not one.is_damaged}
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
@@ -149,14 +152,17 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 
 
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
-    """Return the key in `ballots` (the servers' reports) of the server with the newest data.
+    """Find the server with the newest data, and return its key in `ballots`.
 
-    The last primary had every write, so it wins unless it has provably lost some. In that case the
-    server with the highest (epoch, offset) wins.
+    Each ballot is one server's report of its state. The last primary had every write, so it wins
+    unless it has provably lost some. If it has lost writes or sent no ballot, the highest (epoch,
+    offset) wins.
 
-    A loss is proven if another server's `confirmed` offset (which the primary is known to have
-    saved) is beyond the primary's offset. If the primary's AOF is not durable, a higher offset on
-    any server that kept running is also proof.
+    An offset read from disk after a restart is only a lower bound, so a higher offset on a replica
+    does not prove a loss by itself. Either of these does:
+
+    - A replica knows that the primary had saved a higher offset (`confirmed`) than it now reports.
+    - The primary's AOF is not durable, and a replica that kept running has a higher offset.
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]

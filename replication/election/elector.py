@@ -148,9 +148,10 @@ class Elector:
     def is_current(self, at: Point) -> bool:
         """Whether this server still has every write that it has acknowledged.
 
-        `at` is the server's current replication ID and offset. This method also updates
-        `self.epoch`: a replica adopts its primary's election number once it has replicated up to
-        the offset at which that primary was elected.
+        `at` is the server's current replication ID and offset.
+
+        As a side effect, a replica may update `self.epoch`, the number of its latest election. It
+        takes its primary's epoch once `at` reaches the offset at which that primary was elected.
         """
         offer = self._offer
         if offer is not None and at.replid == offer.end.replid and at.offset >= offer.since:
@@ -162,9 +163,10 @@ class Elector:
     def ballot(self, stored: Ballot, at: Point) -> Ballot:
         """Return this server's ballot: its replication state, as reported in an election.
 
-        `at` is the current replication ID and offset. The ballot normally reports the current epoch
-        (election number) and offset. If the server may have lost data, it reports the epoch and
-        offset in `stored`, the ballot built from the state on disk.
+        `at` is the current replication ID and offset. The result normally has that offset and the
+        current epoch (election number). But if the server may have lost writes that it
+        acknowledged, the result keeps the offset and epoch of `stored`, which was built from the
+        state on disk.
         """
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)

@@ -38,9 +38,10 @@ class WriteLag:
         self._draining_since: float | None = None
 
     def sample(self, horizon_seconds: float) -> None:
-        """Record when the current offset was reached. Call it several times a second.
+        """Record the current replication offset with the time. Call several times a second.
 
-        Enough samples are kept to measure a lag of at least twice `horizon_seconds`.
+        `horizon_seconds` is the largest acceptable lag (min-replicas-max-lag). The stored samples
+        reach back at least twice that far.
         """
         now = self._clock()
         is_due = not self._marks or now - self._marks[-1][1] >= 2 * horizon_seconds / MARKS_MAX

@@ -111,7 +111,7 @@ class Lease:
             self._session.abort()
 
     def wake(self) -> None:
-        """Ignore the notification that the session has new input.
+        """Do nothing. The worker calls this when the replica's session has new input.
 
         The replica's socket is read by the replication process, not by this worker.
         """
@@ -127,10 +127,11 @@ class Lease:
 
 
 class Relay(asyncio.Protocol):
-    """Copies bytes in both directions between a replica's session and the replicator process.
+    """Proxies a replica's TLS connection between this process and the replicator process.
 
-    This is needed because a TLS connection cannot be handed to another process. The object is both
-    the session's `reader` and the asyncio protocol of the connection to the replicator.
+    This is needed because a TLS connection cannot be handed to another process. `session` is the
+    replica's connection, whose input this object consumes. The object is also the asyncio protocol
+    of the connection to the replicator.
     """
 
     _transport: asyncio.Transport
@@ -195,11 +196,13 @@ class Relay(asyncio.Protocol):
         self._ended.set()
 
     def _await_output(self, delay_seconds: float) -> None:
-        """Resume reading from the replicator process once the replica's output buffer is empty.
+        """Resume relaying data to the replica once its output buffer is empty.
 
-        While the buffer has data, check again after `delay_seconds`. Polling avoids a callback,
-        which would add a branch to every client's writes. If the replicator has finished sending or
-        has disconnected, end the relayed connection instead of resuming.
+        While the buffer has data, check again after `delay_seconds`. This polls because a callback
+        would add a branch to every client's writes.
+
+        The data comes from the replication process. If that process has finished sending or has
+        disconnected, close the relay instead of resuming.
         """
         if self._ended.is_set():
             return

@@ -41,9 +41,9 @@ class BackupProgress(NamedTuple):
 class Replicas:
     """The connected replicas of this server.
 
-    The callback `settle` waits until the replication offset covers every write in the dataset. It
-    is called only while writes are paused. The callback `on_change` runs when a replica connects or
-    disconnects, or a full sync ends. The `on_ack` attribute is called for each REPLCONF ACK.
+    It uses three callbacks. `settle` must wait until the replication offset covers every write so
+    far, and is called only while writes are paused. `on_change` is called when a replica connects
+    or disconnects, or a full sync ends. `on_ack`, an attribute, is called for each REPLCONF ACK.
     """
 
     def __init__(

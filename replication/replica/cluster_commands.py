@@ -53,8 +53,8 @@ def _trim(ends: list[bytes]) -> list[bytes]:
 def notices_of_sync(aux: Iterable[tuple[bytes, bytes]]) -> list[Notice]:
     """Return the messages to send to the cluster bus process after a full sync.
 
-    The first, RESYNCED, announces the sync. Each of the others describes a slot migration in
-    progress that the RDB's aux fields (`aux`) list.
+    The first is RESYNCED, which announces the sync. One more follows for each unfinished slot
+    migration. Those migrations are read from `aux`, the RDB file's aux fields.
     """
     notices = [[b"RESYNCED"]]
     for name, value in aux:

@@ -116,11 +116,11 @@ class FullSync:
 
     @contextlib.contextmanager
     def _open_spool(self) -> Iterator[tuple[IO[bytes], str]]:
-        """Yield an open temporary file for the primary's snapshot, and its path.
+        """Yield (file, path) for a temporary file that will receive the primary's snapshot.
 
-        A replica with no AOF and no save points uses the path to keep the file as its RDB file,
-        unless `rdb-del-sync-files` is set. In all other cases the file is unnamed, and the path is
-        "".
+        Usually the file is unnamed, and the path is "". It has a path only if `appendonly`, `save`
+        and `rdb-del-sync-files` are all off. The replica then keeps the snapshot as its own RDB
+        file.
         """
         settings = self._host.settings
         if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:

@@ -39,8 +39,9 @@ class Resync(NamedTuple):
 def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
     """Run the handshake before PSYNC, by yielding each request and receiving its reply.
 
-    Return flags that say how the primary's JSON writes behave differently from ours, so that they
-    can be replayed faithfully (protocol/json_rules). Raises LinkError.
+    Return the primary's JSON compatibility flags (protocol/json_rules). JSON commands behave
+    differently in some versions, and the flags let this replica reproduce the primary's behavior.
+    Raises LinkError.
     """
     reply = yield encode([b"PING"])
     if not reply.startswith(PING_REPLIES):
@@ -96,10 +97,11 @@ def _json_rules() -> Generator[bytes, bytes, int]:
 
 
 def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
-    """Ask the primary for its `primary-port`, and return it, or 0 if it has none.
+    """Ask the primary for its `primary-port`, and return that port, or 0 if it has none.
 
-    This replica relays client connections to that port. Like `greet`, this generator yields
-    requests and is sent the replies.
+    Clients use `primary-port` to reach the current primary through any server, so this replica
+    proxies their connections to the returned port. This generator does no I/O: it yields requests,
+    and the caller sends it the replies.
     """
     reply = yield encode([b"REPLCONF", b"primary-port", b"tls" if settings["tls-port"] else b"tcp"])
     if (found := PORT.fullmatch(reply)) and int(found[1]) <= 65535:

@@ -45,11 +45,11 @@ class PrimaryLink:
     """Replicates from the primary at `address`, and reconnects after a failure.
 
     With `failover`, the first PSYNC has the FAILOVER option. `on_change` is called whenever
-    `status.state` or `status.primary_port` (the port to relay clients to) is set.
+    `status.state` or `status.primary_port` (the primary's port for relayed clients) is set.
 
-    If this server was a primary until now (`was_primary`), its first PSYNC offers its own
-    replication ID even without a backlog, as in Redis. The new primary then counts the full sync in
-    `sync_partial_err`.
+    `was_primary` means that this server was a primary until now. Its first PSYNC then asks for a
+    partial resync even if it has no backlog. This matches Redis, where the new primary counts the
+    failed attempt in the INFO field `sync_partial_err`.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
 """Joins the snapshots that the shards send for a full sync into one RDB.
 
-Each shard sends frames (persistence/snapshot/snapshot_file.pxd). The shards take turns, switching
-only between values, so they all serialize and compress in parallel. A slow reader slows down their
-snapshots but not their clients.
+The shards serialize and compress in parallel, and send their output in chunks (see
+persistence/snapshot/snapshot_file.pxd). The RDB interleaves these chunks, but switches to another
+shard only between values. A slow reader slows down the shards' snapshots, but not their clients.
 """
 
 from __future__ import annotations

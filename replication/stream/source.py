@@ -240,9 +240,9 @@ class Stream:
         Unless `diskless`, the RDB is first written to a temporary file. With `only_functions`, it
         has the function libraries but no keys. Leaving the block aborts the snapshot.
 
-        `on_cut` is called at the snapshot point, while the shards are paused. By then, a running
-        replication stream has output every write that the snapshot contains. If the stream is not
-        running, `record` starts it at that point.
+        `on_cut` is called at the snapshot point, while the shards are paused. If the replication
+        stream is running, it has by then output every write that the snapshot contains. If it is
+        not running and `record` is true, it is started at the snapshot point.
         """
         await self.drain()  # so that little is left to drain while the shards are paused
         path = Path(self._directory, next(self._snapshot_names))
