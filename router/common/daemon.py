@@ -21,7 +21,10 @@ def become_daemon() -> None:
 
 
 def write_pidfile(path: str) -> str:
-    """Write the pid file. Return its absolute path, or "" if none was written."""
+    """Write the pid file, and return its absolute path.
+
+    Return "" if `path` is empty or the write fails.
+    """
     if not path:
         return ""
     try:

@@ -183,10 +183,10 @@ class Listeners:
         self._is_primary_port_open = is_open
 
     def _silence(self, port: int, staged: Staged) -> bool:
-        """Stop listening on the old sockets on `port`, and return whether there were any.
+        """Stop listening on the existing sockets on `port`, and return whether any were stopped.
 
-        `staged` is an uncommitted change of the listeners, and the sockets that it reuses are left
-        alone. The others stay bound, so that the change can be rolled back.
+        `staged` is the pending change to the listeners. Sockets that it reuses keep listening. The
+        stopped sockets stay bound, so that the change can be rolled back.
         """
         kept = {_place(listener) for listener in staged.listeners if listener.kind != "unix"}
         found = [
@@ -265,11 +265,12 @@ def _bind_all(
     bound: dict[Place, Listener],
     make_room: Callable[[int, Staged], bool] = lambda port, staged: False,
 ) -> None:
-    """Open a listener for each `bind` address, and add it to `staged`. `kind` is a key of PORTS.
+    """Open a listener for each `bind` address, and add it to the pending change `staged`.
 
-    Matching sockets in `bound` are reused. If a port is in use, `make_room` is called to shut down
-    our own sockets on it, and returns whether there were any. Raises ListenError, after which the
-    caller must call `staged.abandon()`.
+    `kind` ("tcp", "tls" or "primary") selects the directive that gives the port. `bound` has the
+    sockets that are already open, which are reused where they match. If a port is in use,
+    `make_room` is called to shut down our own sockets on it, and returns whether there were any.
+    Raises ListenError, after which the caller must call `staged.abandon()`.
     """
     port: int = settings.get(PORTS[kind], 0)
     for word in settings["bind"].split() if port else ():
@@ -322,7 +323,9 @@ def _bind(
     staged: Staged,
     make_room: Callable[[int, Staged], bool],
 ) -> Listener:
-    """Listen on the first address in `found` whose family the kernel supports. Raises OSError.
+    """Return a socket that listens on one of the (family, address) pairs in `found`.
+
+    The first pair whose family the kernel supports is used. Raises OSError.
 
     This server's own old sockets may still hold the port. So if the port is in use, call
     `make_room(port, staged)` to shut them down, and retry once if it returns True. `staged` is the

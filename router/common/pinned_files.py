@@ -21,10 +21,10 @@ _mmap.restype = ctypes.c_ssize_t
 
 
 class OverwrittenError(CommandError):
-    """A file was overwritten in place, so the contents that the server needs are gone.
+    """An installed file that the running server needs was overwritten in place.
 
-    The server keeps such files mapped into memory, but that only protects them from being deleted
-    or replaced by a new file.
+    The server memory-maps its installed files, so that it can still read them after they are
+    deleted or replaced. That does not help if the same file is overwritten.
     """
 
     def __init__(self, path: str) -> None:

@@ -45,7 +45,10 @@ class Machine:
             return ""
 
     def number(self, path: str, name: str) -> int | None:
-        """Return the number that follows `name` at the start of a line in the file, or None."""
+        """Return the integer after `name` on the first line of file `path` that starts with `name`.
+
+        Return None if there is no such line, or if no integer follows.
+        """
         for line in self.read(path).splitlines():
             if line.startswith(name):
                 found = line.removeprefix(name).strip(" :\t").split()

@@ -1,6 +1,6 @@
-"""Parses HOST:PORT lists, and validates the high-availability directives.
+"""Parses HOST:PORT lists, and checks `primary-port` and the sentinel directives for conflicts.
 
-`primary-port` and the sentinel directives must not conflict with other settings.
+For example, `primary-port` must differ from `port`, and is not allowed in cluster mode.
 """
 
 from __future__ import annotations

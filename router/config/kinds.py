@@ -63,10 +63,9 @@ class ValueRefused(Exception):
 class Rewritten:
     """The lines that CONFIG REWRITE produces for a directive.
 
-    They replace the directive's existing lines in the file one for one, even if they only set the
-    default value. Surplus old lines are removed. If there are more new lines than old ones, each
-    extra `lines[i]` is appended only if `forced[i]` is true. That usually means that its value is
-    not the default.
+    Each new line replaces one of the directive's old lines in the file, even if it only sets the
+    default value. Leftover old lines are removed. A leftover new line, `lines[i]`, is appended only
+    if `forced[i]` is true. A line is usually forced if it sets a non-default value.
     """
 
     lines: tuple[str, ...] = ()

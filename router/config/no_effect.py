@@ -1,11 +1,13 @@
-"""Lists the directives that are recognized but have no effect.
+"""Lists the config directives that are recognized but have no effect.
 
-After implementing one, delete its entry here and run `make reference`. Nothing else has to change
-for it to be accepted.
+Each entry is one of two kinds:
 
 refuses(reason)     only the default is accepted, at startup and by CONFIG SET. Use this when
                     ignoring the directive would break a safety guarantee.
 harmless(reason)    any value is accepted and ignored, with a log message at startup
+
+After implementing a directive, delete its entry here and run `make reference`. The server then
+accepts it like any other directive.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """CONFIG REWRITE: writes the current values to the configuration file.
 
-Each directive's lines are replaced in place, and new lines are appended after MARK. Comments, line
-order and file-only directives (include, rename-command, ...) are preserved. Consecutive blank lines
-collapse into one, and unrecognized lines are commented out.
+Each directive's lines are replaced in place. New lines are appended after the comment "# Generated
+by CONFIG REWRITE". Comments, line order and file-only directives (include, rename-command, ...) are
+preserved. Consecutive blank lines collapse into one, and unrecognized lines are commented out.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ def rewrite_file(path: str, directives: Iterable[tuple[str, Rewritten]]) -> None
 def rewritten(old: str, directives: Iterable[tuple[str, Rewritten]]) -> str:
     """Return the config file text `old`, updated for CONFIG REWRITE. O(lines + directives)
 
-    `directives` pairs each directive's name with its new lines, which replace its old lines in
-    place. A new line with no old line to replace is appended only if its `forced` flag is set,
-    which usually means that its value is not the default.
+    `directives` has a (name, new lines) pair for each directive. The new lines replace the
+    directive's old lines in place. Any extra new line is appended to the file only if
+    `Rewritten.forced` marks it, typically because it sets a non-default value.
     """
     lines: list[str] = []
     places: dict[str, deque[int]] = {}  # directive -> its lines in the file

@@ -35,9 +35,10 @@ def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
 def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
     """Return the default worker count: one per CPU that is not used by a shard or kept spare.
 
-    `cpus` is the number of CPUs, or 0 to detect it. With `auto` (`shards auto`), the server may run
-    with a single shard, which leaves more CPUs for workers. The count is then high enough for that
-    case from the start, because existing connections cannot move to a worker that is added later.
+    `cpus` is the number of CPUs, or 0 to detect it. Pass `auto` for `shards auto`, under which the
+    server may run only one shard and so have more CPUs for workers. The result then includes those
+    extra workers. They must exist from the start, because open connections cannot move to a worker
+    that is added later.
     """
     cpus = cpus or processors()
     beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0

@@ -72,7 +72,7 @@ def admin_command(name: str, group: str = "server", **declaration: Any) -> Calla
 
 
 class Admin:
-    """Looks up a command's handler, runs it, and records its statistics."""
+    """Runs server-wide commands, such as CONFIG SET, in the router, and records their stats."""
 
     def __init__(self, components: Components) -> None:
         self._components = components
@@ -141,9 +141,9 @@ class Admin:
     def _rename_refusal(self, name: str) -> bytes | None:
         """Return an error if the command `name` would bypass `rename-command`, or else None.
 
-        Some SHARDIS subcommands have an older alias that starts with BGSAVE or SHUTDOWN. For
-        example, SHARDIS MOVE is also BGSAVE MOVE, so it is refused if BGSAVE is renamed and SHARDIS
-        is not.
+        Some SHARDIS subcommands have an older alias under BGSAVE or SHUTDOWN. For example, BGSAVE
+        MOVE is an alias of SHARDIS MOVE. An operator who renames BGSAVE expects both to be blocked,
+        so SHARDIS MOVE is refused unless SHARDIS has been renamed too.
         """
         former = FORMER_COMMANDS.get(name)
         if former and is_renamed(self.config, former) and not is_renamed(self.config, "shardis"):

@@ -265,7 +265,10 @@ class Configurator:
             raise set_failed("shards", str(error)) from None
 
     async def _begin_log(self, in_exec: bool) -> None:
-        """Enable the AOF. On failure, set appendonly back to no and raise SetError."""
+        """Enable the AOF. On failure, set appendonly back to no and raise SetError.
+
+        Inside an EXEC (`in_exec`), the initial AOF rewrite is only scheduled, and starts later.
+        """
         try:
             await self.moves.ownership.keep_map()
             await self.rewriter.begin_log(in_exec)

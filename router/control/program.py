@@ -17,10 +17,10 @@ AnswerSections = Callable[[Child, SectionsRequest], Awaitable[Sections]]
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The code that the router runs: the child processes' main functions and the command table.
+    """Bundles the main functions of the router's child processes, and the command table.
 
-    Tests substitute small stand-ins. `info_sections` is a factory: it returns the function that
-    answers a worker's request for INFO sections.
+    Tests substitute small stand-ins. `info_sections` builds the function that answers a worker's
+    request for INFO sections.
     """
 
     worker_main: Callable[[Boot], None]

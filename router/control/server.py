@@ -81,8 +81,9 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
 async def _run(server: Assembly) -> int:
     """Start the child processes, serve clients until a shutdown or upgrade, and stop them.
 
-    Return the process's exit code or, after an upgrade, one of two special values: REPLACED if the
-    new server has taken over, and GO_ON if it failed and this server must start again.
+    Return this process's exit code. After an upgrade, return a special value instead: REPLACED if
+    the new server has taken over, or GO_ON if the upgrade failed and this server must resume
+    serving.
     """
     config, startup, supervisor = server.config, server.startup, server.supervisor
     logger.info("Server initialized")

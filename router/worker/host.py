@@ -1,8 +1,10 @@
-"""Defines `Host`, the part of a worker that runs slow-path commands and needs no sockets.
+"""Defines `Host`, the part of a worker that runs the commands that the dispatcher cannot.
 
-Parsing and routing are in the dispatcher. A worker process (router/worker/worker.py) adds
-listeners, ZeroMQ links and the control link. The simulation (tests/sim) adds in-memory links and
-a loop with simulated time. Both run this code.
+The dispatcher is the fast path, which parses commands and routes them to shards.
+
+`Host` uses no sockets, so a real worker and the simulation can share it. A real worker
+(router/worker/worker.py) adds listeners, ZeroMQ links and the control link. The simulation
+(tests/sim) adds in-memory links and an event loop with simulated time.
 """
 
 from __future__ import annotations
@@ -70,9 +72,9 @@ def joined(slots: Sequence[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
 class Host(Barriers):
     """Runs the commands that need the router or several shards, and tracks the shard topology.
 
-    The dispatcher (sessions.core.dispatcher) calls it for all that its fast path cannot handle.
-    Subclasses handle client connections (`accept`, `connection_closed`) and links to shards
-    (`connect`, `disconnect`).
+    The dispatcher (sessions.core.dispatcher) handles simple requests itself, and passes everything
+    else to this class. Subclasses handle client connections (`accept`, `connection_closed`) and
+    links to shards (`connect`, `disconnect`).
     """
 
     dispatcher: WorkerDispatcher

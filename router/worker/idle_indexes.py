@@ -1,7 +1,7 @@
 """Drops the TEMPORARY search indexes that have been idle on all shards for their timeout.
 
-This module does not retry a failed drop, because shard 0 repeats its request for as long as it has
-an idle index.
+Shard 0 asks for this cleanup periodically, for as long as it has an idle index. A failed drop
+therefore needs no retry here.
 """
 
 from __future__ import annotations

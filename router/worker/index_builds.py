@@ -60,7 +60,7 @@ class IndexBuilds:
     def holds(self, session: Session, command_id: int, args: list[bytes], page: SharedPage) -> bool:
         """Delay a search query if an index that it needs is being built. Return True if delayed.
 
-        O(shards + arguments)
+        `page` is the shared memory in which the shards report their builds. O(shards + arguments)
         """
         if command_id not in self._queries:
             return False

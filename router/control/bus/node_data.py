@@ -30,11 +30,11 @@ FLUSH_WAIT_SECONDS: Final = 2.0
 
 
 class NodeData:
-    """Carries out the cluster bus's requests on this server's workers and shards.
+    """Connects the cluster bus process to this server's workers and shards.
 
-    It tells them the cluster's state, deletes the keys of slots that other nodes now own, and
-    relays pub/sub messages. Before serving, set `to_bus` to a function that sends pub/sub messages
-    to the bus.
+    It sends the cluster's state to the workers and shards, deletes the keys of slots that other
+    nodes now own, and relays pub/sub messages. Before the server accepts clients, set `to_bus` to a
+    function that sends pub/sub messages to the bus.
     """
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:

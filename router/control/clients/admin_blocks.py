@@ -70,11 +70,12 @@ class Block:
 class AdminBlocks:
     """Suspends all other clients while an EXEC that contains admin commands runs.
 
-    Only one such EXEC runs at a time.
+    Only one such EXEC runs at a time. The constructor takes three callbacks:
 
-    `_drain_stream` waits until all writes so far are in the replication stream. `_check_scripts`
-    raises CommandError while a script is past busy-reply-threshold. `_is_configuring` returns
-    whether a CONFIG SET is in progress, which may be waiting for the EXEC.
+    - `_drain_stream` waits until all writes so far are in the replication stream.
+    - `_check_scripts` raises CommandError if a script is running past busy-reply-threshold.
+    - `_is_configuring` returns whether a CONFIG SET is in progress. That CONFIG SET may itself be
+      waiting for the EXEC.
     """
 
     _supervisor: Supervisor
@@ -91,9 +92,10 @@ class AdminBlocks:
     async def begin(self, process: Child, names: Collection[str]) -> Grant:
         """Try to suspend all other clients for an EXEC that contains the admin commands `names`.
 
-        `process` serves the EXEC's client. The result says whether the EXEC may run, and may hold
-        an error for that client. Requests are never queued, so a refusal without an error means
-        "retry". Before it retries, `process` must check again that the EXEC is allowed.
+        `process` is the process that serves the EXEC's client. The EXEC may run if the result's
+        `granted` is true. Otherwise, `error` is the error to send to the client. An empty `error`
+        means "retry", since requests are never queued. Before it retries, `process` must check
+        again that the EXEC is allowed.
         """
         observes, now = all(map(_only_observes, names)), self._pause.clock()
         is_early = observes and now < self._next_observer_at

@@ -35,6 +35,9 @@ def running(page: SharedPage) -> list[Running]:
 
 
 def raise_if_busy(page: SharedPage) -> None:
-    """Raise BUSY if a script is busy, for commands that would wait for it to finish."""
+    """Raise a BUSY error if a script has been running for longer than busy-reply-threshold.
+
+    Call this from a command that would otherwise wait for the script to finish.
+    """
     for one in running(page):
         raise CommandError(BUSY % (b"SCRIPT" if one.state & SCRIPT else b"FUNCTION"))

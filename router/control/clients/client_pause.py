@@ -88,7 +88,7 @@ class ClientPause:
         return {"op": "pause", "mode": mode, "until": until, "at_once": at_once}
 
     async def after_block(self) -> None:
-        """Wait until the EXEC with admin commands that is running now, if any, has ended."""
+        """If an EXEC that contains admin commands is running, wait until it has ended."""
         if self.for_block:
             self.block_ended.clear()
             await self.block_ended.wait()

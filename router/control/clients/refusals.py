@@ -77,7 +77,7 @@ class Refusals:
     def state(self) -> Refused:
         """Which commands all processes must refuse now, and with which error replies.
 
-        These are the fields of the "refuse" control message that tells the processes.
+        The router sends this dict to the processes in the "refuse" control message.
         """
         loading = self.supervisor is not None and self.supervisor.answers_loading
         disk_error, restrictions = next(iter(self._writes.values()), b""), self.restrictions

@@ -204,7 +204,7 @@ async def acl_save(call: Call, config: Config, acl: Acl, users: UserChanges) -> 
 
 @admin_command("ACL|CAT", arity=-2, flags=ALWAYS)
 async def acl_cat(call: Call, acl: Acl) -> None:
-    """Show the categories of commands, or the commands of one."""
+    """List the ACL categories, or the commands in the given category."""
     categories = acl.catalog.categories
     if len(call.args) == 2:
         call.reply.bulks([name.encode() for name in categories])

@@ -45,7 +45,7 @@ def node_of(config: Config, caller: Caller) -> int:
 
 
 def ids_of(supervisor: Supervisor) -> list[bytes]:
-    """Return the IDs of all nodes, in shard order."""
+    """Return the cluster node ID of each shard, in shard order."""
     return [node[0].encode() for node in supervisor.plan.nodes]
 
 
@@ -170,9 +170,10 @@ async def flushslots(
 
 @admin_command("CLUSTER|BUMPEPOCH", arity=2, tips=("nondeterministic_output",), **CHANGES)
 async def bumpepoch(call: Call, config: Config, supervisor: Supervisor) -> None:
-    """Reply STILL with this node's config epoch, without increasing it. O(1)
+    """Handle CLUSTER BUMPEPOCH: reply STILL with this node's config epoch, unchanged. O(1)
 
-    There is no need to, because the router decides slot ownership, rather than the highest epoch.
+    In Redis, the node with the highest epoch wins a disputed slot. Here the router decides who owns
+    each slot, so a higher epoch would have no use.
     """
     node = node_of(config, call.caller)
     call.reply.status(b"STILL %d" % supervisor.plan.nodes[node][2])

@@ -59,9 +59,9 @@ async def reload(
 
 
 async def reshape(reshaper: Reshaper, count: bytes) -> None:
-    """DEBUG RESHAPE: resize to `count` shards, the way that `shards auto` would do it.
+    """DEBUG RESHAPE: force the automatic resizer (`shards auto`) to switch to `count` shards.
 
-    The reply is sent once all slots have moved.
+    The reply is sent once all slots have moved. The command fails if `shards auto` is off.
     """
     if not (count.isdigit() and len(count) < 10 and 1 <= int(count) <= PROCESSES_MAX):
         raise CommandError(b"ERR The shard count must be between 1 and %d" % PROCESSES_MAX)

@@ -84,7 +84,10 @@ async def shardis_key_groups(
 async def shardis_set_key_groups(
     call: Call, config: Config, acl: Acl, regrouping: Regrouping
 ) -> None:
-    """Store the key groups (implied hash tags by key prefix) to use from the next start."""
+    """Save new key groups, which take effect at the server's next start.
+
+    A key group is a rule that gives an implied hash tag to keys with a certain prefix.
+    """
     with _as_command_error():
         groups = KeyGroups.from_words([text_of(word) for word in call.args[2:]])
     if groups and config["cluster-enabled"]:

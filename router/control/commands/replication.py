@@ -344,8 +344,9 @@ async def waitaof(
 async def _await_regular_fsync(config: Config, supervisor: Supervisor, rewriter: Rewriter) -> bool:
     """Wait until each shard's periodic fsync covers the writes so far, without forcing one.
 
-    Return whether those writes are now on disk in a complete AOF. Return False after a timeout, or
-    if a shard has failed or the AOF was turned off meanwhile.
+    Return whether those writes are now durable. The result is False after a timeout, or if a shard
+    has failed or the AOF was turned off meanwhile. It is also False if the AOF is incomplete,
+    because it has no base file yet or an fsync has failed.
     """
     deadline, epochs = time.monotonic() + FSYNC_WAIT_SECONDS_MAX, rewriter.barrier.epochs
     wanted: list[int] = []

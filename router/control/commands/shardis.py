@@ -228,8 +228,8 @@ async def shardis_elect(call: Call, config: Config, elections: Elections | None)
 async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
     """Stop expecting the disconnected replicas to come back.
 
-    While a server expects replicas, it stops serving if a shard loses data. Otherwise their next
-    full sync would delete that data on the replicas too.
+    A server that expects replicas stops serving if one of its shards loses data. This protects the
+    replicas' copy of that data, which their next full sync would delete.
     """
     await replication.forget_replicas()
     await DATA_DISK.drain()  # reply only once the marker file is gone from disk
@@ -288,9 +288,10 @@ def parse_slots(text: bytes) -> list[int]:
 
 
 def _require_own_port(config: Config, caller: Caller) -> None:
-    """Raise CommandError if the caller is on the primary-port of a sentinel group's member.
+    """Raise CommandError if the client connected through a sentinel group's `primary-port`.
 
-    That port leads to whichever member is the primary, which may not be the intended server.
+    On every server of the group, that port forwards clients to the current primary. The command
+    could therefore run on a server that the client did not intend.
     """
     if caller.get("primary-port") and config["sentinel-group"]:
         raise CommandError(

@@ -77,13 +77,14 @@ class Barrier:
         alone: bool = False,
         epochs: Sequence[int] | None = None,
     ) -> list[Any]:
-        """Pause all shards, send them `questions` in turn, and resume them. Raises SaveError.
+        """Pause all shards, send them `questions` in turn, and resume them.
 
         Return the replies to the last question. Each question is a request, or a function that
         builds one from the previous replies. The pause blocks writes, and also reads if `alone`.
 
-        Fail if a shard restarts, because its new process is neither prepared nor paused. To detect
-        earlier restarts too, pass an earlier value of `self.epochs` as `epochs`.
+        Raises SaveError, for example if a shard restarts: its new process is not paused, and has
+        missed the earlier requests. To detect restarts before this call too, save `self.epochs`
+        (the shards' restart counters) beforehand and pass it as `epochs`.
         """
         answers: list[Any] = []
         epochs = epochs or self.epochs
@@ -115,8 +116,8 @@ class Barrier:
     async def hold(self, alone: bool) -> None:
         """Pause writes on all shards at one point in time; with `alone`, pause reads too.
 
-        Afterwards, the caller must call `release` to resume the shards, and `pause(False)` to
-        resume replication and key expiry. Raises SaveError.
+        This also calls `pause(True)`, which stops replication and key expiry. To resume everything,
+        the caller must call both `release` and `pause(False)`. Raises SaveError.
         """
         try:
             while not await self._try_hold(alone):

@@ -16,9 +16,9 @@ from actors.system.disk_queue import DATA_DISK
 def run_pinned(directory: Path, job: Callable[[Path], None]) -> asyncio.Future[None]:
     """Run `job(path)` on the disk thread, where `path` refers to `directory`.
 
-    If `directory` is the working directory, `path` goes through an open descriptor, so it stays
-    valid even if the directory is renamed. Otherwise `path` is just `directory`, because opening it
-    could block the event loop on the disk.
+    If `directory` is the working directory, it is opened now, and `path` is /proc/self/fd/N. That
+    path stays valid even if the directory is renamed. Any other directory is passed as it is,
+    because opening it might need disk I/O, which would block the event loop.
     """
     try:
         descriptor = os.open(".", os.O_PATH) if directory == Path.cwd() else None

@@ -72,11 +72,12 @@ class Applier:
         return links
 
     def drop_revoked_links(self, members: Collection[str]) -> None:
-        """Start disconnecting the replicas whose password is revoked, except the group's members.
+        """Start disconnecting the replicas that logged in with a password that is now revoked.
 
-        `members` has the source addresses of the members' replication links. A member behind NAT
-        appears under another address, so it is disconnected too, and has to log in again. This
-        method therefore does nothing while the ACL rejects masteruser and masterauth.
+        The servers of this sentinel group stay connected: `members` has the source addresses of
+        their replication links. A member behind NAT is not recognized, so it is disconnected and
+        must log in again. So that it is not locked out, this method does nothing while the ACL
+        rejects masteruser and masterauth.
         """
         is_idle = self._dropping is None or self._dropping.done()
         if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):

@@ -82,10 +82,11 @@ def parse_entries(data: object) -> Entries:
 
 
 class Ledger:
-    """One server's copy of the last-writer-wins map that its sentinel group shares.
+    """One server's copy of a last-writer-wins map that all servers in a sentinel group share.
 
-    `clock` returns the time in seconds. Clock skew affects only the order of concurrent changes. A
-    change always overrides those that its server had already seen.
+    `clock` returns the time in seconds, and is used to timestamp changes. A new change always gets
+    a later timestamp than every change that this server has seen. So clock skew between servers
+    affects only the order of concurrent changes.
     """
 
     def __init__(self, clock: Callable[[], float], entries: Mapping[str, Entry]) -> None:
@@ -104,11 +105,11 @@ class Ledger:
         return self._digest
 
     def settle(self) -> None:
-        """Record that every server has all changes so far.
+        """Record that every server in the sentinel group has stored all the current entries.
 
-        This lets `trim` forget old deleted users, which are normally remembered until every server
-        knows of their deletion. Call this only once all servers have stored this version of the
-        ledger.
+        A deleted user's entry is normally kept until every server knows of the deletion, so this
+        lets `trim` drop old entries of that kind. The caller must first check that all servers have
+        stored this version of the ledger.
         """
         if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
             self.merge({SETTLED: Entry(self.highest, "")})
@@ -171,10 +172,11 @@ class Ledger:
         return {key: self.entries[key] for key in keys if key in self.entries}
 
     def trim(self) -> None:
-        """Drop the scripts that predate the last SCRIPT FLUSH, and old entries over the limits.
+        """Drop the scripts that predate the last SCRIPT FLUSH, and enforce the size limits.
 
-        There are limits on scripts, on remembered masteruser/masterauth pairs and on deleted users.
-        The choice is deterministic, so all servers of the sentinel group drop the same entries.
+        The ledger keeps a limited number of scripts, masteruser/masterauth pairs and deleted users,
+        and prefers the newest. Trimming is deterministic, so all servers of the sentinel group drop
+        the same entries.
         """
         dropped = [key for key, _ in self.newest_first(LOGIN)[LOGINS_MAX:]]
         flushed = self.entries.get(FLUSH, Entry(WEAK, "")).stamp

@@ -1,13 +1,17 @@
 """Syncs shared ACL users, settings and scripts within a sentinel group, by SHARDIS SHARE.
 
-Each server keeps them in a map called the *ledger*. It also computes a *view*: a hash of each user
-and setting that is actually in effect. Requests and replies are JSON objects. An exchange is:
+Each server stores this shared state in a map called the *ledger*. What is in effect on a server may
+differ from its ledger. So it also hashes each user and setting in effect, and these hashes form its
+*view*.
+
+Requests and replies are JSON objects. An exchange with a peer goes like this:
 
 1. We send one hash of our whole ledger, and one of our view.
-2. If the peer's ledger differs, it replies with an `index`: its entries, with hashes for values.
-   If only its view differs, it replies with that view, so that we can report the differences.
-3. If we got an index, we send the `entries` that the peer needs, and ask for the keys that we
-   need in `wants`.
+2. If the peer's ledger differs, it replies with an `index`: a copy of its ledger in which each
+   value is replaced by a hash. If only its view differs, it replies with that view, so that we can
+   report the differences.
+3. If we got an index, we send the `entries` that the peer needs, and list those that we need in
+   `wants`.
 """
 
 from __future__ import annotations
@@ -74,13 +78,13 @@ class Peer:
 
 @dataclass(eq=False, repr=False)
 class Peers:
-    """Syncs the ledger (shared users, settings and scripts) with the rest of a sentinel group.
+    """Syncs the shared users, settings and scripts with the other servers of a sentinel group.
 
-    Syncing runs in numbered *rounds*, each of which exchanges entries once with every other member.
-    An exchange counts for a round only if it began after the round did. So a caller can start a
-    round, and wait for up-to-date replies.
+    Syncing runs in numbered *rounds*. A round makes one new exchange with every other server, and
+    ignores exchanges that were already in flight. So a caller that needs up-to-date replies can
+    start a round and wait for it.
 
-    `group` is the group's name. `receive` merges the ledger entries that a member has sent.
+    `group` is the group's name. `receive` merges the entries that another server has sent.
     `is_changing` returns whether this server is in the middle of applying a change.
     """
 
@@ -108,8 +112,9 @@ class Peers:
     def size(self) -> int:
         """The number of other servers in the group.
 
-        The configured addresses normally include this server's own. So one of them is assumed to be
-        ours, and is not counted, until we have found our own address or all have answered.
+        The configured addresses normally include this server's own, but at first we do not know
+        which one it is. So one address is left out of the count. If all of them turn out to be
+        other servers, they all count.
         """
         others = self.others
         has_own = len(others) == len(self._peers) and not all(one.answered for one in others)
@@ -140,11 +145,11 @@ class Peers:
                     await self._progress.wait()
 
     async def run_round(self, is_enough: Callable[[int], bool]) -> int:
-        """Start a round of syncing the shared state with each other server, and return its number.
+        """Try once to sync with each other server of the group, and return this round's number.
 
-        Wait until `is_enough(number)` reports that enough servers have synced in this round, all
-        servers have been tried, or a timeout expires. Then wait briefly for the remaining servers,
-        except those known to be slow.
+        `is_enough` is called with that number, and says whether enough servers have synced. Wait
+        until it returns True, all servers have been tried, or WAIT_SECONDS_MAX has passed. Servers
+        that are not known to be slow always get at least GRACE_SECONDS to answer.
         """
         round, started = self.begin_round(), time.monotonic()
 
@@ -193,8 +198,8 @@ class Peers:
     async def _identify(self, peer: Peer) -> bool:
         """Read the peer's INFO, and return whether it can share our users, settings and scripts.
 
-        It must be another server of the group, and support SHARDIS SHARE. Otherwise, set
-        `peer.kind` and `peer.error` to say what kind of server it is.
+        The peer can if it is another server of the sentinel group and supports SHARDIS SHARE. When
+        returning False, set `peer.kind` and `peer.error` to record why.
         """
         info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
         peer.is_primary = info.get("role") == "master"

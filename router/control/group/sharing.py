@@ -223,11 +223,12 @@ class Sharing:
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
 
     def _has_heard_enough(self) -> bool:
-        """Whether enough servers have answered that this server cannot miss an acknowledged change.
+        """Whether enough servers have answered for this one to know every acknowledged change.
 
-        An answer from the primary is enough. Otherwise, this server must know the state of all
-        servers but one, because every acknowledged change is stored on two. Its own state counts
-        only if it found its saved copy of the group's users and settings at startup.
+        The changes are those to the group's shared users and settings. An answer from the primary
+        is enough. Otherwise, at most one server's copy may be missing, because every acknowledged
+        change is stored on two servers. This server's own copy counts as missing if it was not on
+        disk at startup.
         """
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
@@ -282,21 +283,22 @@ class Sharing:
 
     @property
     def _can_confirm(self) -> bool:
-        """Whether the group's other servers can store a second copy of a configuration change.
+        """Whether other servers in the sentinel group can store a copy of a config change.
 
-        False if any of them runs an older release or has no sentinel-group setting, or if all of
-        them deny SHARDIS SHARE. Changes are then accepted without a second copy, so that an
-        operator can repair the group or finish an upgrade.
+        False if any of them runs an older release or has no sentinel-group setting. Also false if
+        all of them deny SHARDIS SHARE, the command that sends the copy. This server then accepts
+        changes without a copy, so that an operator can repair the group or finish an upgrade.
         """
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
 
     @property
     def _wants_quorum(self) -> bool:
-        """Whether a change to the group's users, settings or scripts must be stored on two servers.
+        """Whether a change to shared users, settings or scripts must be stored on two servers.
 
-        `shared-config-quorum` decides. By default one server is enough, unless min-sync-replicas is
-        set, because startup scripts often configure a server before the others are up.
+        `shared-config-quorum` decides. Its default, `auto`, requires two servers only if
+        min-sync-replicas is set. It is lenient otherwise because deployment tools often configure
+        one server before the rest of its sentinel group is up.
         """
         setting = self._config["shared-config-quorum"]
         return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
@@ -449,9 +451,10 @@ class Sharing:
 
     @asynccontextmanager
     async def writing_files(self) -> AsyncIterator[None]:
-        """Wrap CONFIG REWRITE or ACL SAVE, and record what it writes.
+        """Wrap a CONFIG REWRITE or ACL SAVE, and keep a record on disk of what it writes.
 
-        The next start then does not mistake the new file for an operator's edit.
+        With that record, the next startup can tell that the server changed the config or ACL file
+        itself, and does not mistake the change for an operator's edit.
         """
         self.state.begin_writing()
         await self._store()
@@ -484,9 +487,10 @@ class Sharing:
     async def answer(self, data: bytes, caller: int) -> bytes:
         """Handle SHARDIS SHARE from another server of the group, and return the JSON reply.
 
-        The servers use this command to exchange their shared users, settings and scripts. Merge the
-        entries that the JSON request `data` carries, and return those that it asks for. `caller` is
-        the sender's client ID. Raises CommandError.
+        The servers use this command to exchange shared entries: users, settings and scripts. `data`
+        is the JSON request. Entries that the sender offers are merged into ours, and entries that
+        the sender asks for go in the reply. `caller` is the sender's client ID. Raises
+        CommandError.
         """
         state, reply = self.state, dict[str, Any]()
         try:

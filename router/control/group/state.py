@@ -152,8 +152,9 @@ class SharedState:
     def has_edits(self) -> bool:
         """Whether the config or ACL file has edits that can be shared with the sentinel group.
 
-        False if the edits change the ACL user that replicas log in as (masteruser), and the ACL now
-        rejects masterauth. Sharing them would lock all members out.
+        Edits cannot be shared if they would lock the replicas out. That is the case if they change
+        the ACL user that replicas log in as (masteruser) so that it rejects their password
+        (masterauth).
         """
         if not self._edits or self.accepts(self.login):
             return bool(self._edits)
@@ -181,11 +182,11 @@ class SharedState:
         self._refresh()
 
     def begin_writing(self) -> None:
-        """Note in `self.record` the settings and users that are about to be written to a file.
+        """Record the settings and users that CONFIG REWRITE or ACL SAVE is about to write.
 
-        Call this before CONFIG REWRITE or ACL SAVE, and store `self.record` on disk before writing
-        the config or ACL file. Otherwise, after a crash, that file's new contents could be mistaken
-        for an operator's edit.
+        They go into `self.record`, which the caller must save to disk before it writes the config
+        or ACL file. Otherwise, after a crash, the file's new contents could be mistaken for an
+        operator's edit.
         """
         self.commit_edits()
         if self._edits:  # edits that cannot be shared stay local to this member
@@ -222,7 +223,7 @@ class SharedState:
     # Changes made on this member
 
     def record_users(self, names: Iterable[bytes]) -> None:
-        """Copy the current state of the ACL users in `names` to the group's shared ledger.
+        """Copy the ACL users in `names` to the state that the sentinel group's servers share.
 
         Users that were deleted from the ACL are recorded too, even if `names` omits them. Call this
         right after the command that changed the users.
@@ -304,9 +305,9 @@ class SharedState:
         return {key: entry.value for key, entry in self.ledger.newest_first(SCRIPT)}
 
     def adopt_users(self) -> ChangeUsers | None:
-        """Apply the sentinel group's pending changes to ACL users in this server's router.
+        """Update the router's ACL users with the changes received from the sentinel group.
 
-        Return the update to send to the other processes, or None if no user changed.
+        Return the update to send to this server's other processes, or None if no user changed.
         """
         due, messages = self.due, []
         if due.users:

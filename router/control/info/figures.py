@@ -21,9 +21,9 @@ SURVEYED: Final = frozenset({"slotstats", "topkeys"})
 class Figures:
     """The stats of all processes, from which the INFO sections are built.
 
-    Counters include those of earlier processes that have exited (stats/ledger.py). If a process
-    does not reply, its last reported stats are used. While it is being replaced, only its
-    accumulated counters are used.
+    If a process does not reply, its last reported stats are used. Counters carry over when a
+    process is restarted (stats/ledger.py). Its other stats are missing until the new process
+    reports.
     """
 
     stats: ServerStats
@@ -107,5 +107,5 @@ async def collect(
 
 
 async def nothing() -> list[Any]:
-    """Return an empty list of replies, in place of a stats query that INFO can skip."""
+    """Return an empty list. INFO awaits this in place of a stats query that it does not need."""
     return []

@@ -41,7 +41,10 @@ def slots(supervisor: Supervisor) -> Fields:
 
 
 def slotstats(figures: Figures, moves: SlotMover) -> str:
-    """Return the size and traffic of each active slot, as reported by its current owner."""
+    """Return the text of INFO slotstats: a line for each slot that has keys or traffic.
+
+    Each line has the slot's size and operations per second, as reported by its current owner.
+    """
     owners = moves.owners
     return "".join(
         owned_slot_lines(survey["slots"], shard, owners).decode()

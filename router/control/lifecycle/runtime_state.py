@@ -1,12 +1,13 @@
 """Carries the directives and ACL users that were changed at run time across an upgrade.
 
-The new process reads the configuration files again, then does a three-way merge of each directive
-and user that was changed at run time:
+The new process reads the configuration files again. For each directive or user that was changed at
+run time, it then chooses between the runtime value and the file:
 
-- If the file still says what the old process loaded or last wrote, the runtime value is kept.
-- If the entry was edited too, the file wins and the conflict is logged.
-- If a user had a password, or was disabled or deleted, a conflict never makes it passwordless.
-- With sentinel-group, the current primary or replica role is always kept.
+- If the entry in the file is as the old process loaded or last wrote it, the runtime value wins.
+- If the entry in the file has been edited since, the file wins and the conflict is logged.
+
+The runtime value also wins in two special cases. One is a user whom the file would newly allow to
+log in without a password. The other is the primary or replica role, if sentinel-group is set.
 """
 
 from __future__ import annotations

@@ -192,18 +192,19 @@ class Shutdown:
         return True
 
     def note_children_stopped(self) -> None:
-        """Prepare for a shutdown request that arrives in the middle of an upgrade.
+        """Record that an upgrade has stopped all child processes.
 
-        Call this once the upgrade has stopped all child processes. Their data is on disk, so such a
-        shutdown needs no save. The `begun` event is cleared, so that the request can set it again.
+        Their data is on disk, so a shutdown requested from now on needs no save. This also clears
+        the `begun` event, so that the upgrade can wait on it to notice such a request.
         """
         self._resting = True
         self.begun.clear()
 
     def resume(self) -> None:
-        """Return to the normal running state, when this server resumes after a failed upgrade.
+        """Return to the normal running state after a failed upgrade.
 
-        This undoes `note_children_stopped`, so a later shutdown must save the data again.
+        During the upgrade, a shutdown could skip its save, because the child processes had stopped
+        and their data was on disk. From now on, a shutdown must save as usual.
         """
         self._resting = self.saved = False
         self._on_leaving(False)

@@ -357,8 +357,9 @@ class Upgrade:
     async def hand_over(self) -> int:
         """Stop all child processes, and let the new server take over.
 
-        Return REPLACED if it takes over, or GO_ON if it fails and this server must resume serving.
-        Return the exit code 0 if a shutdown was requested meanwhile.
+        Return REPLACED if the new server has taken over. Return GO_ON if it has failed, so this
+        server must keep serving. If a shutdown is requested meanwhile, stop the new server too, and
+        return 0 as this process's exit code.
         """
         successor, self._successor = self._successor, None
         assert successor is not None

@@ -1,11 +1,12 @@
 """Adds and removes I/O workers at run time, for CONFIG SET io-workers.
 
-    add     announce it to all processes -> commands in flight finish -> it starts accepting
-    remove  it stops accepting, and exits with its last client (or after LEAVE_SECONDS_MAX)
+A new worker starts only after all processes have been told about it, and the existing workers have
+finished their commands in flight. This is because a lone worker orders commands without
+coordinating with others (see router/worker/dispatch/coordinator), and must first leave that mode.
+It returns to that mode once all other workers have exited.
 
-A sole worker orders all commands by itself (router/worker/dispatch/coordinator). So before a second
-worker starts, the first must be notified and must finish its commands in flight. It returns to
-single-worker mode once all other workers have exited.
+A worker that is being removed stops accepting connections. It exits when its last client
+disconnects, or after LEAVE_SECONDS_MAX.
 """
 
 from __future__ import annotations

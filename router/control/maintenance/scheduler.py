@@ -76,9 +76,10 @@ class Scheduler:
         return self._locks[resource].locked()
 
     async def wait_for(self, resource: Resource) -> None:
-        """Wait until the operations that currently hold or await `resource` have finished.
+        """Wait until the operations that hold `resource`, or are queued for it, have finished.
 
-        The resource then stays unused until the caller's next await.
+        This does not reserve the resource. Another operation can take it as soon as the caller next
+        yields to the event loop.
         """
         async with self._locks[resource]:
             pass

@@ -49,9 +49,10 @@ class Continuity:
         return self._replication.damaged
 
     def read_marker(self) -> None:
-        """Read and remove the marker file with the AOF's replication position. Raises OSError.
+        """Load the replication position at which the AOF ends from its marker file, if any.
 
-        Call this before startup renames the AOFs of a resized server.
+        The marker is then deleted. It is valid only while the AOF files are unchanged, so call this
+        before startup renames them after a change of shard count. Raises OSError.
         """
         self._marked = take_position(self._rewriter.place.path, self._config)
 

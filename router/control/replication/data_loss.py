@@ -39,9 +39,11 @@ class DataLoss:
     def data_lost(self, reason: str, awaited: int | None = None) -> None:
         """Handle a loss of data: if `shard-loss-policy` is stop, mark the dataset as damaged.
 
-        A damaged server refuses data commands. Only a server that takes part in replication is
-        marked. `awaited` is the index of a shard whose AOF files an operator may still put back,
-        which would undo the loss (see `aof_reloaded`).
+        A damaged server refuses data commands. A server that does not use replication is never
+        marked.
+
+        If a shard's AOF files were truncated or deleted, pass that shard's index as `awaited`. An
+        operator can then undo the loss by restoring the files (see `aof_reloaded`).
         """
         self._replication.note_loss()
         if self._replication.is_replicated and self._config["shard-loss-policy"] == "stop":

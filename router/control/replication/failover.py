@@ -1,7 +1,8 @@
 """FAILOVER: swap roles with a replica without losing a write.
 
-Writes pause, commands in flight finish and the stream is drained. When the target has acknowledged
-that offset, this server becomes its replica and promotes it with PSYNC FAILOVER.
+This server pauses writes, and lets the commands in flight finish. It then waits until the target
+replica has acknowledged the whole replication stream. Finally it becomes a replica of the target,
+and promotes the target with PSYNC FAILOVER.
 """
 
 from __future__ import annotations
@@ -45,9 +46,10 @@ class Failover:
 
     @property
     def _crashes(self) -> int:
-        """The number of shard and replicator crashes so far.
+        """The number of times that a shard or the replication process has crashed.
 
-        A failover watches this count, because it can no longer send PSYNC FAILOVER after a crash.
+        FAILOVER stops waiting for its target if this count changes, because PSYNC FAILOVER cannot
+        be sent after a crash.
         """
         replicator = self._replication.replicator.child
         return self._replication.crashes + (0 if replicator is None else replicator.restarts)

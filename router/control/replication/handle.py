@@ -82,8 +82,9 @@ class ReplicatorHandle:
     def end_history(self, crashes: int) -> None:
         """Tell the replicator that a shard has crashed, which rules out partial resyncs.
 
-        `crashes` is the number of shard crashes so far. If this primary can step down in favor of a
-        replica, start that instead. The step-down then tells the replicator.
+        `crashes` is the number of shard crashes so far. If a replica could replace this primary,
+        the server first tries to give up the primary role. The replicator is then told after that
+        attempt.
         """
         if not self.defers_end():
             self.tell(orders.EndHistory(crashes))
@@ -102,10 +103,11 @@ class ReplicatorHandle:
         return self.status
 
     async def locate(self, path_of: Callable[[str, int], str]) -> str:
-        """Wait until the replicator is running, and return the path of one of its Unix sockets.
+        """Wait until the replication process is running, and return the path of one of its sockets.
 
-        `path_of` builds that path from the socket directory and the replicator's epoch, which
-        changes at each restart. Raises ControlClosed, ControlFailure.
+        `path_of(directory, epoch)` builds that path. It gets the directory of the server's Unix
+        sockets, and a number that changes whenever the process restarts. Raises ControlClosed,
+        ControlFailure.
         """
         await self.ready.wait()
         if not self._supervisor.relinker.repair_directory():

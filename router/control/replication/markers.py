@@ -154,9 +154,9 @@ def _matches(recorded: object, found: dict[str, list[int | str]]) -> bool:
 def _fingerprint(directory: Path, config: Config) -> dict[str, list[int | str]]:
     """Return the size and fingerprint of each AOF file, by path relative to `directory`.
 
-    They are stored with the replication position, to detect at startup whether the AOF has changed.
-    It may have been restored from a backup, truncated, or written by a release that ignores the
-    stored position.
+    The result is stored with the replication position, so that the next startup can tell whether
+    the AOF has changed since. For example, the AOF may have been restored from a backup, truncated,
+    or appended to by a shardis version that does not update the position.
     """
     return {
         str(path.relative_to(directory)): [path.stat().st_size, fingerprint(path)]

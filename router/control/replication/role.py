@@ -273,10 +273,10 @@ class Replication:
         await self.settled()
 
     async def run(self) -> None:
-        """Periodically apply the replication state to clients, and stop the replicator if unused.
+        """Loop forever, updating which commands are paused or refused because of replication.
 
-        This updates which commands are paused or refused. For example, writes are refused while
-        min-replicas-to-write is not met.
+        For example, writes are refused while min-replicas-to-write is not met. The loop also stops
+        the replication process (the replicator) once it is no longer needed.
         """
         while True:
             if self.replicator.child is None and not self.is_replicated:
@@ -315,7 +315,10 @@ class Replication:
             self._set_primary(None)
 
     async def settled(self) -> None:
-        """Wait until the latest role change has taken effect. Inside EXEC this would deadlock."""
+        """Wait until the latest switch between primary and replica has taken effect.
+
+        Inside EXEC this could deadlock, so use `settled_in_exec` there.
+        """
         await self._settled.wait()
 
     async def settled_in_exec(self) -> None:
@@ -410,9 +413,9 @@ class Replication:
         self.is_blank = not (any(counts) or self.is_link_up)
 
     def _recount(self) -> None:
-        """Count the keys again in the background, if this replica seems empty (`is_blank`).
+        """If this replica is believed to be empty (`is_blank`), check again in the background.
 
-        A shard that did not answer the last count in time may have keys after all.
+        The belief may be wrong if a shard did not report its number of keys in time.
         """
         if self.is_blank and self.primary is not None and self._is_serving:
             self._counting = asyncio.ensure_future(self._check_blank())
@@ -549,10 +552,10 @@ class Replication:
         self.replicator.end_history(self.crashes)
 
     def note_loss(self) -> None:
-        """Report to the `on_loss` callback that keys may have been lost.
+        """Handle a possible loss of keys on this server, by calling the `on_loss` callback.
 
-        On a replica, also start checking whether it is now empty (`is_blank`). Promoting an empty
-        replica would empty every server that then syncs from it.
+        On a replica, also start a background check of whether any keys are left, which updates
+        `is_blank`. Promoting an empty replica would empty every server that then syncs from it.
         """
         self.on_loss()
         if self.primary is not None and self._is_serving:

@@ -88,9 +88,10 @@ def _rename_snapshot(directory: Path, name: str) -> None:
 
 
 def _replace_aof(child: Child, directory: Path, empty: Manifest, *, only_deleted: bool) -> None:
-    """Move a shard's AOF aside and create an empty one, because a missing AOF would fail to load.
+    """Move aside a shard's AOF directory, `directory`, and create an empty AOF in its place.
 
-    `empty` is the new AOF's manifest. With `only_deleted`, do nothing if `directory` still exists.
+    The empty AOF is needed because the shard would fail to load a missing one. `empty` is its
+    manifest. With `only_deleted`, replace the AOF only if `directory` no longer exists.
     """
     kept = directory.with_name(directory.name + SUFFIX)
     path = path_of(directory, empty.name)

@@ -63,7 +63,8 @@ class WritePause:
     async def finish_in_flight(self) -> None:
         """Wait until all writes in flight have finished.
 
-        This waits even for a stuck process, because it may still send a write.
+        This waits even for a process that has stopped responding, because that process may recover
+        and send a write.
         """
         message, everyone = self._pause.announcement(), self._supervisor.everyone
         asked = [one.link.start_request(message) for one in everyone if one.link is not None]

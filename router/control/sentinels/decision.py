@@ -125,11 +125,12 @@ def obstacle(
 def is_successor(
     named: Fields, others: Sequence[Fields | None], *, has_data: bool, position: Position | None
 ) -> bool:
-    """Whether this replica should replace the primary that the sentinels name.
+    """Whether this replica should take over from a primary that has lost data.
 
-    It should if it has the group's newest data, and that primary has lost some. `named` is the
-    primary's INFO, and `others` has the INFO of the remaining servers. If any of them did not
-    answer (None), return False. `has_data` and `position` describe this replica's dataset.
+    It should if no other server has newer data than this replica. `named` is the INFO of the
+    primary that the sentinels report, and `others` has the INFO of the remaining servers. If any of
+    those is None (no answer), return False. `has_data` and `position` say whether this replica has
+    data, and how far it has replicated.
     """
     members = [info for info in (named, *others) if info is not None]
     if len(members) <= len(others) or named.get("sentinel_state") != "asking":
@@ -151,9 +152,10 @@ def is_successor(
 
 
 def is_stale(link_down_ms: int, views: Sequence[View]) -> bool:
-    """Whether a replica has been disconnected for too long for any sentinel to promote it.
+    """Whether a replica has been disconnected so long that no sentinel would promote it.
 
-    `link_down_ms` is its link's downtime so far, and `views` has each sentinel's limit.
+    `link_down_ms` is how long its replication link has been down. `views` has the longest downtime
+    that each sentinel accepts.
     """
     return all(link_down_ms > view.link_down_ms_max for view in views)
 

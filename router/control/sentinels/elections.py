@@ -58,11 +58,12 @@ class Refused(Exception):
 class Elections:
     """Handles this server's side of the elections by which a sentinel group picks its primary.
 
-    They keep a failover from losing acknowledged writes, and are off if min-sync-replicas is 0.
+    Elections keep a failover from losing acknowledged writes. They are off if min-sync-replicas is
+    0.
 
-    `on_change` is called when `fields`, the INFO fields, may have changed. The `sharing_problem`
-    callback returns None if the group's shared configuration would survive a failover, and
-    otherwise the reason why it might not.
+    `on_change` is called when this object's INFO fields (`fields`) may have changed.
+    `sharing_problem()` returns the reason why a failover might lose the group's shared
+    configuration, or None if it is safe.
     """
 
     _config: Config
@@ -100,7 +101,12 @@ class Elections:
 
     @property
     def is_binding(self) -> bool:
-        """Whether this server must win a min-sync-replicas election to become the primary."""
+        """Whether this server can become the primary only by winning an election.
+
+        Elections keep a failover from losing acknowledged writes when min-sync-replicas is set.
+        This is false while ordinary failovers apply, because not all servers can enforce that
+        setting yet.
+        """
         return self._mode in (Mode.DECIDING, Mode.ENFORCING)
 
     @property
@@ -227,9 +233,9 @@ class Elections:
             self._elector.adopt(position.epoch, status.offset)
 
     async def _catch_up(self, primary: Address) -> None:
-        """Ask `primary` in which epoch it was elected, unless this replica already knows.
+        """Ask `primary` for the epoch in which it was elected, if this replica does not know it.
 
-        It does not know if it connected before min-sync-replicas was turned on.
+        The replica lacks that epoch if it connected before min-sync-replicas was turned on.
         """
         replication, elector = self._replication, self._elector
         known = self._survey.servers.get(primary)
@@ -289,10 +295,11 @@ class Elections:
     # Replicating from a primary
 
     def accepts(self, primary: Fields | None) -> bool:
-        """Whether this server may replicate from the server whose INFO is `primary`.
+        """Whether this server may replicate from the server whose INFO fields are `primary`.
 
-        That server must have won an election, and this server must not have joined a later election
-        than that one. Return False if `primary` is None.
+        The other server must have won an election, and this server must not have joined any newer
+        election. Return False if `primary` is None, or if this server has not yet learned the
+        latest epoch from the sentinels.
         """
         offer = _offer_in(primary)
         return offer is not None and self._is_informed and self._elector.accepts(offer.epoch)

@@ -60,10 +60,10 @@ def ballot_in(info: Fields | None) -> Ballot | None:
 
 
 def obstacle(settings: Settings, survey: Survey) -> str | None:
-    """Return why the sentinel group cannot elect its primaries, or None if it can.
+    """Return why the group cannot hold min-sync-replicas elections, or None if it can.
 
-    min-sync-replicas needs these elections to keep acknowledged writes through a failover. Without
-    them, the group fails over as an ordinary sentinel group does.
+    Such an election picks a new primary that has every acknowledged write. Without it, the group
+    falls back to ordinary Sentinel failover, which may lose writes.
     """
     if not settings["sentinel-group"]:
         return NO_GROUP

@@ -175,9 +175,11 @@ class Member:
             logger.warning("The handover timed out")
 
     async def _take_role(self) -> str:
-        """Take the role that the sentinels assign. Return why this server must wait, or "".
+        """Become the primary or a replica, according to which primary the sentinels name.
 
-        A REPLICAOF command can change the role during any await here.
+        Return the reason why this server has to keep waiting for its role, or "" if there is none.
+        The role is rechecked after the queries, because a REPLICAOF command may have changed it
+        meanwhile.
         """
         replication, before = self._replication, self._replication.primary
         views = list((await self.queries.views()).values())
@@ -249,11 +251,14 @@ class Member:
         return await self._resolve(host) or host, port
 
     def _stand_in(self, views: list[View], named: Fields, others: list[Fields | None]) -> None:
-        """Nominate this replica for promotion if the primary has lost data and ours is the newest.
+        """Nominate this replica for promotion if it should replace a primary that lost data.
 
-        A nominated replica can be promoted without syncing first. `named` is the INFO of the server
-        that the sentinels consider the primary. `others` has the INFO of the remaining servers, or
-        None for one that did not answer. `views` is what each sentinel reports about the group.
+        It should if it has the group's newest data. A nominated replica can be promoted without
+        syncing first.
+
+        `named` is the INFO of the server that the sentinels consider the primary. `others` has the
+        INFO of the remaining servers, or None for one that did not answer. `views` is what each
+        sentinel reports about the group.
         """
         replication = self._replication
         has_data, position = not replication.is_blank, self._tracker.position

@@ -29,11 +29,12 @@ class Position:
     """The replication position of a server in a sentinel group: how recent its data is.
 
     `offset` is the server's replication offset. It is written to disk only once a second, so after
-    a crash it is only a lower bound. A replica can then report a higher offset than a primary that
-    has more data.
+    a crash it may be too low. A crashed primary can thus report a lower offset than its replica,
+    even though it has more data.
 
-    `confirmed` is `offset`, capped at an offset that the primary is known to have written to disk.
-    Unlike `offset`, it is therefore safe to use as proof that a server is ahead.
+    `confirmed` is the smaller of `offset` and the last offset that the primary is known to have
+    written to disk. If it exceeds the offset that the primary reports, the primary really has lost
+    writes.
     """
 
     epoch: int
@@ -63,8 +64,10 @@ class Record:
     """The state that a server in a sentinel group stores on disk across restarts.
 
     `id` identifies the server in its group. `epochs` maps each recent replication ID to its epoch,
-    a number that is higher for each new ID. `checkpoint` is the replication position that the AOF
-    had reached. A snapshot needs no checkpoint, because it contains its own offset.
+    a number that is higher for each new ID.
+
+    `checkpoint` is the last recorded replication position of the data in the AOF. It is None if the
+    AOF is off: an RDB snapshot stores its own replication offset.
     """
 
     id: str = field(default_factory=lambda: os.urandom(20).hex())
@@ -119,15 +122,14 @@ class Record:
     def of_aof(self, files: Sizes, end: int, *, has_keys: bool) -> Position | None:
         """Return the replication position of the loaded AOF, or None if it is unknown.
 
-        The result is based on `self.checkpoint`, the last stored position. `files` has the AOF's
-        file sizes at startup. If the AOF has shrunk since the checkpoint, the position moves back
-        by the missing bytes. If it also held no keys (`has_keys` is False), the position is
-        unknown.
+        Start from the last stored position, `self.checkpoint`. `files` has the AOF's file sizes at
+        startup. If the AOF has shrunk since the checkpoint, move back by the missing bytes. If it
+        has shrunk and holds no keys (`has_keys` is False), return None.
 
-        If the AOF has not shrunk, the offset is raised to `end`, the offset saved by a clean
-        shutdown (0 if none). `end` can be ahead because an older release may have run without
-        updating the checkpoint. It is valid even under a later replication ID, since offsets
-        continue through failovers.
+        `end` is the offset saved by a clean shutdown, or 0. If the AOF has not shrunk, use the
+        higher of `end` and the checkpoint's offset. `end` can be higher because an older release
+        may have run without updating the checkpoint. Comparing the two is valid even if the
+        replication ID has changed, since offsets continue through failovers.
         """
         position, missing = self.checkpoint, _missing_bytes(self.files, files)
         if position is None or missing is None or (missing and not has_keys):

@@ -38,10 +38,10 @@ class Votes(NamedTuple):
 
 
 class Queries:
-    """Queries the sentinels and the other servers of the group.
+    """Sends queries to this server's sentinels, and to the other servers that they monitor.
 
-    `run_id` is this server's run ID. `resolve` returns a host's IP address, or "" on failure. It
-    may be slow only the first time that it looks up a name.
+    `run_id` is this server's run ID. `resolve` returns a host's IP address, or "" on failure.
+    `resolve` must be fast, except on its first lookup of each name.
     """
 
     def __init__(

@@ -1,9 +1,10 @@
 """Pauses all writes on a primary while one of its processes is stalled.
 
 Sentinels check the whole server over one connection, so a single stalled shard can trigger a
-failover. Writes that the other shards acknowledged during that failover would be lost. The failover
-may continue after the stall ends, so a server in a sentinel group resumes writes only once the
-sentinels have confirmed that it is still the primary.
+failover. Writes that the other shards acknowledged during that failover would be lost.
+
+A failover may continue after the stall ends. A server in a sentinel group therefore stays paused
+until the sentinels confirm that it is still the primary.
 """
 
 from __future__ import annotations
@@ -161,10 +162,10 @@ class StallFence:
         self._supervisor.notify(self._supervisor.everyone, self._pause.announcement(at_once=True))
 
     async def _confirm(self, ask: Callable[[], Awaitable[Standing]]) -> None:
-        """Poll the sentinels with `ask` until it is safe to end the write pause.
+        """Poll the sentinels with `ask` until it is safe to resume writes after a stall.
 
-        That is when no process is stalled any more and no failover can follow, or when this server
-        has become a replica.
+        It is safe once the stall is over and the sentinels will not start a failover because of it.
+        It is also safe once this server has become a replica.
         """
         while True:
             asked_at = time.monotonic()

@@ -74,7 +74,8 @@ class Tracker:
     def epoch(self) -> int:
         """The highest epoch that this server has stored on disk, or 0 if none.
 
-        Epochs order the group's replication IDs: each new ID gets a higher epoch.
+        An epoch is a sequence number for a replication ID. Among the servers of a sentinel group,
+        each new replication ID gets a higher epoch.
         """
         return max(self._record.epochs.values(), default=0)
 
@@ -232,9 +233,11 @@ class Tracker:
     async def _store(self, record: Record, position: Position | None, files: Sizes) -> None:
         """Write this server's election state, `record`, to disk. Then report `position` in INFO.
 
-        `position` is the replication position, or None if there is none. It is not reported unless
-        the write succeeds. It is also stored in the record if the AOF is on and complete. `files`
-        has the AOF's file sizes at that position.
+        `position` is the replication position, if any, and `files` has the AOF's file sizes at that
+        position. If the write fails, the new position is not reported.
+
+        The position is saved with the record only if the AOF is on and holds every write. After a
+        failed fsync, for example, it may not.
         """
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)

@@ -21,10 +21,11 @@ RETRY_SECONDS: Final = 2.0
 
 
 class Voters:
-    """Matches connected replicas to the servers in sentinel-servers.
+    """Checks which connected replicas are listed in sentinel-servers.
 
-    `strangers` has the addresses of the replicas without a match, by client ID. Matching also runs
-    while min-sync-replicas is off, so that no write is refused when it is turned on.
+    Only listed replicas count towards min-sync-replicas. They are checked even while that setting
+    is off; otherwise, turning it on would refuse writes until the check had finished. `strangers`
+    maps the client ID of each unlisted replica to its address.
     """
 
     def __init__(

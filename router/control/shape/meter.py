@@ -127,8 +127,8 @@ class Meter:
 def _with_links(request: Request) -> Request:
     """Return `request`, marked as cross-shard if it appends to a time series with compactions.
 
-    Such an append also writes to the compactions' destination series. It costs as much as an EXEC,
-    no matter which shards hold them.
+    Such an append also writes to the compactions' destination series. So `shards auto` must count
+    it as a cross-shard EXEC, even if all these series are on one shard.
     """
     if not (count := sum(map(appends_need_plan, request.keys))):
         return request

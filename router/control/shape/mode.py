@@ -65,9 +65,9 @@ class ShardMode:
         return stored
 
     async def change(self, record: ModeRecord) -> None:
-        """Switch to the shard count mode in `record`, automatic or fixed, and then save it.
+        """Switch to the shard count mode in `record` (automatic or fixed), and save `record`.
 
-        The whole record is written to disk. A failed write is only logged.
+        If it cannot be written to disk, the error is logged and the new mode stays in effect.
         """
         self.record = record
         use_mode(record)

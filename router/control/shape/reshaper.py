@@ -78,8 +78,8 @@ class Reshaper:
     def obstacle(self, *, is_following: bool = False) -> str | None:
         """Return why `shards auto` may not resize now, or None if it may. Does no I/O.
 
-        `is_following` means that the resize would copy the primary's shard count, which is the only
-        reason for which a replica may resize.
+        A replica may resize only to match its primary's shard count. Set `is_following` for such a
+        resize.
         """
         if self.active and self._obstacles.replication.primary is not None and not is_following:
             return "a replica takes its primary's shape"
@@ -105,8 +105,9 @@ class Reshaper:
         `reason` is shown in the log and INFO. Return False if the resize could not start or finish,
         in which case `obstacle()` returns the cause.
 
-        This method checks only free memory, disk space and the conditions that can never be
-        overridden (`hindrance()`). Call `obstacle()` beforehand to check the other conditions.
+        This checks free memory, disk space and `hindrance()`, but skips the further checks in
+        `obstacle()`, such as the delay between retries. Call `obstacle()` first, unless the resize
+        is forced.
         """
         if self._is_resizing:
             return False
@@ -123,9 +124,10 @@ class Reshaper:
         return not problem
 
     def hindrance(self) -> str | None:
-        """Return the reason why all automatic resizes are blocked now, or None if they are not.
+        """Return why even a forced resize (DEBUG RESHAPE) cannot start now, or None if it can.
 
-        Not even DEBUG RESHAPE can override these checks, unlike the further ones in `obstacle`.
+        The same conditions block the resizes of `shards auto`, which must also pass the additional
+        checks in `obstacle`.
         """
         if not self.active:
             return "shards auto is off"
@@ -227,7 +229,10 @@ class Reshaper:
     # Operator commands
 
     async def configured(self, *, auto: bool) -> None:
-        """Turn `shards auto` on or off after CONFIG SET shards. `auto` is False for a number."""
+        """Turn automatic resizing on or off after CONFIG SET shards.
+
+        `auto` is True if the new value is "auto", and False if it is a fixed shard count.
+        """
         if auto:
             self._config.derived["shards"] = AUTO
             self._forced_until = self._retry_at = 0.0
@@ -241,10 +246,10 @@ class Reshaper:
 
     @property
     def shards_on_demand(self) -> int:
-        """The number of shards that an operator may name as the target of a slot move.
+        """The limit on a slot move's target: an operator may name any shard index below this.
 
-        Unless the shard count is fixed, this can exceed the number running. A move to a shard that
-        is not running starts it.
+        If the shard count is fixed, this is the number of running shards. Otherwise it can be
+        higher, and moving slots to a shard that is not running starts that shard.
         """
         is_fixed = self._mode.current is Mode.FIXED
         return self.shards if is_fixed else max(self.shards, self.shards_max, processors())

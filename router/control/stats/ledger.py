@@ -125,7 +125,10 @@ def counters(answer: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def added(answer: Mapping[str, Any], past: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a process's stats (`answer`) plus the counters of the processes that it replaced."""
+    """Return a process's stats, `answer`, with the counters in `past` added to them.
+
+    `past` has the totals of earlier processes that have exited, so that counts survive a restart.
+    """
     total = dict(answer)
     for name in COUNTERS & past.keys():
         total[name] = answer.get(name, 0) + past[name]
@@ -162,7 +165,7 @@ def added_histograms(answer: Mapping[str, Any], past: Mapping[str, Any]) -> dict
 
 
 def added_times(answer: Sequence[Any], past: Sequence[Any]) -> Sequence[Any]:
-    """Return the sum of two latency histograms, each of which covers all commands together.
+    """Return the sum of two overall (not per-command) latency histograms.
 
     `answer` comes from a running process, and `past` from the exited processes that it replaced.
     """

@@ -18,12 +18,13 @@ Kind = Literal["stats", "histograms"]
 
 @dataclass(slots=True)
 class Freshness:
-    """How recent cached stats must be for a request to reuse them. Times are monotonic ns.
+    """The oldest cached stats that a request will accept, as times in monotonic ns.
 
-    All stats must have been collected at `since` or later. The default is now, which rules out
-    reuse. The stats of `own`, the requesting worker, must also be no older than `own_since`. A
-    shard's stats must also be no older than `shards_since`, unless they cannot have changed since
-    they were cached.
+    `since` applies to every process: stats collected before it are not reused. It defaults to now,
+    which rules out all reuse.
+
+    Two more cutoffs can tighten that. `own_since` applies to `own`, the requesting worker.
+    `shards_since` applies to any shard whose stats may have changed since they were cached.
     """
 
     since: int = field(default_factory=time.monotonic_ns)
@@ -62,9 +63,10 @@ class Samples:
         self._latest: dict[tuple[str, int], Sample] = {}  # by operation and process number
 
     async def collect(self, op: Kind, children: Sequence[Child], needed: Freshness) -> list[Any]:
-        """Return each child's stats or histograms, as `op` says, or None if it did not answer.
+        """Return a list of each child process's stats, with None for any that did not answer.
 
-        A cached answer is reused if it is recent enough. `needed` sets the age limits.
+        `op` says what to ask for: "stats" or "histograms". A cached answer is reused if it is as
+        recent as `needed` requires.
         """
         if stale := [child for child in children if not self._is_fresh(op, child, needed)]:
             now = time.monotonic_ns()

@@ -1,22 +1,24 @@
 """Resolves the in-doubt transactions of a worker that has died; see `end_transactions`.
 
 A cross-shard transaction has one *part* (subtransaction) for each participating shard. First, every
-participant *fences* the dead worker: it closes its connections to it, so that nothing more from
-that worker can execute. The participant then reports the transactions that it holds locks for, and
-whether it has executed its part of each.
+participant *fences* the dead worker: it disconnects, so that nothing more from that worker can
+execute. It then reports the transactions that it holds locks for, and whether it has executed its
+part of each.
 
-If any part has executed, the others must execute too. That is possible because every participant
-has received its part by then (router/worker/transactions/async_transaction.py). If no part has
-executed, no client has seen any effect, and the transaction is aborted.
+If any part has executed, the others must execute too. They can, because no part executes until
+every participant has received its own (router/worker/transactions/async_transaction.py). If no part
+has executed, no client has seen any effect, and the transaction is aborted.
 
-The parts of one-phase commits, which skip PREPARE, are in the worker's intent log. The fence
-request includes them, and participants execute any that they had not received.
+One-phase commits skip PREPARE, so a participant may not have received its part. The worker keeps
+these parts in its intent log. The router sends them with the request to fence, and participants
+execute any that they had not received.
 
-Participants keep their locks until all have executed their parts, so that no client sees a
-transaction with a part missing. A part can go missing if a shard dies along with the worker in the
-middle of a commit. No other process has that part, and only the shard's AOF shows whether it
-executed. All shards then reload their AOFs, and recovery applies each transaction everywhere or
-nowhere (persistence/aof/recovery).
+Participants keep their locks until all have executed their parts, so that no client sees half a
+transaction.
+
+If a shard dies along with the worker in the middle of a commit, its part may be lost. No other
+process has that part, and only the shard's AOF shows whether it executed. All shards then reload
+their AOFs, and recovery applies each transaction everywhere or nowhere (persistence/aof/recovery).
 """
 
 from __future__ import annotations

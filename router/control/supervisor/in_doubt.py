@@ -67,7 +67,7 @@ class InDoubtResolver:
         self._under_way = Tasks()
 
     def shard_died(self, shard: Child) -> None:
-        """Make the workers finish their commits in flight after `shard` has died.
+        """Handle the death of `shard`: ask each worker to finish the commits that it has begun.
 
         The caller must first broadcast the new topology, so that the workers know that the shard is
         down.
@@ -94,9 +94,8 @@ class InDoubtResolver:
         Call this before the shards learn of the worker's replacement. `epoch` identifies the
         process that died.
 
-        Workers send cross-shard requests in rounds, which a shared counter numbers
-        (actors/ipc/rounds). `last_round` is the number of this worker's last round, or 0 if it died
-        before that round got a number.
+        `last_round` is the sequence number of the last batch of messages that the worker flushed to
+        the shards (actors/ipc/rounds). It is 0 if the worker died before that batch got a number.
         """
         shards = self._shards
         debts = self.debts[worker.index]

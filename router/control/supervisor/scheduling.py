@@ -11,10 +11,10 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 def follow_process_count(config: Config, supervisor: Supervisor) -> None:
-    """Update the children's scheduling policy after the number of workers or shards has changed.
+    """Update the scheduling policy of running processes after the worker or shard count changes.
 
-    `sched-batch auto` selects SCHED_BATCH when they outnumber the CPUs. New processes read the
-    directive themselves.
+    With `sched-batch auto`, the policy is SCHED_BATCH if the workers and shards outnumber the CPUs.
+    Processes that start later set their own policy.
     """
     before = config["sched-batch"]
     resolve_scheduling(config)

@@ -1,28 +1,28 @@
 """Starts the workers and shards of a server, monitors them, and restarts any that die.
 
 A child's *epoch* increases whenever its process exits. The *topology* lists the current workers and
-shards with their epochs. In the table below, "topology" means sending it to all processes.
+shards with their epochs. In the steps below, "broadcast" sends the topology to all processes.
 
     start():        fork all shards -> each reports ready -> fork all workers -> each reports ready
-    a death:        exit seen -> stats cleared, epoch + 1, topology -> fork -> ready -> topology
-    add worker:     topology -> commands in flight finish -> fork -> ready
-    remove worker:  it stops accepting, and exits with its last client -> topology
-    add shard:      fork -> ready -> topology
-    remove shard:   topology -> shutdown
-    stop():         workers finish and exit -> shards finish and exit; late ones are killed
+    a child dies:   clear its stats, epoch + 1 -> broadcast -> fork -> ready -> broadcast
+    add worker:     broadcast -> commands in flight finish -> fork -> ready
+    remove worker:  it stops accepting, and exits when it has no clients left -> broadcast
+    add shard:      fork -> ready -> broadcast
+    remove shard:   broadcast -> shutdown
+    stop():         workers finish and exit -> shards finish and exit; a timeout kills the rest
 
 During a slow load, the workers start before the shards are ready, and reply with LOADING errors.
 
 Contract
-1. This process has no ZeroMQ context and no threads except the disk queues', so it can fork at
-   any time. It runs asyncio's own loop, which a forked child abandons without touching it.
+1. The router (this process) can fork at any time, because it has no ZeroMQ context and uses
+   threads only for disk I/O. It runs the standard asyncio loop, which a forked child never touches.
 2. A child closes every descriptor that it does not need, so EOF on a control link (the connection
    between the router and a child) can only mean that the peer is gone. The kernel also kills the
-   child when this process dies.
-3. An epoch is never reused. The topology with a new epoch is sent before that epoch's process
-   exists, and the topology's version increases with every change.
-4. A process misses no update between its initial state (topology, configuration) and later
-   messages: its link is connected before the fork, and nothing is awaited in between.
+   child when the router dies.
+3. An epoch is never reused. A new epoch is broadcast before its process is forked, and the
+   topology's version increases with every change.
+4. A child misses no update to the topology and configuration that it starts with. Its control link
+   is connected before the fork, and the router awaits nothing in between.
 """
 
 from __future__ import annotations
@@ -330,8 +330,8 @@ class Supervisor:
     async def _settle_leave(self) -> None:
         """Remove exited workers from the topology, once their transactions are resolved.
 
-        Removing them earlier could leave a single worker in the topology. That worker would stop
-        taking locks, while those transactions still hold theirs.
+        A worker skips locking when it is the only one in the topology. If the others were removed
+        earlier, it could access keys that their transactions still have locked.
         """
         await self.settlement.over()
         self._forget_gone()
@@ -450,8 +450,8 @@ class Supervisor:
     def _topology_for(self, child: Child) -> Topology:
         """Return the topology to send to `child`.
 
-        A shard that a resize is adding or removing is left out of the usual list of cluster nodes.
-        Its own copy of the topology does list it.
+        While a resize is adding or removing a shard, the other processes do not see that shard in
+        the list of cluster nodes. If `child` is such a shard, it gets a list that includes itself.
         """
         topology = self.topology
         return topology if child.joined else replace(topology, nodes=self.plan.nodes)

@@ -69,9 +69,10 @@ class Watchdog:
         self._fault = ""
 
     async def run(self) -> None:
-        """Check the children's health periodically, until cancelled.
+        """Check the health of the child processes periodically, until cancelled.
 
-        While this is not running, the server is never reported as unhealthy (actors/ipc/health).
+        Health reporting (actors/ipc/health) is on only while this runs. At other times, the server
+        is never reported as unhealthy.
         """
         self._health.vitals.started(ROUTER, os.getpid())
         self._is_running = True

@@ -196,7 +196,8 @@ class Ownership:
     async def apply(self, change: Change) -> None:
         """Commit a slot map change, and send the new map to all processes.
 
-        The map is sent before this returns, so it arrives before any message that ends the pause.
+        The map is sent before this returns. If the caller then resumes the commands that it paused
+        for the change, each process gets the new map first.
         """
         await change.commit()
         self._supervisor.broadcast_topology()
@@ -222,9 +223,8 @@ class Change:
 
     Slow disk work goes in the first and last steps, while clients are still being served.
 
-    With the AOF on, the slot map file must be durable before any process uses the new map, because
-    a shard logs writes only for the slots that it currently owns. With the AOF off, the file just
-    records the latest assignment.
+    With the AOF on, the map tells which shard's AOF has each slot's writes. So the new map must be
+    durable before any process uses it. With the AOF off, it is not saved until `finish`.
     """
 
     def __init__(
@@ -239,7 +239,8 @@ class Change:
     ) -> None:
         """Build a new slot map in which `shard` owns `slots`, without applying it yet.
 
-        `count` is the new shard count, or 0 to keep the current one. `logged` means the AOF is on.
+        `count` is the new shard count, or 0 to keep the current one. `logged` says whether the AOF
+        is on. If it is, committing the change also saves the map in `directory`.
         """
         plan = self._plan = supervisor.plan
         self._shards = count or len(supervisor.shards)

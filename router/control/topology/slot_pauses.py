@@ -142,10 +142,11 @@ class SlotPauses:
         await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
 
     async def _awaited(self, mask: bytes, giver: Child) -> set[int]:
-        """Find the clients blocked on a slot in `mask`, and return the slots of all their keys.
+        """Return the slots of all keys awaited by clients that are blocked on a slot in `mask`.
 
+        A command such as BLPOP can wait for several keys, so the result may include other slots.
         `mask` has one byte per slot, nonzero for the selected ones. `giver` is the shard that owns
-        those slots.
+        them.
         """
         question: HandoverStep = {"op": "handover", "step": "awaited", "slots": mask}
         answers = await self._ask_workers(question, PREPARE_SECONDS_MAX)

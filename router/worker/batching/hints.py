@@ -75,10 +75,11 @@ class Hints:
         return count_down(self.backoff, name)
 
     def found_costly(self, script: bytes) -> None:
-        """Record that a batch copied too much data between shards for a single call of `script`.
+        """Record that one call of `script`, alone in its batch, needed too much data copied.
 
-        The next BACKOFF_RUNS calls that would have a batch to themselves may run in the worker
-        instead of in a shard. Concurrent calls are still batched, because they share the copies.
+        A batch runs on one shard, using copies of the other shards' keys. To avoid that copying,
+        the script's next BACKOFF_RUNS lone calls may run in the worker instead. Concurrent calls
+        are still batched, because they share the copies.
         """
         remember(self.costly, script, BACKOFF_RUNS)
 

@@ -99,12 +99,13 @@ class PrefixCounts:
         return self._interval - 1
 
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
-        """Count the prefix that a sampled script's keys share, to help suggest key groups.
+        """Count the prefix that a sampled script's keys share, to help suggest key group rules.
 
-        `declared` has the script's KEYS, and `requests` is the sample's weight. `undeclared` has
-        the other keys that any script in the same batch used, so some may be unrelated. Just one of
-        them is counted: the one that shares the longest prefix with `declared[0]`. If `declared` is
-        empty, all of them are counted.
+        `requests` is the number of requests that the sample stands for. `declared` is the script's
+        KEYS. `undeclared` has the other keys that were used by any script in the same batch.
+
+        Some undeclared keys may belong to other scripts, so only one is used: the one that shares
+        the longest prefix with `declared[0]`. If `declared` is empty, all undeclared keys are used.
         """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
@@ -113,10 +114,10 @@ class PrefixCounts:
         self.note([*declared, *candidates], requests)
 
     def top(self) -> list[tuple[bytes, int, int]]:
-        """Return the key group rules that would make the most cross-shard requests single-shard.
+        """Suggest the key group rules that would save the most requests from spanning shards.
 
-        Each is (key prefix, N, estimated number of requests). The rule would hash the keys that
-        have this prefix only up to their Nth colon.
+        Each item is (prefix, N, estimated number of requests saved). It stands for this rule: to
+        find the slot of a key that starts with the prefix, hash the key only up to its Nth colon.
         """
         return [
             (self._prefixes[candidate] + b":", candidate[1], requests)

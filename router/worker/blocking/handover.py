@@ -2,20 +2,22 @@
 
 A migration pauses its slots before the cutover, the moment when they change owner. A client that is
 blocked on a paused slot is called *displaced*. It ignores wake-ups, and must rejoin its keys' wait
-queues afterwards. The router asks the worker to run these steps:
+queues after the cutover. The router asks the worker to run these steps:
 
     idle      Wait until clients displaced by an earlier migration attempt are back in their queues.
-    count     Count the clients that block on or watch the moving slots, and the keys that they use.
+    count     Return how many clients block on or watch the moving slots, and how many keys
+              those clients use.
     awaited   Find the clients blocked on the moving slots, and return the slots of all their keys.
-    watch     While the slots are paused, make the target shard track the watched keys in them too
+    watch     During the pause, copy the WATCHes on the moving slots to the target shard
               (transactions/watches.py).
     requeue   After the cutover, put displaced clients back in their queues, in the order in which
               they blocked. They still ignore wake-ups. Return whether there are any such clients.
-    resume    Let those clients be woken again. This step comes after `requeue` in all workers, and
-              before the paused commands run.
-    leave     Before a shard is removed, drop the watches that were left on it at the cutover.
+    resume    Let displaced clients be woken again. This runs once all workers have finished
+              `requeue`, and before the paused commands run.
+    leave     Before an emptied shard is removed, drop the WATCHes that remain on it.
 
-If the slots are unpaused without `requeue` and `resume`, the worker runs both steps by itself.
+If the pause ends before the router has asked for `requeue` and `resume`, the worker runs both steps
+by itself.
 """
 
 from __future__ import annotations
@@ -82,8 +84,8 @@ class Handover:
         """Resubmit the blocked commands in `waits` whose slot this cluster node does not serve.
 
         They are routed again like new commands, so that their clients get a redirection or an
-        error. This applies only to commands that first blocked in a shard and were then handed back
-        to the worker. Outside a cluster, do nothing.
+        error. A blocked command waits either in a shard or in the worker. This affects only those
+        that have moved from a shard to the worker. Outside a cluster, do nothing.
         """
         gate = self._context.dispatcher.gate
         if gate is None:

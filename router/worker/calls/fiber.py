@@ -66,11 +66,11 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 
 
 class RoundTrips:
-    """Resumes a fiber (a greenlet) as soon as the shards reply, bypassing the event loop.
+    """Resumes a fiber (a greenlet) each time the shards reply, bypassing the event loop.
 
-    This repeats for as long as the fiber waits only on `transaction`. Then the future `done` is
-    resolved. Its result is the next object that the fiber waits on or, if the fiber has finished,
-    the fiber's return value.
+    It handles only the fiber's waits for replies to `transaction`. When the fiber waits on any
+    other object, the future `done` resolves to that object. When the fiber finishes, `done`
+    resolves to its return value.
     """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:

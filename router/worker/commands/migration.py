@@ -17,10 +17,10 @@ from sessions.cluster.targets import Migration, Value, migrate
 
 
 class LockedKeys:
-    """Locks, reads and deletes the keys of one MIGRATE.
+    """Locks, reads and deletes the keys that one MIGRATE command sends to another server.
 
-    It implements the `Source` protocol of sessions/cluster/targets. Inside an EXEC or a script, the
-    keys are already locked.
+    `migrate` in sessions/cluster/targets uses this object as its `Source` of keys. Inside an EXEC
+    or a script, it takes no locks, because the keys are already locked.
     """
 
     def __init__(self, shards: Shards, *, copy: bool) -> None:

@@ -92,7 +92,12 @@ async def run_keyed(shards: Shards, command: Command, args: list[bytes]) -> byte
 
 
 def home_of(shards: Shards, command: Command, args: list[bytes]) -> int | None:
-    """Return the one shard that has all of a command's keys and can run it unchanged, or None."""
+    """Return the index of the shard that can run a command on its own, or None if none can.
+
+    All the command's keys must be on that shard, and be named in its arguments. A script, which may
+    access further keys as it runs, therefore gives None. So do DEBUG and MIGRATE, which take their
+    own locks.
+    """
     if command.place is not Place.SHARD or command.name in TAKE_OWN_LOCKS:
         return None
     homes = set(map(shards.of, shards.keys(command, args)))

@@ -16,7 +16,7 @@ PAGE_KEYS_MAX: Final = 1024
 
 
 class PatternKeys:
-    """Copies the keys that a SORT's BY and GET patterns name to the shard that runs the SORT.
+    """Copies the keys that a SORT reads through BY and GET patterns to the shard that sorts.
 
     `home` is that shard, and `fields` are the hash fields that the patterns read. Each round trip
     fetches a limited number of keys (a page) from each shard. The worker holds only one round
@@ -48,12 +48,12 @@ class PatternKeys:
     async def copy(self, replies: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Fetch the keys named by SORT's BY and GET patterns, for the shard that runs the SORT.
 
-        Each round trip fetches one page (a batch of keys) from each shard. The caller makes the
-        first round trip, by sending `requests()`, and passes in its `replies`.
+        The keys are fetched in pages (batches), one page from each shard per round trip. To start,
+        the caller sends `requests()` to the shards, and passes their answers as `replies`.
 
-        Pages are forwarded to the sorting shard, except those of the last round trip, which the
-        caller must send together with the SORT. Return (those last pages, the keys too large for a
-        page).
+        Return (the pages of the final round trip, the names of keys too large for a page). The
+        caller must send those pages with the SORT. Earlier pages have already been sent to the
+        sorting shard.
         """
         transaction = self._transaction
         large: list[bytes] = []

@@ -70,11 +70,13 @@ async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, Operand]:
 
 
 def request(scratch: bytes, partials: Partials) -> Args:
-    """Build the command that makes a shard compute its share of a command like SINTER.
+    """Build the command that makes a shard compute partial results for a command like SINTER.
 
-    `partials` maps the name of each partial result to the commands that compute it from the shard's
-    own keys. Those commands write to the temporary key `scratch`. Choose a `scratch` that hashes to
-    a different shard, so that it cannot clash with a real key on the shard that runs them.
+    A partial result, such as the intersection of that shard's sets, takes the place of one source
+    key. `partials` maps each such key to the commands that compute its replacement.
+
+    Those commands write to the temporary key `scratch`. Choose a name that hashes to a different
+    shard, so that it cannot clash with a real key on the shard that runs them.
     """
     args = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
     for key, calls in partials.items():
@@ -86,8 +88,8 @@ def request(scratch: bytes, partials: Partials) -> Args:
 def results_of(answer: bytes) -> list[bytes]:
     """Return the values that a shard computed for its share of a command like SINTER.
 
-    `answer` is the shard's reply to the command that `request` built. Each value, such as the
-    intersection of that shard's sets, is serialized as in a SHARDIS.LEND reply.
+    `answer` is the shard's raw reply to the command from `request()`. Each value, such as the
+    intersection of that shard's sets, is still serialized for transfer to another shard.
     """
     return items(bulk(items(items(answer)[1])[0]))
 
@@ -95,9 +97,9 @@ def results_of(answer: bytes) -> list[bytes]:
 class Sources:
     """The source keys of one command such as SINTER or ZUNION, to be gathered on one shard.
 
-    `reduction` says how each shard can first combine the sources that it owns, or is None if they
-    cannot be combined. It is also None if the command may fail, because combining them early could
-    produce a different error than the command's ordinary handler.
+    `reduction` says how each shard can combine its own source keys before it sends them. It is None
+    if they cannot be combined. It is also None if the command might return an error, because
+    combining the keys early could change which error the client gets.
     """
 
     def __init__(
@@ -175,9 +177,10 @@ class Sources:
     def settle(self, home: int, misses: int) -> None:
         """Correct the keyspace hit and miss counts, and delete expired source keys.
 
-        Call this after the command has run. Some of its source keys were replaced by partial
-        results, so it never looked them up. `home` is the shard that ran the command, and `misses`
-        is the number of keyspace misses that the command caused there.
+        Call this after a cross-shard command such as SUNION has run. The command read the shards'
+        partial results in place of some source keys, so the lookups of those keys were not counted.
+        `home` is the shard that ran the command, and `misses` is how many keyspace misses that
+        shard counted for it.
         """
         spared = [self.keys[at] for at in sorted(self.dropped)]
         kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]

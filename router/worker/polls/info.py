@@ -109,11 +109,11 @@ class InfoView:
         return self._template.fill()
 
     async def refresh(self, active_at: int, may_lag: bool) -> None:
-        """Fetch the stats and key counts that `text()` needs for the INFO calls received so far.
+        """Fetch the stats and key counts that `text()` needs to answer the pending INFO calls.
 
-        The stats always count the earlier commands of the clients that called INFO. `active_at` is
-        a time (monotonic ns) by which those commands had finished. With `may_lag`, the stats may
-        miss other clients' most recent commands. Raises ControlClosed, ControlFailure.
+        A client that calls INFO must see its own earlier commands in the stats. So the stats cover
+        at least the commands that had finished by `active_at` (monotonic ns). With `may_lag`, they
+        may miss later commands. Raises ControlClosed, ControlFailure.
         """
         await self._refresh_stats(active_at, may_lag)
         if self._has_keyspace:

@@ -46,8 +46,8 @@ class KeyspaceView:
     async def section(self) -> bytes | None:
         """Return INFO's Keyspace section, or None if the router must answer the INFO instead.
 
-        The result is None if the shards cannot be locked and queried in time, and there are too
-        many databases to keep their key counts in shared memory.
+        If the shards cannot be locked and queried in time, fall back on the key counts in shared
+        memory. Return None if that is impossible because there are too many databases to fit there.
         """
         if (text := self.section_now()) is not None:
             return text

@@ -47,7 +47,10 @@ class Poll(NamedTuple):
 
 @dataclass(slots=True)
 class Topic:
-    """Identical INFO or ROLE calls that wait for fresh data. One fetch answers them all."""
+    """A group of identical INFO or ROLE calls that are waiting for fresh data.
+
+    The data is fetched once, and answers all of the calls.
+    """
 
     view: InfoView | None  # None for ROLE
     waiting: list[Poll] = field(default_factory=list)
@@ -157,11 +160,12 @@ class Polls:
         return topic
 
     def _note(self, session: Session, now: int) -> int:
-        """Count an INFO call, and return the time after which its stats must have been collected.
+        """Count an INFO call, and return how fresh cached stats must be to answer it.
 
-        Such stats include the client's earlier commands. The time is that of the client's first
-        INFO since it last sent a command to a shard or the router, or 0 if it never sent one. Times
-        are monotonic nanoseconds.
+        The result is a monotonic time in nanoseconds, like `now`. Stats collected after that time
+        include all of the client's earlier commands. It is the time of the client's first INFO
+        after its latest command to a shard or the router. It is 0 if the client has sent no such
+        command.
         """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0

@@ -17,8 +17,9 @@ added to the field. If the base is None, the counter's value replaces the field.
 class Template:
     """An INFO reply with placeholders for the values that change between replies.
 
-    Each of `sections` is either the text of an INFO section, or a function that renders the section
-    anew for each reply. In the texts, the fields that `live` names become placeholders.
+    Each item of `sections` is one INFO section. A section given as a function is rendered anew for
+    each reply. A section given as bytes is reused, and only the fields listed in `live` are
+    updated.
     """
 
     def __init__(self, sections: Iterable[bytes | Callable[[], bytes]], live: Live) -> None:

@@ -1,8 +1,8 @@
 """Detects the loss of a replica that proxies client connections to this server (`primary-port`).
 
-A machine that fails does not close its connections. Blocked clients that were proxied through it
-would keep popping list elements that no one receives. The loss of that replica's replication link
-reveals the failure within seconds.
+If the replica's machine fails, the proxied connections stay open here. A BLPOP on one of them would
+then pop an element that no one receives. So this module watches the replica's replication link
+instead, whose loss is noticed within seconds.
 """
 
 from __future__ import annotations

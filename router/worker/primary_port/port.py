@@ -127,11 +127,14 @@ class PrimaryPort:
     # Following the role
 
     def refresh(self) -> None:
-        """Update the connections on primary-port to match the server's current role.
+        """Update the connections on primary-port to match this server's replication role.
 
-        Close those that no longer lead to a writable primary, and wake those that are waiting to be
-        served or relayed. After a role change, this must run before the new role causes any command
-        to be refused. O(1) unless something has changed.
+        That port always leads to the primary: a primary serves its clients, and a replica relays
+        them. Close the connections that no longer lead to a writable primary, and wake those that
+        are waiting for one.
+
+        After a role change, call this before any command is refused because of the new role. O(1)
+        unless something has changed.
         """
         if (role := self._role()) is None:
             return

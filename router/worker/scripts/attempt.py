@@ -70,12 +70,13 @@ class Attempt:
     def run(
         self, command: Command, group: list[list[bytes]], habits: dict[int, bytes | None]
     ) -> list[bytes]:
-        """Run one script for each argument list in `group`, and return the raw replies.
+        """Run the script once for each argument list in `group`, and return the raw replies.
 
-        `habits` maps command IDs to the replies that the script's calls usually get, so that
-        Guesser can predict a reply instead of waiting for the shard. Raises Ungroup if the scripts
-        must run in separate transactions, and NeedsMore if they need more locks. Also raises
-        CommandError and ShardLost.
+        `habits` maps a command's ID to the reply that the script usually gets from that command.
+        With it, the script can continue on a predicted reply instead of waiting for the shard.
+
+        Raises Ungroup if each run needs its own transaction, and NeedsMore if more locks are
+        needed. Also raises CommandError and ShardLost.
         """
         shards, scripts = self.shards, self.scripts
         self.is_group = len(group) > 1

@@ -28,8 +28,10 @@ class Declarations:
     def of_block(self, session: Session, calls: list[list[bytes]]) -> int | None:
         """Return the combined command flags (WRITE, DENYOOM, STALE) of the scripts in a MULTI.
 
-        Each of `calls` is a queued EVAL, EVALSHA or FCALL; see `Barriers.declared_flags`. If a
-        script's flags are not known yet, ask the shards in the background and return None.
+        Each of `calls` is a queued EVAL, EVALSHA or FCALL. WRITE and DENYOOM are set if they apply
+        to any of the scripts, and STALE if it applies to all.
+
+        If a script's flags are not known yet, ask the shards in the background and return None.
         `session` is resumed once they have replied, so that it can try again.
         """
         names: set[Name] = set()

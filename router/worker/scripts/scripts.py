@@ -108,18 +108,17 @@ class ScriptHost:
     def beats_copies(self, command: Command, args: list[bytes]) -> bool:
         """Whether a script is probably cheaper to run in this worker than on one shard.
 
-        In the worker, its calls cost round trips to the shards. To run it on one shard, its keys on
-        other shards must be copied there. This assumes that no other request would share those
-        copies.
+        In the worker, the script's calls cost round trips to the shards. On one shard, the cost is
+        copying in its keys from the other shards. The estimate charges all of that copying to this
+        script, as if it were alone in its batch.
         """
         return self._profile(name_of(command, args)).beats_copies
 
     def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
-        """Record a script's key-copying cost. Return whether it should run in the worker instead.
+        """Record what it cost to copy a script's keys to the one shard that ran the script.
 
-        To run on one shard, the script needed copies of its keys from the other shards. `cost` is
-        what that copying cost, in units of a round trip to a shard. Return True if later runs would
-        probably be cheaper in this worker.
+        `cost` is measured in round trips to a shard. Return True if later runs of the script would
+        probably be cheaper in this worker, which needs no copies.
         """
         profile = self._profile(name_of(command, args))
         profile.copy_cost = cost
@@ -312,8 +311,8 @@ class ScriptHost:
 def note_conflict(shards: Shards, profile: Profile) -> None:
     """Remember the keys of a script that hit a lock conflict, so later runs lock them up front.
 
-    They are added to `profile`, the record of the script's earlier runs. The current run's retry
-    also locks every remembered key, so that it does not have to restart once per key.
+    The keys are added to `profile`, the record of the script's earlier runs. When the failed run is
+    retried, it too locks all the keys in that record. This avoids a separate retry for each key.
     """
     profile.contended.update(shards.needs.keys)
     if sum(map(len, profile.contended)) > CONTENDED_BYTES_MAX:
@@ -332,7 +331,11 @@ def has_text(command: Command) -> bool:
 
 
 def name_of(command: Command, args: list[bytes]) -> tuple[bytes, bytes]:
-    """Return (b"EVALSHA", digest) or (b"FCALL", function name), as SHARDIS.SCRIPT takes them."""
+    """Return an identifier for the script or function that an EVAL, EVALSHA or FCALL runs.
+
+    It is (b"EVALSHA", the script's SHA1) or (b"FCALL", the function's name). The internal command
+    SHARDIS.SCRIPT takes these two arguments to look up the source.
+    """
     if has_text(command):
         return b"EVALSHA", hashlib.sha1(args[1]).hexdigest().encode()
     return b"FCALL" if command.name.startswith("FCALL") else b"EVALSHA", args[1].lower()

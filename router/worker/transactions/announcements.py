@@ -37,9 +37,9 @@ def needs_announcement(needs: Needs) -> bool:
 async def announce(needs: Needs, host: Barriers) -> Announcement:
     """Warn all workers that a transaction will change the time series in `needs.announced`.
 
-    Workers then run appends to these series (such as TS.ADD) as transactions, so that the appends
-    cannot race with this one. Return once every worker has sent the commands that it had already
-    routed to a shard.
+    Workers then run each append to those series (such as TS.ADD) in a transaction of its own, so
+    that it cannot race with the announced transaction. Appends that a worker has already queued are
+    not affected, so this waits until they have been sent to the shards.
 
     Call this before locking. The caller must `retract` the returned announcement afterwards.
     """

@@ -70,9 +70,11 @@ class ClientGone(Unanswerable):
 class Transaction:
     """A cross-shard transaction whose requests can be awaited.
 
-    If a shard is unavailable, a request raises ShardAbsent if nothing has taken effect yet, or
-    ShardLost if something may have. ShardLost is raised during the commit. It is also raised in an
-    EXEC or a script (`begin_block`), whose commands may have had effects outside the shards.
+    A request to an unavailable shard raises one of two exceptions:
+
+    - ShardAbsent means that nothing has taken effect yet.
+    - ShardLost means that something may have. It is raised during the commit, and in an EXEC or a
+      script (`begin_block`), whose commands may have had effects outside the shards.
     """
 
     def __init__(
@@ -248,10 +250,11 @@ class Transaction:
     async def reserve(self, size: int, *, is_large: bool) -> None:
         """Wait until transit-memory-budget allows copying `size` more bytes between shards.
 
-        The budget applies only if `is_large` is set, or if this transaction may grow a dataset that
-        is close to maxmemory. If it may grow the dataset, and memory is above maxmemory after the
-        wait, raise an OOM error. Only such transactions have `self.oom_error`, which builds that
-        error.
+        The budget always applies if `is_large` is set. Otherwise it applies only if memory use is
+        close to maxmemory and this transaction may grow the dataset.
+
+        A transaction that may grow the dataset has a function in `self.oom_error`. If memory use is
+        above maxmemory after the wait, raise the error that this function returns.
         """
         budget, grows = self.context.copy_budget, self.oom_error is not None
         if is_large and not self._has_large_copy:
@@ -366,12 +369,12 @@ class Transaction:
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
         """Whether `shard` granted its locks in the same millisecond as the last shard to do so.
 
-        All commands of the transaction must see that millisecond, `time_ms`, as the current time.
-        But a shard may run its commands as soon as it grants its locks. If the result is False,
-        those commands saw an earlier time and must be run again.
+        That millisecond is the transaction's time (`time_ms`), which all its commands must see. But
+        a shard may run its commands as soon as it grants its own locks. False means that they saw
+        an earlier time, and must be run again.
 
-        `is_timeless` means that the commands do not depend on the exact time, so the same tick of
-        the LRU clock is enough.
+        Pass `is_timeless` if the commands do not depend on the exact time. The two times then only
+        need to fall in the same tick of the LRU clock.
         """
         tick_ms = LRU_TICK_MS if is_timeless else 1
         return self._granted_ms[shard] // tick_ms == self._native.time_ms // tick_ms
@@ -478,11 +481,12 @@ class Transaction:
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
         """Run the write commands in `steps`, commit, and return their replies.
 
-        After `begin_undo`, this does not commit: the caller calls `commit` later.
+        If `begin_undo` has been called, this does not commit, and the caller must call `commit`.
 
-        The first step's shard commits before the others (it is the *leader*) if its writes use
-        values copied from other shards, because such writes cannot be redone after a crash. It is
-        also the leader if no other shard writes. Otherwise there is no leader.
+        The first step's shard becomes the *leader*, which commits before any other shard, in two
+        cases. One is that it is the only shard that writes. The other is that its writes use values
+        copied from other shards, and so cannot be redone after a crash. Otherwise there is no
+        leader.
         """
         parts = by_shard(steps)
         first = next(iter(parts), -1)

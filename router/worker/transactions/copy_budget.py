@@ -13,8 +13,8 @@ class CopyBudget:
     until no other copy is in flight. The callback `limit(grows)` returns the limit in bytes, or 0
     for none. `grows` is true if the copy may be stored, which would grow the dataset.
 
-    This cannot deadlock. A transaction that has already reserved bytes never waits here, and it
-    holds all its locks by then.
+    Waiting cannot deadlock, because a transaction that holds a reservation never waits for another
+    transaction. It already has all its locks, and its further reservations are granted at once.
     """
 
     def __init__(self, limit: Callable[[bool], int]) -> None:
@@ -25,7 +25,10 @@ class CopyBudget:
 
     @property
     def is_near_oom(self) -> bool:
-        """Whether maxmemory is so close that fewer bytes may be copied between shards at once."""
+        """Whether so little memory is left below maxmemory that the copy limit is reduced.
+
+        The reduced limit applies only to copies that may be stored, and so grow the dataset.
+        """
         return self._limit(True) < self._limit(False)
 
     async def reserve(self, owner: Hashable, size: int, *, grows: bool) -> None:

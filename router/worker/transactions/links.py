@@ -55,8 +55,9 @@ async def run_linked(
 ) -> bytes:
     """Run a command on time series that have compaction rules, and return its raw reply.
 
-    The rules link a series to other keys, which the command may also need. `run_plain` is used only
-    if the command is a rename. It must rename the key without regard to the rules.
+    The rules link a series to other keys, which the command may also need. `run_plain` is a
+    callback that runs the command as on an ordinary key, ignoring the rules. It is called only for
+    RENAME and RENAMENX.
     """
     if F.WRITE not in command.flags:
         return await _run(shards, READ, args)
@@ -116,12 +117,12 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
     """Return which of `keys` hold a time series, or None if appends to them cannot be batched.
 
-    They cannot be batched if one key is a compaction destination of another, because their order
-    then matters.
+    They cannot be batched if one key is a compaction destination of another, because the order of
+    the appends then matters.
 
-    The transaction may have announced that it will change a key's compaction rules, or start a new
-    compaction bucket in it (see announcements.py). That key's destinations must then be locked too.
-    If they are not, raise NeedsMore to retry with more locks.
+    A series' destinations must be locked if this transaction plans to change its compaction rules
+    or start a new bucket in it (see announcements.py). If such a lock is missing, raise NeedsMore,
+    so that the transaction is retried with more locks.
     """
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
@@ -167,11 +168,11 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
 
 
 class _Steps:
-    """Builds a list of (shard, command) steps. Each command's first argument is its routing key.
+    """Builds a list of (shard, command) steps. A command's first key selects its shard.
 
-    To keep the list short, `merge` appends arguments to a shard's latest command instead of adding
-    a step. If keyspace events must be published in order, only the last step in the list can be
-    extended.
+    To keep the list short, `merge` adds arguments to a shard's latest command instead of adding a
+    step. That can change the order of work across shards. So if keyspace events must be published
+    in order, `merge` extends only the last step in the list.
     """
 
     def __init__(self, shards: Shards) -> None:
@@ -181,7 +182,7 @@ class _Steps:
         self._open: dict[int, int] = {}  # by shard: the step that may take more arguments
 
     def add(self, command: Args) -> int:
-        """Append (shard of the command's key, `command`) to `self.all`, and return its index."""
+        """Add `command` as a new step for its key's shard. Return the step's index in `all`."""
         shard = self._shard_of(command[1])
         self._open.pop(shard, None)
         if self._is_ordered:
@@ -190,11 +191,11 @@ class _Steps:
         return len(self.all) - 1
 
     def merge(self, head: Args, arguments: Args) -> int:
-        """Append `arguments` to the last command for their shard, and return its index in `all`.
+        """Append `arguments` to an existing command, or else add `head + arguments` as a new one.
 
-        `arguments[0]` is the key that selects the shard. If the shard has no command that can be
-        extended, add `head + arguments` as a new one. A command can be extended only if `merge`
-        created it, and if that keeps keyspace events in order where their order matters.
+        Return that command's index in `self.all`. `arguments[0]` is a key, which selects the shard.
+        Only that shard's latest command can be extended, and only if `merge` created it. If
+        keyspace events must stay in order, the command must also be the last one in `self.all`.
         """
         shard = self._shard_of(arguments[0])
         if (place := self._open.get(shard)) is None:

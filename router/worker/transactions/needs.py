@@ -24,8 +24,8 @@ class NeedsMore(Exception):
 class LockConflict(NeedsMore):
     """A lock requested mid-transaction was refused, so the transaction must be retried.
 
-    Unlike other NeedsMore errors, it has no `keys` to add: the retry will lock the refused keys
-    anyway.
+    `keys`, the additional keys to lock for the retry, is empty. The refused keys are already among
+    those that the retry will lock.
     """
 
     def __init__(self) -> None:

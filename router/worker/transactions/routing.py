@@ -1,8 +1,8 @@
 """Checks whether the commands of a cross-shard transaction need a cluster redirection.
 
-Shards do not check slot ownership for a transaction's commands, so the worker does once it holds
-the locks. Its copy of the cluster state is recent enough, because keys leave a node only after
-SETSLOT MIGRATING has been published.
+Shards do not check slot ownership for these commands. The worker checks it instead, after taking
+the locks, against its own copy of the cluster state. That copy cannot miss a migration, because
+SETSLOT MIGRATING is published to the workers before any key leaves the node.
 """
 
 from __future__ import annotations

@@ -129,14 +129,15 @@ class Shards(Caller):
         raise AssertionError("a command needs more than the whole server")
 
     def _publish_windows(self) -> None:
-        """Make the shards publish each time series' append window in shared memory.
+        """Make the shards publish the append windows of time series in shared memory.
 
-        The window is the time range of the series' current compaction buckets. An append within it
-        touches no other key, so workers can send it without a transaction
-        (protocol/link_windows.pxd).
+        A series' append window is the time range of its current compaction buckets. A sample in
+        that range changes no other key, so workers can add it without a transaction (see
+        protocol/link_windows.pxd).
 
-        This covers only the series whose compaction rules or buckets this transaction may have
-        changed (`needs.announced`). Call it after the commit, while the keys are still locked.
+        Windows are published only for the keys in `needs.announced`: the series whose compaction
+        rules or buckets this transaction may have changed. Call this after the commit, while the
+        keys are still locked.
         """
         needs = self.needs
         keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
@@ -320,7 +321,10 @@ class Shards(Caller):
         return merge(Response.ALL_SUCCEEDED, replies)
 
     def slots_of(self, shard: int) -> bytes:
-        """Return a shard's slots as a mask with one byte per slot, or b"" for all slots."""
+        """Return one byte per slot: 1 if `shard` owns the slot, and 0 if not.
+
+        If there is only one shard, return b"", which stands for all slots.
+        """
         if self.count == 1:
             return b""
         return bytes(self.dispatcher.shard_of(slot) == shard for slot in range(SLOTS))

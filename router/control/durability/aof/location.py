@@ -204,10 +204,10 @@ class AofLocation:
             await asyncio.sleep(POLL_SECONDS)
 
     def keep_start(self) -> None:
-        """Remember the current `dir`, because a restarted server may look for its AOF there.
+        """Remember the current `dir` as a directory in which the server may restart.
 
-        Call this when the command line or the config file names that directory. If the AOF moves
-        later, a file that points to its new location is written there.
+        Call this when `dir` matches the command line or the config file. If the AOF moves later,
+        each remembered directory gets a file that points to the AOF's new location.
         """
         self._starts.add(Path(self._config["dir"]))
 
@@ -248,10 +248,10 @@ class AofLocation:
         return files.kind if files.fingerprint() == fingerprint else ""
 
     def _require_restored_name(self) -> None:
-        """Raise LayoutError if a restored AOF does not match appenddirname and appendfilename.
+        """Raise LayoutError if an AOF was restored under names that this server does not use.
 
-        This can happen when `shardctl restore` writes to an empty directory, where no existing
-        files show which names the server uses.
+        The server's names are set by appenddirname and appendfilename. `shardctl restore` can get
+        them wrong when it writes to an empty directory, which has no files to take them from.
         """
         own = self._name
         if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
@@ -321,7 +321,10 @@ class AofLocation:
 
     @property
     def has_aof(self) -> bool:
-        """Whether there is an AOF of any shard count or format, loaded or not."""
+        """Whether any AOF exists on disk here, even one that the server has not loaded.
+
+        This includes AOFs written with another shard count, and the old single-file format.
+        """
         return self._has_logs(self.path) or (self.path / self._config["appendfilename"]).exists()
 
     def _has_logs(self, directory: Path) -> bool:
@@ -419,7 +422,7 @@ class AofLocation:
     def move(self, root: Path) -> None:
         """Switch to the AOF that a finished rewrite has written to `root`. Raises OSError.
 
-        `root` is the directory that `self.home` returned when the rewrite began.
+        `root` is the destination directory that was chosen when the rewrite began (see `home`).
         """
         before, directory = self.base, root
         if root.parts[-2:] == (self._name.folder, log_layout.NESTED):

@@ -201,8 +201,8 @@ class Rewriter:
     async def _cut(self, directory: Path, *, base: bool) -> list[int]:
         """Switch all AOFs to new incr files in `directory` at one point in time.
 
-        With `base`, the shards also start writing new base files. Return each shard's epoch, which
-        shows later whether it has restarted. Raises SaveError.
+        With `base`, the shards also start writing new base files. Return each shard's epoch, a
+        number that changes when the shard restarts. Raises SaveError.
         """
         return await (await self._prepare_cut(directory, base=base))()
 
@@ -250,11 +250,11 @@ class Rewriter:
             raise SaveError("appendonly was changed during the rewrite")
 
     async def nest(self, *, is_required: bool) -> None:
-        """Move the AOF so that the files of all shards will be inside appenddirname.
+        """Move the AOF to appenddirname/shards, where shards added later will also keep theirs.
 
-        A backup job that copies only that directory then gets the new shards too
-        (persistence/aof/nesting). Call this before adding a shard, while holding Resource.DATASET.
-        A failure raises SaveError if `is_required`, and is otherwise only logged.
+        A backup job that copies only appenddirname then still gets every shard's AOF (see
+        persistence/aof/nesting). Call this before adding a shard, while holding Resource.DATASET. A
+        failure raises SaveError if `is_required`, and is otherwise only logged.
         """
         if not self.place.awaits_nesting:
             return
@@ -352,9 +352,9 @@ class Rewriter:
     async def _finish(self, switched: int, second: int, epochs: Sequence[int]) -> None:
         """Wait for the shards' new base files, commit them, and record the rewrite's result.
 
-        The arguments were recorded when the rewrite began. `switched` is the value of `_switched`,
-        which changes if the rewrite is invalidated. `second` is the Unix time. `epochs` identifies
-        each shard's process, to detect a restart.
+        The arguments date from the start of the rewrite, and `second` is that Unix time. `switched`
+        is a copy of the counter `self._switched`, which is incremented to cancel a rewrite.
+        `epochs` identifies each shard's process, to detect a restart.
         """
         began = self.started or time.monotonic()
         counts = False  # whether some shards may have committed the new base

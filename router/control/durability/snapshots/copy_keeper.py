@@ -1,8 +1,10 @@
 """Keeps dir/dbfilename up to date as a single-file copy of a multi-shard snapshot.
 
-With `rdb-merged-copy no`, that file is removed. The shards' files are the real snapshot, so a
-failed merge loses nothing: LASTSAVE does not advance, and the merge is retried from those files.
-persistence/files/merged_copy.py tells this server's copy from a file that an operator put there.
+With `rdb-merged-copy no`, the copy is removed instead.
+
+The copy is made by merging the shards' files, which are the real snapshot. So a failed merge loses
+nothing: it is retried, and LASTSAVE does not advance until it succeeds. To distinguish the copy
+from a file that an operator put there, see persistence/files/merged_copy.py.
 """
 
 from __future__ import annotations
@@ -158,8 +160,9 @@ class CopyKeeper:
     async def tick(self, *, may_merge: bool) -> None:
         """Do the periodic upkeep of the RDB file that is merged from the shards' snapshots.
 
-        If `rdb-merged-copy` has been turned on, check whether the file needs a merge. If it has
-        been turned off, remove the file. Otherwise, if `may_merge`, start any merge that is due.
+        If `rdb-merged-copy` has changed since the last call, apply the change: remove the file if
+        it is now off, or check whether the file is outdated if it is now on. If it has not changed
+        and `may_merge` is true, start a merge if one is due.
         """
         has_waited = self._ticking.locked()  # a save may have begun meanwhile
         async with self._ticking:
@@ -279,10 +282,11 @@ def _remove_copy(directory: Path, name: str) -> None:
 
 
 def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
-    """Return the manifest of the per-shard snapshot to merge into directory/name, or None.
+    """Return the manifest of the per-shard snapshot to merge into the RDB file directory/name.
 
-    There is nothing to merge if the shards' files are missing, or if a restart would load
-    directory/name instead, as it does after an operator restores it. Raises LayoutError, OSError.
+    Return None if the per-shard files are missing. Also return None if a restart would load
+    directory/name instead, for example because an operator has put a backup there. Raises
+    LayoutError, OSError.
     """
     manifest = read_manifest(directory)
     if manifest is None or not merged_copy.has_shard_files(directory, name, manifest):

@@ -61,9 +61,11 @@ class SnapshotFiles:
     async def loaded(self, *, skipped: bool = False) -> None:
         """Tidy up the snapshot files after the shards have loaded their data.
 
-        If they loaded a backup that an operator put at dir/dbfilename, move the old per-shard files
-        aside (restoring.py). With `rdb-merged-copy`, dir/dbfilename should be a merge of the
-        shards' files; if it is out of date, schedule a new merge.
+        If the shards loaded a backup that an operator put at dir/dbfilename, move the old per-shard
+        files aside (restoring.py).
+
+        With `rdb-merged-copy`, the server keeps a merged copy of the per-shard files at
+        dir/dbfilename. If that copy is out of date, schedule a new merge.
 
         `skipped` means that the snapshot on disk was not loaded, and must be left as it is.
         """

@@ -17,11 +17,13 @@ from router.control.durability.snapshots.merge_job import TEMPORARY
 
 
 def settle_copy(directory: Path, name: str) -> None:
-    """At startup, move dir/dbfilename aside if the per-shard snapshot files take precedence.
+    """At startup, move the RDB file `name` aside if the per-shard snapshots take precedence.
 
-    The file stays if this server created it by merging shard files, or if it is to be loaded
-    instead of them, like a backup that an operator has restored. Except in that last case, the
-    snapshot's manifest is then updated with the file's fingerprint or its absence.
+    The file stays if this server created it by merging per-shard snapshots. Either way, the
+    snapshot manifest then records the file's fingerprint, or that the file is absent.
+
+    Neither the file nor the manifest changes if the file is the one to load, as when an operator
+    has restored it from a backup.
     """
     path = directory / name
     try:
@@ -54,11 +56,13 @@ def settle_copy(directory: Path, name: str) -> None:
 
 
 def begin_restore(directory: Path, name: str) -> bool:
-    """Return whether an operator has replaced dir/dbfilename, for example with a backup.
+    """Return whether an operator has replaced the RDB file `name`, for example with a backup.
 
     `directory` and `name` are dir and dbfilename. A replaced file is loaded instead of the shards'
-    files, so log a warning. If the file will be loaded because there is no shard manifest, just log
-    that. Raises LayoutError, OSError.
+    own RDB files, and this function logs a warning about that.
+
+    If there is no sharded snapshot, return False, and log at info level that the file is being
+    loaded, if it exists. Raises LayoutError, OSError.
     """
     if is_restored := snapshot_set.is_restored(directory, name):
         logger.warning(

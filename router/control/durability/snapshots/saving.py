@@ -260,7 +260,11 @@ class Saver:
             await self.apply()
 
     async def apply(self) -> None:
-        """Refuse or allow writes, according to the last save's result and the configuration."""
+        """Refuse writes if the last save failed on disk, and otherwise allow them.
+
+        Writes are refused only if `stop-writes-on-bgsave-error` is on and `save` points are
+        configured.
+        """
         stops = (
             self._refuses and self._config["stop-writes-on-bgsave-error"] and self._config["save"]
         )
@@ -269,8 +273,8 @@ class Saver:
     async def reconfigure(self) -> None:
         """Apply the snapshot settings after a CONFIG SET.
 
-        They decide whether dir/dbfilename is kept as a merged copy of the shards' files, and
-        whether writes are refused after a failed save.
+        These settings control whether the shards' RDB files are also merged into dir/dbfilename,
+        and whether writes are refused after a failed save.
         """
         await self.files.copy.tick(may_merge=False)
         await self.apply()
@@ -289,13 +293,14 @@ class Saver:
     async def save_flushed(self, *, patiently: bool) -> None:
         """Save the empty dataset, so that a restart cannot bring back what FLUSHALL deleted.
 
-        This does nothing without save points. It also does nothing with the AOF on, which already
-        records the FLUSHALL; a background save follows later. A failed save is retried later too.
+        Do nothing if no save points are configured. With the AOF on, leave the snapshot to a later
+        background save, because the AOF already records the FLUSHALL. A failed save is retried
+        later.
 
         Another operation, such as a full sync, may have the dataset locked (Resource.DATASET). With
         `patiently`, wait for it to finish. Otherwise return, and leave the snapshot to a background
-        save. Pass False if the process that ran FLUSHALL may be blocking all clients while it waits
-        for this call.
+        save. Pass False if a shard made the request, because the shard may be blocking all clients
+        until this returns.
         """
         if not self._config["save"] or self._config["appendonly"]:
             return

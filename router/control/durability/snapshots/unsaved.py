@@ -43,7 +43,10 @@ class UnsavedChanges:
         self._of_removed = 0
 
     def reset_shard(self, shard: Child, counter: int) -> None:
-        """Count `shard`'s unsaved changes from the point when its change counter was `counter`."""
+        """Record that `shard` has been saved up to the value `counter` of its change counter.
+
+        Only later changes count as unsaved.
+        """
         self._saved[shard.index] = shard.epoch, counter
 
     def take_over(self, shard: Child, unsaved: int) -> None:

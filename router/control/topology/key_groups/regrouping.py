@@ -162,11 +162,11 @@ class Regrouping:
                 raise RegroupError(f"can't store the key groups: {error}") from None
 
     def _update_copies(self, groups: KeyGroups) -> None:
-        """Update any existing copies of the key group rules in the data and AOF directories.
+        """Write `groups` to any existing shards.groups file in the data and AOF directories.
 
-        The rules, `groups`, put keys with a common prefix in one slot. A later start may read these
-        copies, for example after the configuration is edited or the data directory is copied. If
-        they were outdated, that start would have to redistribute the keys.
+        `groups` are the rules that put keys with a common prefix in one slot. The server may read
+        these files at a later startup, for example after the configuration is edited or the data
+        directory is copied. Outdated rules would then force it to redistribute the keys.
         """
         for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
             with contextlib.suppress(OSError, LayoutError):
@@ -204,9 +204,10 @@ class Regrouping:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _relink(self) -> int:
-        """Have the server's only shard move its keys to their slots under the new key groups.
+        """Rehash all keys to their new slots, after the rules for implied hash tags change.
 
-        It moves a few keys per request. Return the total number moved.
+        The server has only one shard at this point. That shard moves a few keys per request, so
+        this asks repeatedly. Return the total number of keys moved.
         """
         while True:
             try:

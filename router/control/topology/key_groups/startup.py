@@ -1,9 +1,10 @@
 """Chooses the key groups at startup, before any process is forked.
 
 Key groups are rules that give keys an implied hash tag by prefix. The `key-group` directive takes
-priority, then the rules stored in the data directory, then the built-in rules. The choice cannot
-lose data: the shards compare it with the rules in each manifest, and redistribute the keys if they
-differ.
+priority, then the rules stored in the data directory, then the built-in rules.
+
+Changing the rules loses no data. Each AOF or snapshot manifest records the rules that it was
+written with. If those differ from the chosen rules, the shards redistribute the keys.
 """
 
 from __future__ import annotations

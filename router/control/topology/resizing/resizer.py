@@ -118,9 +118,9 @@ class Resizer:
             )
 
     def has_to_wait(self, changes: dict[str, Any]) -> bool:
-        """Return whether a CONFIG SET with `changes` must wait for a save or a similar operation.
+        """Return whether a CONFIG SET with `changes` must wait before it can add a shard.
 
-        It must if it adds a shard while Resource.DATASET is in use.
+        A shard cannot be added during an operation on the whole dataset, such as a save.
         """
         count = changes.get("shards", AUTO)
         adds = count != AUTO and count > len(self._supervisor.shards)

@@ -63,9 +63,10 @@ NOT_SAVED: Final = b"ERR The cluster configuration file can't be written. Check 
 
 
 class OpenSlots:
-    """Tracks the slots that CLUSTER SETSLOT has marked as migrating or importing on each node.
+    """Tracks the slots that CLUSTER SETSLOT has marked as migrating or importing on each shard.
 
-    The methods that change a slot's state can also raise MoveError.
+    In cluster mode, each shard acts as a cluster node, so a `node` argument is a shard index. The
+    methods that change a slot's state may raise MoveError, even where their docstrings omit it.
     """
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
@@ -81,11 +82,11 @@ class OpenSlots:
         self._opening = -1  # a slot that is about to be opened or reassigned
 
     def keep_in(self, file: NodesFile) -> None:
-        """Load the migrating and importing slots from the nodes file, and save later changes to it.
+        """Load the migrating and importing slots from `file`, and save later changes there.
 
-        A crash between writing the slot map and the nodes file leaves stale states for slots that
-        already have their new owner. These states are dropped, so that they cannot affect a later
-        migration.
+        After a crash, the file may still list a slot as migrating or importing, although the slot
+        map already shows its new owner. Such entries are dropped, so that they cannot affect a
+        later migration.
         """
         self._file = file
         owners = self.owners
@@ -228,7 +229,10 @@ class OpenSlots:
             raise CommandError(HOLDS_KEYS % slot)
 
     async def _sizes(self, slot: int, but: int = -1) -> list[int]:
-        """Return a slot's key count on every node except `but`. Raises CommandError."""
+        """Return the number of keys in `slot` on each shard, skipping shard number `but`.
+
+        Raises CommandError if a shard does not answer.
+        """
         shards = [shard for shard in self._supervisor.shards if shard.index != but]
         sizes = await self._supervisor.ask(shards, {"op": "slots-size", "slots": [slot]})
         if None in sizes:

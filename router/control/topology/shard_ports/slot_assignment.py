@@ -1,17 +1,18 @@
 """Implements CLUSTER ADDSLOTS, DELSLOTS and related commands for shards that act as nodes.
 
-The server has one slot map (../ownership.py), through which the main port finds every key. DELSLOTS
-does not change that map. It only makes a node *drop* the slot: the node stops serving it on its own
-port, and lists it as unassigned. The drop ends when the slot changes owner. A node can also drop a
-slot that another node owns, but it relearns the owner after a short delay, as if by gossip.
+DELSLOTS makes a node *drop* a slot: the node stops serving the slot on its own port, and lists it
+as unassigned. The slot's real owner (../ownership.py) does not change, so its keys can still be
+reached through the server's main port.
 
-With ADDSLOTS, a node can *claim* a slot that it has dropped. If it owns the slot, it serves it
-again. Otherwise the slot migrates to it, with its keys.
+If a node drops its own slot, the nodes file records this, so it survives a restart. If it drops
+another node's slot, it relearns the owner after a short delay, as if by gossip. In both cases, the
+slot is no longer dropped once it changes owner.
 
-Slots that their owner has dropped are stored in the nodes file, and stay dropped after a restart.
+ADDSLOTS lets a node *claim* a slot that it has dropped. If the node is the real owner, it serves
+the slot again. Otherwise the slot migrates to that node, with its keys.
 
-Each shard receives its dropped slots as {"op": "dropped-slots", "slots"}. `SlotAssignment.mask`
-describes the format.
+Each shard learns its dropped slots from a "dropped-slots" message. See `SlotAssignment.mask` for
+the format.
 """
 
 from __future__ import annotations
@@ -35,7 +36,10 @@ HEARD_SECONDS: Final = 1.0
 
 
 class SlotAssignment:
-    """Tracks the slots that each node has dropped with CLUSTER DELSLOTS or a related command."""
+    """Tracks the slots that each shard has marked as unassigned, as with CLUSTER DELSLOTS.
+
+    In cluster mode, each shard acts as a cluster node, so a `node` argument is a shard index.
+    """
 
     def __init__(self, supervisor: Supervisor, open_slots: OpenSlots) -> None:
         self._supervisor = supervisor
@@ -81,11 +85,11 @@ class SlotAssignment:
         return [slot for slot in range(SLOTS) if owners[slot] == node and slot not in unknown]
 
     def mask(self, node: int) -> bytes | None:
-        """Return a mask of the slots that `node` has dropped with DELSLOTS, or None if none.
+        """Return a mask of the slots that `node` has dropped with DELSLOTS, or None if it has none.
 
-        The mask has one byte per slot, which is 0 unless the slot was dropped. A dropped slot keeps
-        its owner in the server's slot map. Its byte is DROPPED if that owner is `node`, and
-        DROPPED_ANOTHERS otherwise.
+        A node can drop any slot from its own view, even one that another node owns. The server's
+        slot map does not change. The mask has one byte per slot: 0 if the slot is not dropped,
+        DROPPED if `node` owns it, and DROPPED_ANOTHERS if another node does.
         """
         dropped = self._unknown(node)
         if not dropped:
@@ -180,9 +184,10 @@ class SlotAssignment:
             await self._tell(node)
 
     async def owners_changed(self) -> None:
-        """Undo DELSLOTS for the slots that have changed owner, and notify the affected nodes.
+        """Forget the CLUSTER DELSLOTS of slots that have since changed owner.
 
-        Otherwise such a slot would appear unassigned again if it moved back to its old owner.
+        The nodes that ran the DELSLOTS are notified. If it were remembered, a slot that later moved
+        back to its old owner would appear unassigned again.
         """
         heard = [node for node, known in self._dropped.items() if self._unknown(node) != known]
         if heard:

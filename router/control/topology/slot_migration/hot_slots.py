@@ -1,11 +1,12 @@
 """Finds hot keys that cross-shard commands keep using together, such as the lists of a job queue.
 
-On one shard, these keys would need no cross-shard transaction; colocation.py decides whether to
-co-locate their slots. The samples of all workers count together (router/worker/batching/sampling).
+If these keys shared a shard, they would need no cross-shard transaction. colocation.py decides
+whether to move their slots. The input is the commands sampled by all workers
+(router/worker/batching/sampling).
 
-Keys that are used once, or with different keys each time, never qualify. A less frequently used key
-qualifies if it is mostly used with one hot key. An example is a consumer's own list, which is used
-with the queue that all consumers share.
+A key is ignored if it is used only once, or with different keys each time. A key that is not hot
+itself is included if it is mostly used with one hot key. An example is a consumer's own list, which
+is used with the queue that all consumers share.
 """
 
 from __future__ import annotations

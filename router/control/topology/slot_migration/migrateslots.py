@@ -31,7 +31,10 @@ Ranges = Sequence[tuple[int, int]]
 
 @dataclass(frozen=True, slots=True)
 class Migration:
-    """A CLUSTER MIGRATESLOTS migration between two nodes. `job` is the move that carries it out."""
+    """A CLUSTER MIGRATESLOTS migration between two nodes.
+
+    `job` is the background job that moves the slots.
+    """
 
     name: bytes
     source: bytes  # node IDs, which unlike indexes survive a resize

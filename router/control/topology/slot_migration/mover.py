@@ -370,9 +370,9 @@ class SlotMover:
         self._give_up(giver, taker, slots)
 
     def _give_up(self, giver: Child, taker: Child, slots: list[int]) -> None:
-        """Abort the move of `slots` from `giver` to `taker`.
+        """Abort the move of `slots` from the shard `giver` to the shard `taker`.
 
-        The target deletes its copies, unless the new slot map has already been committed.
+        `taker` deletes the keys that it has received, unless the new slot map is already committed.
         """
         if giver.link is not None:
             giver.link.notify({"op": "slots-stay"})
