@@ -50,10 +50,11 @@ def definitions(unit: str, source: str) -> list[Definition]:
 
 
 def skip_patterns(tests: list[Definition], shards: int = 1) -> list[str]:
-    """Return regexes for the suite's skip file: the skipped `tests`, and known.DISRUPTIVE.
+    """Return regexes for the names of the tests that the Redis test suite should skip.
 
-    The suite skips by name, so a test's pattern is left out if it also matches a test that should
-    run. If `shards` is 1, the tests that are disruptive only with several shards are not skipped.
+    They cover the `tests` that have `skip` set, except where a regex would also match a test that
+    should run. They also cover the tests that hang or break later tests (known.DISRUPTIVE). Some of
+    those do so only with several shards, and are left to run if `shards` is 1.
     """
     wanted = [test.name for test in tests if not test.skip]
     patterns = [f"^{test.pattern}$" for test in tests if test.skip]
