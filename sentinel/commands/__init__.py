@@ -19,11 +19,11 @@ EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
 def _adapted(command: Command) -> Callable[..., Any] | None:
-    """Adapt the handler of a shardis-server command, so that a sentinel can call it.
+    """Return a shardis-server command's handler, adapted for a sentinel, or None if it has none.
 
-    An admin command normally runs in the server's router, and takes the router's objects as keyword
-    arguments. Its handler is wrapped to get `service.components` instead. Other handlers are
-    returned unchanged. Return None if the command has no handler.
+    An admin command's handler takes its dependencies as keyword arguments, which the server's
+    router normally supplies. It is wrapped so that they come from the sentinel's
+    `service.components`. Other handlers are returned unchanged.
     """
     if (handler := command.handler) is None or command.place is not Place.ADMIN:
         return handler

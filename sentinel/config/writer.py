@@ -23,10 +23,11 @@ Directives = Mapping[str, Sequence[str]]
 class ConfigWriter:
     """Saves the sentinel's state to its config file.
 
-    Some other directives, such as `user`, can also change at run time. The `directives` callback
-    returns their current lines, by directive name. Such a directive is written only if it has
-    changed since startup or the last save. Otherwise every save would write a `user default` line,
-    which would override a `requirepass` that is added or edited later.
+    It also saves the ordinary directives that can change at run time, such as `user`. The
+    `directives` callback returns their current lines, by directive name.
+
+    These are written only if they have changed since startup or the last save. Always writing them
+    would add a `user default` line, which would override any later edit of `requirepass`.
     """
 
     def __init__(self, path: str, directives: Callable[[], Directives]) -> None:

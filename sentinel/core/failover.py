@@ -47,9 +47,9 @@ def start(state: State, group: Group, *, forced: bool, coordinated: bool = False
     Return False if the vote cannot be saved. A `forced` failover needs no votes from other
     sentinels. A `coordinated` failover hands over the primary role without losing writes.
 
-    With min-sync-replicas, a forced failover becomes a coordinated one, so that a majority of
-    sentinels votes in it. A server forgets its elections when it restarts, and asks a majority for
-    the latest epoch. It could miss an election that only one sentinel knew of.
+    With min-sync-replicas, a forced failover runs as a coordinated one instead, because a majority
+    of sentinels must know of every election. A restarted server learns the latest epoch by asking a
+    majority, so it could miss an election that only one sentinel knew of.
     """
     if fenced := fencing.applies(state, group):
         forced, coordinated = False, coordinated or forced

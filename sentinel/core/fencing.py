@@ -37,8 +37,10 @@ def applies(state: State, group: Group) -> bool:
     """Return whether the group's servers enforce min-sync-replicas, and so need a fenced failover.
 
     A fenced failover makes the servers stop writing before it picks a new primary. Servers that
-    enforce min-sync-replicas refuse an ordinary failover. Only servers that answer are considered,
-    or all servers if none answers.
+    enforce min-sync-replicas refuse an ordinary failover.
+
+    The result is based on the servers that have answered INFO recently. If none has, it is based on
+    the last report from every server.
     """
     modes = [one.ballot and one.ballot.mode for one in _answering(state, group) or group.servers]
     return Mode.ENFORCING in modes or set(modes) == {Mode.DECIDING}
@@ -176,9 +178,10 @@ def _ask(
 
 
 def _is_unasked(failover: Failover, server: Server) -> bool:
-    """Return whether `server` is connected and has no SHARDIS ELECT request in flight.
+    """Return whether an election request (SHARDIS ELECT) can be sent to `server` now.
 
-    A request sent on an earlier connection does not count, because its reply will never arrive.
+    The server must be connected, and have no such request in flight. A request sent on an earlier
+    connection does not count, because its reply will never arrive.
     """
     return server.link.ready and failover.asking.get(server) != server.link.dialed_at
 

@@ -44,8 +44,8 @@ class Service(Barriers):
     """Hosts the sentinel's client sessions, and runs their commands.
 
     The handlers of the sentinel's admin commands receive this object as their first argument. The
-    ACL and CLIENT handlers are shared with shardis-server, so it also stands in for the router
-    components that they use.
+    ACL and CLIENT handlers come from shardis-server, and expect components of its router. This
+    object stands in for those components.
     """
 
     def __init__(self, system: System) -> None:
