@@ -13,10 +13,11 @@ def is_local(address: str, local_address: str) -> bool:
 
 
 def allowed(setting: str, address: str, local_address: str, *, is_relayed: bool = False) -> bool:
-    """Whether a client may use a feature whose directive is set to `setting`: no, yes or local.
+    """Whether a client may use a feature that a directive such as enable-debug-command guards.
 
-    `is_relayed` means that a replica forwards the client's connection to this server
-    (primary-port). Such a client never counts as local.
+    `setting` is the directive's value: no, yes or local. The addresses are the client's `addr` and
+    `laddr` in CLIENT LIST. `is_relayed` means that a replica forwards the client's connection to
+    this server. Such a client never counts as local.
     """
     return setting == "yes" or (
         setting == "local" and not is_relayed and is_local(address, local_address)

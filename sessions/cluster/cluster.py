@@ -54,12 +54,14 @@ class Node:
 class Cluster:
     """One process's view of the cluster's nodes, with their slots and their state.
 
-    Each shard is a node. `nodes` lists them, each as a sequence of `Node` constructor arguments.
+    Each shard is a node. Each item of `nodes` holds the constructor arguments of one `Node`.
     `settings` is the live configuration.
 
-    `is_node` is true if clients see this process as a cluster node, as on a shard's own port.
-    `myself` is the index of the node that is reported as "myself". The main port belongs to no
-    node, but reports the first one, because clients expect to find "myself" in the list.
+    `is_node` is true if this process serves clients as a cluster node, as a shard does on its own
+    port. It is false for the server's main port, which belongs to no node.
+
+    `myself` is the index of the node that CLUSTER NODES flags as "myself". Clients expect that
+    flag, so the main port puts it on the first node.
     """
 
     def __init__(

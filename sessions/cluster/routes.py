@@ -107,9 +107,11 @@ class Routes:
     def reassigned_since(self, before: ClusterView) -> bytes:
         """Return one byte per slot: 1 if the slot has lost or changed its owner since `before`.
 
-        A slot that was unassigned in `before` does not count. There is one special case, if the
-        server presents itself as Redis 7.4 or later. When this node is a replica that has switched
-        primaries, every slot that the new primary does not own is also marked with 1.
+        A slot that was unassigned in `before` does not count.
+
+        If this node is a replica that has switched primaries, all slots that the new primary does
+        not own get a 1 too. That rule applies only if the server reports Redis version 7.4 or
+        later.
         """
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)
@@ -131,9 +133,11 @@ class Routes:
     ) -> bytes | None:
         """Return the redirection or error for a request, or None if this node may serve it. O(keys)
 
-        `leased` is false if the lease that the cluster bus process renews has expired. The cluster
-        then counts as down. `exists` tells whether a key is on this node. Without it, all keys are
-        assumed to exist, and the caller must check again once it has locked the keys.
+        The node may serve keys only while it holds a lease, which the cluster bus process keeps
+        renewing. `leased` is false if that lease has expired, and the cluster then counts as down.
+
+        `exists` tells whether a key is on this node. If `exists` is None, all keys are assumed to
+        exist, and the caller must check again once it has locked the keys.
         """
         keys, view = request.keys, self.view
         if not keys:

@@ -5,13 +5,13 @@ Processes read it when they need it, so an update does not have to wake them.
 Contract
 1. Each update is a complete view. A reader may skip any number of updates, and a restarted process
    needs only the latest.
-2. There is one writer at a time. Normally that is the cluster bus process. The router writes
-   instead while it applies an assignment: a change of this node's role or slots, sent by the bus.
-   If a writer dies halfway, the previous view stays in force.
-3. When a slot changes owner, subscriptions to its shard channels must end. A client can subscribe
-   in another node's slot only after ASKING, which sets the flag `asked_for_channel[0]`. While that
-   flag is clear, a slot that moves between two other nodes has no subscribers here, so no worker
-   is woken. A subscription that races with a move counts as made after the move.
+2. There is one writer at a time. Normally that is the cluster bus process. When this node's role or
+   slots change, the router applies the change and writes the view instead. If a writer dies
+   halfway, the previous view stays in force.
+3. When a slot changes owner, workers must be woken to end the SSUBSCRIBE subscriptions in it. This
+   is normally skipped for a move between two other nodes, because a client here can subscribe in
+   their slots only after ASKING. Such a subscription sets the flag `asked_for_channel[0]`, which
+   disables the shortcut. A subscription that races with a move counts as made after the move.
 4. `deletions[0]` counts the running tasks that delete the keys of slots this node has lost. While
    there are any, a worker may be about to send an UNLINK based on an older view. So every new view
    must then go through the router, which waits for the workers.

@@ -1,9 +1,11 @@
 """Handles the cluster commands that a process can answer from its own copy of the topology.
 
-When each shard is a cluster node, a shard's own port answers as that node. The main port, which
-serves all keys, answers with the first node as "myself", so that cluster-aware clients can use it
-as a seed. On the main port, READONLY and ASKING have an effect only with `cluster-member server`,
-where the whole server is one node.
+By default, each shard is a cluster node, and answers as that node on its own port. The main port
+serves all keys. It reports the first node as "myself", so that cluster-aware clients can use it as
+a seed. READONLY and ASKING have no effect there.
+
+With `cluster-member server`, the whole server is one node, and READONLY and ASKING do work on the
+main port.
 """
 
 from __future__ import annotations

@@ -43,9 +43,9 @@ async def isolated(
 ) -> AsyncIterator[None]:
     """Pause other clients while an EXEC runs, if its transaction contains admin commands.
 
-    Run the EXEC inside the `with` block. Raises CommandError if the router refuses. Raises Readmit
-    if the EXEC must start over. It then goes through the usual pre-command checks again, such as
-    the one for CLIENT PAUSE.
+    Run the EXEC inside the `with` block. Raises CommandError if the router rejects the EXEC, and
+    Readmit if the EXEC must be retried. A retry repeats the checks that precede every command, such
+    as the one for CLIENT PAUSE.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:

@@ -1,8 +1,9 @@
 """Runs the commands that a process cannot answer by itself, while their clients wait.
 
-Such a command, called a barrier, needs the router or several shards. `Barriers` runs it in the
-background, and the client's next command starts only after it has finished. Each kind of process
-that serves sessions (a host; see sessions/core/dispatcher) subclasses `Barriers`.
+Such a command needs the router or several shards, and runs in the background. It is called a
+barrier, because the client's next command cannot start until it has finished.
+
+Workers, shards with their own port, and sentinels each have a subclass of `Barriers`.
 """
 
 from __future__ import annotations
@@ -51,9 +52,10 @@ class Rejected(CommandError):
 
 
 class Barriers:
-    """Runs barrier commands: those that need the router or several shards, while the client waits.
+    """Runs the commands that need the router or several shards.
 
-    Subclasses set `dispatcher`, `reactor`, `clients`, `monitors` and `control`.
+    These are called barriers, because the client's next command waits until they finish. Subclasses
+    set `dispatcher`, `reactor`, `clients`, `monitors` and `control`.
     """
 
     dispatcher: Dispatcher
@@ -78,8 +80,9 @@ class Barriers:
     ) -> bytes:
         """Run an ADMIN command in the router, and return its raw reply.
 
-        `in_exec` means that the command is part of an EXEC that holds its locks. `resp`, unless 0,
-        overrides the client's protocol version, as a script can.
+        `in_exec` means that the command is part of an EXEC that has already taken its locks. `resp`
+        is the RESP version for the reply, or 0 for the client's own. A script may use a different
+        version than its client.
         """
         caller: Caller = {
             "id": session.id,
@@ -131,9 +134,9 @@ class Barriers:
         raise NotImplementedError
 
     async def ask_shards(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        """Run a command on the shards that it needs, and return its RESP-encoded reply.
+        """Send a command to the shard or shards that must run it, and return its RESP reply.
 
-        Admin commands go to `ask_router` instead. Raises CommandError, or Unanswerable if the
+        For admin commands, use `ask_router` instead. Raises CommandError, or Unanswerable if the
         command's outcome is unknown.
         """
         raise NotImplementedError

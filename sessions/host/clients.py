@@ -319,9 +319,10 @@ class ClientControl:
     # Slot migration
 
     def hold(self, slots: bytes | None) -> None:
-        """Pause the commands that may need keys in the given slots, or resume them if None.
+        """Pause the commands that may access certain hash slots. Pass None to end the pause.
 
-        `slots` has one byte per slot, which is non-zero if the slot is paused.
+        `slots` has one byte per slot. The byte is 0 if the slot is not paused, and WRITES_HELD if
+        only writes are paused.
         """
         released, self.released = self.released, None
         self.held = slots
@@ -351,10 +352,10 @@ class ClientControl:
             raise Readmit
 
     async def slots_released(self) -> bool:
-        """Wait until no slots are paused for a migration. Return True if it had to wait.
+        """Wait until no slots are paused for a migration. Return whether this call had to wait.
 
-        It returns at once if only writes are paused, or if the calling asyncio task was already
-        running a command when the pause began.
+        A pause that blocks only writes is ignored. So is a pause that began while the calling
+        asyncio task was already running a command.
         """
         task = asyncio.current_task()
         while self.released is not None and task not in self.begun:

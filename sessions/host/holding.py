@@ -1,7 +1,8 @@
-"""Decides when a worker delays replies until a replica confirms the writes (min-sync-replicas).
+"""Implements min-sync-replicas in a worker: replies wait until replicas confirm the writes.
 
-It also decides how long a reply may be delayed, and which commands the worker refuses. The delayed
-replies are kept in sessions/net/held, and actors/ipc/confirmations describes the protocol.
+This module decides whether replies must wait, and for how long. It also decides when the worker
+must refuse commands because replicas are missing or silent. See sessions/net/held for the waiting
+replies, and actors/ipc/confirmations for the protocol.
 """
 
 from __future__ import annotations
@@ -78,10 +79,11 @@ class Holding:
         return int(self._settings["sync-replicas-timeout"]) * 1000
 
     def refresh(self) -> None:
-        """Start or stop holding back replies, according to min-sync-replicas and replicaof.
+        """Start or stop delaying replies until replicas confirm the clients' writes.
 
-        Also release the replies whose writes are now confirmed, and disconnect the clients that
-        have waited too long for a confirmation.
+        Replies are delayed only while min-sync-replicas is set and this server is a primary. Also
+        release the replies whose writes are now confirmed, and disconnect the clients that have
+        waited too long for a confirmation.
         """
         replies, host, settings = self.replies, self._host, self._settings
         is_wanted, is_primary = bool(settings["min-sync-replicas"]), not settings["replicaof"]

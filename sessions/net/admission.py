@@ -94,9 +94,10 @@ class Admission:
     def admit(self, connection: socket.socket, *, is_main_port: bool = True) -> bytes | None:
         """Count a new connection towards maxclients, and enable TCP keepalive on it.
 
-        Return None if it is admitted, or the error to send if there is no room. With
-        `is_main_port`, the connection may exceed maxclients by using the reserve for replicas and
-        sentinels (sessions/net/reserve). Raises OSError.
+        Return None if it is admitted, or the error to send if there is no room. Raises OSError.
+
+        A few connections beyond maxclients are reserved for replicas and sentinels
+        (sessions/net/reserve). This connection may take one of them only if `is_main_port` is true.
         """
         keep_alive(connection, int(self.settings["tcp-keepalive"]))
         if self._connect() > self.settings["maxclients"] and not (

@@ -58,10 +58,10 @@ class Watched:
     def queue_length(self, workers: int) -> int:
         """Return the number of connections waiting to be accepted.
 
-        Unix sockets only report whether there are any, so the number is estimated. The estimate
-        starts at 1. While the queue stays non-empty, it grows by `workers` (the worker count) for
-        every STREAK_PER_EXTRA_ACCEPT connections accepted. If it stayed at 1, a burst would be
-        accepted one connection at a time, at the pace of the slowest worker.
+        A Unix socket does not report this number, so it is estimated. The estimate starts at 1, and
+        grows by the worker count (`workers`) after every STREAK_PER_EXTRA_ACCEPT accepts that leave
+        the queue non-empty. With a fixed estimate of 1, a burst would be accepted one connection at
+        a time, at the pace of the slowest worker.
         """
         if not self.poll.poll(0):
             return 0

@@ -1,8 +1,8 @@
 """Runs the remaining commands of a client whose connection has been reset.
 
-Redis executes all the commands that it has read before it writes any reply. Here a command may have
-to wait for the router or for another client's EXEC. Meanwhile, writing an earlier reply may reveal
-that the connection is closed, and the waiting commands must still run.
+Redis runs all the commands that it has read before it writes any reply, so a failed write loses
+none of them. In shardis, a write can fail while later commands are still waiting, for example for
+another client's EXEC. To match Redis, those commands must still run.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ ORPHAN_SECONDS_MAX: Final = 60.0
 
 
 class Orphan:
-    """Replaces a connection that the client has reset, so that commands already read still run.
+    """Keeps a session running after its client has reset the connection.
 
-    Their replies are discarded. Afterwards, `close` is called to end the session.
+    The commands that were already received still run, and their replies are discarded. The callback
+    `close` then ends the session.
     """
 
     def __init__(

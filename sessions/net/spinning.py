@@ -28,11 +28,12 @@ REVIEW_SECONDS: Final = 10.0
 def spin_microseconds(setting: int, cpus: int, quota: float, processes: int, peers: int) -> int:
     """Return how many microseconds to busy-poll before sleeping, or 0 if no CPU is spare.
 
-    `setting` is the configured time, or AUTOMATIC. The server has `cpus` CPUs for its `processes`
-    workers and shards, of which `peers` share this process's CPU affinity list.
+    `setting` is the configured time, or AUTOMATIC. `cpus` counts the server's CPUs, and `processes`
+    counts its workers and shards. `peers` is how many of those processes share our CPU affinity
+    list.
 
-    `quota` is the container's CPU quota. AUTOMATIC leaves one CPU of it for the router and the
-    background threads, because exceeding the quota stalls the whole server.
+    `quota` is the container's limit, in CPUs. Exceeding it stalls the whole server, so AUTOMATIC
+    reserves one CPU for the router and the background threads.
     """
     if setting != AUTOMATIC:
         return setting if has_spare_cpus(min(cpus, quota), processes, peers) else 0

@@ -75,7 +75,8 @@ class Monitors:
     def note(self, session: Session, id: int, database: int, args: list[bytes]) -> None:
         """Record a command for MONITOR. `id` is its ID in the command table.
 
-        Call this only for a command that was not already recorded when it was parsed.
+        Most commands are recorded as they are parsed. Call this only for those that are not, such
+        as the commands that an EXEC runs.
         """
         if self.feed.on:
             self.feed.note_arguments(id, session.feed_source, database, args)

@@ -70,9 +70,10 @@ class RedirectListener:
         return path
 
     async def drain(self) -> None:
-        """Wait for the redirected invalidations that all writes so far have caused.
+        """Wait until other processes have delivered their pending invalidations to this one.
 
-        This asks every process that is connected to this listener to send its pending ones.
+        These are the CLIENT TRACKING REDIRECT messages for this process's clients. Every process
+        that is connected to this listener is asked to flush them.
         """
         requests = [link.start_request({"op": "drain"}) for link in self._links if not link.closed]
         await asyncio.gather(*requests, return_exceptions=True)

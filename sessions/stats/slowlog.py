@@ -1,10 +1,12 @@
 """Keeps one process's slow log and latency monitor. The router merges the data of all processes.
 
-Contract
-1. A process calls `Monitor.note` for each command that took at least `Monitor.least_us`. The hot
-   path needs only that one comparison. Other latency events are recorded with `Latency.add`.
-2. IDs come from a counter shared by all processes, so a merged log sorts chronologically.
-3. Both logs are bounded: `slowlog-max-len` entries, and SAMPLES_MAX samples of each event.
+A process calls `Monitor.note` for each command that took at least `Monitor.least_us` microseconds,
+so a fast command costs only one comparison. Latency events other than commands are recorded with
+`Latency.add`.
+
+Slow log entries get their IDs from a counter that all processes share, so sorting the merged log by
+ID puts it in time order. The slow log keeps at most `slowlog-max-len` entries, and the latency
+monitor at most SAMPLES_MAX samples of each event.
 """
 
 from __future__ import annotations
@@ -113,7 +115,7 @@ class Latency:
 class Monitor:
     """One process's slow log and latency samples.
 
-    `next_id` returns IDs that are unique across processes.
+    `next_id` returns the ID for a new slow log entry, which is unique across processes.
     """
 
     def __init__(self, next_id: Callable[[], int]) -> None:
