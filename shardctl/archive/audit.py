@@ -44,10 +44,11 @@ class AuditedStore:
         self._store.delete(name)
 
     def listing(self) -> dict[str, str]:
-        """Map each stored object's name to its stamp: its size, and its mtime or ETag.
+        """Map each stored object's name to a stamp made of its size and its mtime or ETag.
 
-        Segments of the replication stream may be merged into a larger object (a pack) meanwhile.
-        The result then includes the segment, the pack or both, so no data is missed.
+        While the store is being listed, compaction may merge segments of the replication stream
+        into a larger object (a pack). The result then includes the segments, the pack or both, so
+        no data is missed.
         """
         known = list(self._intact)
         found = dict([*self.stamps(), *self.stamps(PACKS)])
@@ -87,10 +88,11 @@ class AuditedStore:
 
 
 def last_restorable(catalog: Catalog, entries: list[Entry], replid: str) -> Mark | None:
-    """Return the latest point in `entries` that `catalog` can restore, or None.
+    """Return the latest restore point in `entries` that the backup can restore, or None.
 
-    A point (a Mark) is a time with its replication ID and offset. Points of `replid` and its
-    ancestor IDs are preferred. Others are considered only if none of those can be restored.
+    `entries` describe stored objects, and `catalog` says what data the backup has. A restore point
+    (a Mark) is a time with the replication ID and offset at that time. Points in the history of the
+    replication ID `replid` are preferred over all others, even later ones.
     """
     lineage = catalog.lineage(replid)
     marks = [mark for one in entries if isinstance(one, Segment) for mark in one.marks]

@@ -1,11 +1,14 @@
 """Works out which replication offsets can be restored from a set of backup objects. No I/O.
 
-A history is the stream of one replication ID. Histories form a tree: after a promotion, the new
-replication ID shares its parent's bytes up to the branch offset. A mark is a time together with the
-replication ID and offset that the server had reached by then.
+It uses these terms:
 
-The ranges of adjacent segments (stored pieces of the stream) are merged, so a catalog's size
-depends on the number of gaps in the stream and not on the length of the stream.
+- A *history* is the replication stream under one replication ID. A promotion starts a new history,
+  which branches off the old one at some offset.
+- A *segment* is a stored piece of a history.
+- A *mark* records the server's replication ID and offset at some point in time.
+
+The offset ranges of adjacent segments are merged. So a catalog's size depends on the number of gaps
+in the stream, and not on the length of the stream.
 """
 
 from __future__ import annotations
@@ -50,11 +53,11 @@ class Catalog:
             merge_range(self._ranges[entry.replid], entry.start, entry.end)
 
     def summary(self) -> list[Segment]:
-        """Return one `Segment` for each contiguous range of the stored stream. O(gaps)
+        """Summarize the stored stream as one `Segment` per contiguous range of offsets. O(gaps)
 
-        These segments are synthetic, and name no stored object. The first one of each replication
-        ID carries that ID's last mark (a time with its offset). So a catalog built from them has
-        the same ranges and last marks as this one.
+        These segments do not refer to stored objects. They hold just enough to build a catalog with
+        the same ranges and latest restore points (marks) as this one. Each replication ID's latest
+        mark is put in the first segment of that ID.
         """
         tips = {replid: (tip,) for replid, tip in self._tips.items()}
         return [
@@ -71,9 +74,11 @@ class Catalog:
     def overtaken(self, now: Mark) -> list[Ended]:
         """Find old replication IDs that look like the newest because the clock went back.
 
-        `now` is the server's current time, replication ID and offset. Return an `Ended` record for
-        each other ID whose last timestamp is later than that time. Skip an ID that already has such
-        a record, or whose writes are all part of the current ID's history. O(replication IDs)
+        `now` is the server's current time, replication ID and offset. For each other ID with a
+        timestamp after that time, return an `Ended` record, which marks the ID as superseded.
+
+        An ID is skipped if it is already marked, or if the current ID's history includes all of its
+        writes. O(replication IDs)
         """
         return [
             Ended(tip.offset, tip.replid)
@@ -188,7 +193,8 @@ class Catalog:
     def covers(self, mark: Mark) -> bool:
         """Return whether the backup can restore the data as of `mark`, a replication position.
 
-        That takes a snapshot, and the stream from there to `mark` with no gap. O(snapshots + gaps)
+        It can if it has a snapshot from no later than `mark`, and the whole replication stream from
+        that snapshot to `mark`. O(snapshots + gaps)
         """
         bases = self.bases(mark.replid, mark.offset)
         return bool(bases) and self.reach(mark.replid, bases[0].offset) >= mark.offset
@@ -198,12 +204,12 @@ class Catalog:
     ) -> int | None:
         """Return the offset from which to resume with PSYNC, or None if a full sync is needed.
 
-        For each snapshot, find where the stored replication stream that follows it first has a gap
-        or ends. Return the lowest such offset that is still in the server's backlog, which begins
-        at `backlog_start`.
+        Each snapshot is followed by an unbroken range of the stored replication stream. The end of
+        any such range is a candidate. The result is the lowest candidate that is still in the
+        server's backlog, which begins at `backlog_start`.
 
-        Set `partial` if this catalog does not list the backup's older objects. Every stored range
-        of the stream is then treated as if a snapshot preceded it. O(snapshots * gaps)
+        Set `partial` if this catalog may omit the backup's older snapshots. The end of every stored
+        range is then a candidate. O(snapshots * gaps)
         """
         starts = [base.offset for base in self.bases(replid)]
         for history, limit in self.lineage(replid).items() if partial else ():

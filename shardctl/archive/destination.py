@@ -94,8 +94,8 @@ class Destination:
         """Record which Sentinel group or server this backup belongs to.
 
         The record goes to the backup store, and to the local upload queue (the spool). Call this
-        only once there is data to store, so that nothing is written if the server refuses to be
-        backed up. Raises StoreError if another backup process is claiming the same empty store.
+        only after receiving data from the server, so that a refused sync leaves nothing behind.
+        Raises StoreError if another backup process is claiming the same empty store.
         """
         group, known = self.group, self.groups
         name = admission.group_object(group)

@@ -1,8 +1,13 @@
 """Runs the backup follower, which copies a server's snapshots and replication stream to a store.
 
-Each job has a thread and retries on its own: auditing the store, receiving the stream, recording
-the server's offset over time, taking later snapshots, uploading (two queues), and compacting and
-expiring objects. All durable state is in the store and in the spool, the upload queue on disk.
+Each job runs in its own thread, and retries independently. The main jobs are:
+
+- receiving the stream, and taking periodic snapshots;
+- sampling the server's replication offset, so that a restore can stop at a given time;
+- uploading, with separate queues for the stream and for snapshots;
+- auditing the store, and compacting and expiring its objects.
+
+All durable state is in the store and in the upload queues on local disk (the spool).
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Maintains a backup's index, which names its packs so that readers need not list packs/.
+"""Maintains a backup's index: an object that holds the names of all the backup's packs.
 
-A pack is an object merged from segments, which are pieces of the replication stream.
+The replication stream is uploaded in small segments, which are later merged into packs. The index
+saves readers from listing the store's packs/ folder.
 
 An index is never modified, only replaced. A writer lists the existing indexes, then lists the
 packs, and stores a new index. Only then does it delete the old indexes and the objects that were
@@ -28,8 +29,8 @@ INDEX: Final = "index-"
 def list_all(store: Store) -> list[str]:
     """Return the names of all objects in a backup's store. Raises StoreError.
 
-    This includes the packs (merged stream segments). Their names come from listing packs/, not from
-    the backup's index.
+    This includes the objects under packs/, which hold merged pieces of the replication stream. That
+    directory is listed directly, without relying on the backup's index of it.
     """
     return [*store.names(), *store.names(PACKS)]
 
@@ -37,7 +38,8 @@ def list_all(store: Store) -> list[str]:
 def pack_names(store: Store) -> set[str]:
     """Return the names of all packs (merged stream segments) in the store. Raises StoreError.
 
-    They come from the index or, if there is no usable index, from a listing.
+    The names come from the backup's index object. If that is missing or unusable, they come from
+    listing packs/.
     """
     if not (indexes := _read(store)):
         return set(store.names(PACKS))
@@ -62,12 +64,14 @@ def pack_summary(store: Store) -> list[Entry]:
 def write(
     store: Store, scratch: Path, added: Collection[str] = (), removed: Collection[str] = ()
 ) -> list[str]:
-    """Upload a new list of the backup's packs. Return the old lists' names, for deletion.
+    """Upload a new index for the backup. Return the old indexes' names, for deletion.
 
-    A pack is an object merged from stream segments, and such a list is called an index. `added` and
-    `removed` name packs that the caller has uploaded or is deleting, which the store's own listing
-    may not reflect yet. `scratch` is a directory for temporary files. If there are no packs,
-    nothing is uploaded. Raises StoreError, OSError.
+    An index lists the backup's packs: objects that hold merged pieces of the replication stream. If
+    there are no packs, nothing is uploaded.
+
+    `added` and `removed` name packs that the caller has uploaded or is deleting, because the
+    store's listing may be out of date. `scratch` is a directory for temporary files. Raises
+    StoreError, OSError.
     """
     old = list(store.names(INDEX))
     if packs := sorted({*store.names(PACKS), *added}.difference(removed)):
@@ -78,10 +82,10 @@ def write(
 
 
 def _read(store: Store) -> list[bytes]:
-    """Return the contents of each index object in `store`.
+    """Return the contents of each of the backup's index objects in `store`.
 
-    An index lists the backup's packs, which are objects merged from pieces of the replication
-    stream. Return [] if any index is corrupt, or is replaced before it can be read.
+    An index names the backup's packs, the large objects that hold merged parts of the replication
+    stream. Return [] if any index is corrupt, or disappears before it can be read.
     """
     try:
         return [b"".join(unpack(store, name)) for name in list(store.names(INDEX))]

@@ -20,13 +20,13 @@ UNREACHABLE_REPLICAS: Final = "1000000"
 
 
 def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
-    """Like `read_position`, but also make the continuous backup upload what it has received.
+    """Return the server's replication position, and prompt the continuous backup to upload.
 
-    Return the server's position (a time, a replication ID and an offset) and the fields of INFO
-    replication. Use this before waiting for the backup to reach that position.
+    The result is (position, fields of INFO replication). A position is a time, a replication ID and
+    an offset. Call this before waiting for the backup to reach that position.
 
-    It sends a brief WAIT, which puts a REPLCONF GETACK into the replication stream. That makes an
-    idle backup process upload, even one that is connected to a replica.
+    The prompt is a brief WAIT, which puts a REPLCONF GETACK into the replication stream. An idle
+    backup process then uploads what it has received, even if it is connected to a replica.
     """
     mark, info = read_position(client)
     with contextlib.suppress(ServerError):
@@ -69,9 +69,9 @@ class Link(ReplicationClient):
     def announce(self) -> None:
         """Register this continuous backup with the server, so that INFO reports the backup's age.
 
-        This sends a special PSYNC that starts no replication stream. shardis 0.3.0 mistakes it for
-        a request for a full sync. To keep that sync tiny, we ask for an RDB file that has only the
-        function libraries, and no keys.
+        This sends a special PSYNC that starts no replication stream. A shardis 0.3.0 server does
+        not recognize it, and starts a full sync. To keep such a sync tiny, a REPLCONF first asks
+        for only the function libraries, and no keys.
         """
         self._introduce()
         self._call("REPLCONF", "capa", "eof", "rdb-only", 1, "rdb-filter-only", "functions")

@@ -275,8 +275,9 @@ def unpack(store: Store, name: str) -> Iterator[bytes]:
 def read_segment(store: Store, segment: Segment) -> tuple[list[Mark], bytes]:
     """Download one stored piece of the replication stream, and return (marks, stream bytes).
 
-    Each mark pairs a time with the offset that the server had reached by then. All marks are
-    returned, whereas `segment.marks` may hold only some. Raises ArchiveError, OSError.
+    Each mark pairs a time with the offset that the server had reached by then. The list is
+    complete, unlike `segment.marks`, which has only the marks encoded in the object's name. Raises
+    ArchiveError, OSError.
     """
     data = b"".join(unpack(store, segment.name))
     if not segment.is_pack:

@@ -39,9 +39,9 @@ class Archive:
     """A read-only view of a continuous backup, as listed at one moment.
 
     A backup stores the replication stream in small objects (segments), and later merges them into
-    larger ones (packs). The view keeps working during such merges. It finds the packs by
-    downloading their index or, with `use_index=False`, by listing the store. Any method may raise
-    ArchiveError.
+    larger ones (packs). The view keeps working during such merges. By default, the packs' names are
+    read from an index in the store. With `use_index=False`, they come from listing the store's
+    objects. Any method may raise ArchiveError.
     """
 
     def __init__(self, store: Store, *, use_index: bool = True) -> None:
@@ -79,10 +79,11 @@ class Archive:
         return list(filter(self._is_retained, marks))
 
     def first_mark_from(self, offset: int, until: Mark) -> Mark:
-        """Return the first mark (recorded time and offset) at or after the stream offset `offset`.
+        """Return the first mark at or after `offset` in the replication stream.
 
-        Only marks on the way to `until` count: those with its replication ID or an ancestor ID, up
-        to its offset. Return `until` itself if there is no earlier one.
+        A mark records the offset that the server had reached at a certain time. The search covers
+        only the history that leads to the mark `until`: its replication ID and that ID's ancestors,
+        up to `until.offset`. Return `until` if no earlier mark qualifies.
         """
         limits = self.catalog.lineage(until.replid, until.offset)
         later = [until, *self.outline]
@@ -122,10 +123,11 @@ class Archive:
         return f"{self.store}/stream-{replid}-{end:016}-* is missing"
 
     def lost_segments(self, since_ms: int, until_ms: int) -> Iterator[str]:
-        """Yield a message for each stream segment lost between `since_ms` and `until_ms`.
+        """Yield an error message for each gap where the backup has lost replication stream data.
 
-        When the backup process misses part of the stream, it resumes with a new snapshot. So a gap
-        that does not end at a snapshot means that an object was lost.
+        Only the time from `since_ms` to `until_ms` is checked. A gap that ends at a snapshot is not
+        a loss, because the backup process takes a new snapshot whenever it misses part of the
+        stream. Any other gap means that a stored piece of the stream has disappeared.
         """
         for segment in self.segments:
             start = Mark(segment.time_ms, segment.replid, segment.start)

@@ -85,10 +85,11 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
 
 
 def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list[str]) -> Snapshot:
-    """Write `snapshot` to the file `base`, and return the snapshot that was written.
+    """Write `snapshot` to the file `base`, and return the snapshot that was actually used.
 
-    If it is corrupt, add a warning and use an older one, provided that the stream between the two
-    is complete.
+    If `snapshot` is corrupt, fall back on an older one and append to `warnings`. The backup must
+    then have all the writes made between the two snapshots. Raises ArchiveError if no older
+    snapshot qualifies.
     """
     try:
         with base.open("wb") as file:

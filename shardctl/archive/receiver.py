@@ -280,11 +280,12 @@ def has_stalled(idle_seconds: float, unanswered_seconds: float, timeout_seconds:
     """Return whether the replication link has been idle for so long that it should be closed.
 
     `idle_seconds` is the time since the stream last advanced or was known to be up to date.
-    `unanswered_seconds` is the time since the server last replied to INFO.
+    `unanswered_seconds` is the time since the server last replied to INFO. The link has stalled
+    once both exceed about `timeout_seconds`.
 
-    The link may idle for about `timeout_seconds`, or for STALL_SECONDS_MAX if that is longer and
-    the server still replies. Disconnecting from a server that is only slow can overrun its backlog,
-    and cost a new snapshot.
+    A server that still replies may only be slow, so its link may idle for the longer of
+    STALL_SECONDS_MAX and `timeout_seconds`. After a disconnect, the server's backlog could
+    overflow, which would force a new snapshot.
     """
     is_gone = min(idle_seconds, unanswered_seconds) > timeout_seconds + MARK_SECONDS_MAX
     return is_gone or idle_seconds > max(STALL_SECONDS_MAX, timeout_seconds)

@@ -39,9 +39,10 @@ _log = logging.getLogger("shardctl.backup")
 
 
 def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> None:
-    """Delete the backup objects that are not needed to restore the last `retention_seconds`.
+    """Delete the backup objects that are no longer needed. Raises StoreError, OSError.
 
-    `now` gives the server's current time and replication ID. Raises StoreError, OSError.
+    Any point in time in the last `retention_seconds` stays restorable. `now` gives the server's
+    current time and replication ID. `scratch` is a directory for temporary files.
     """
     # List twice, because one listing may miss a segment that is being merged.
     names = {*index.list_all(store), *index.list_all(store)}
@@ -78,8 +79,8 @@ def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> N
 class _Plan:
     """Decides which backup objects to delete, without I/O.
 
-    As a safeguard, nothing is deleted unless the newest recorded point of the server's current
-    replication stream can be restored.
+    As a safeguard, nothing is deleted unless the backup can restore the latest point in time that
+    it has recorded for the server's current replication stream.
     """
 
     def __init__(self, entries: set[Entry], now: Mark, seconds: float, forget_ms: int) -> None:

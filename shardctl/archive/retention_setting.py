@@ -49,11 +49,12 @@ class RetentionSetting:
         return [one[0] for one in found]
 
     def sync(self, store: Store, scratch: Path) -> None:
-        """Read the saved retention period from `store`, and save ours there if necessary.
+        """Read the retention period from `store`, and write it back if it changed or vanished.
 
-        Saving is necessary on the first call if --retention differs from the saved period, and
-        whenever the saved period has disappeared. `scratch` is a directory for temporary files.
-        Raises StoreError, OSError.
+        The first call saves the --retention value, if one was given and it differs from the stored
+        period. Any call saves the period again if it has disappeared from the store.
+
+        `scratch` is a directory for temporary files. Raises StoreError, OSError.
         """
         names = list(store.names())
         if not any(name.startswith(GROUP) for name in names):  # perhaps an unmounted volume

@@ -1,8 +1,9 @@
-"""Cuts the stream of one replication ID into segments for upload.
+"""Cuts a replication stream into segments, the pieces that are uploaded to a backup.
 
-A *mark* records the server's replication offset at a given time, so that a restore can stop at that
-time. It is added to the current segment once the stream has been received up to its offset. While
-no writes arrive, a segment stays open longer, since the stored data is still current.
+Segments also hold *marks*. A mark records the server's replication offset at a given time, so that
+a restore can stop at that time. A mark is added once the data up to its offset has been received.
+
+While no writes arrive, segments are finished less often, since the backup is still up to date.
 """
 
 from __future__ import annotations
@@ -67,9 +68,11 @@ class Segmenter:
             self.seal()
 
     def flush(self) -> None:
-        """Finish and write the current segment if it was kept open because the server was idle.
+        """Finish and write the current segment if it has at least MARKS_PER_SEGMENT marks.
 
-        Do nothing for a segment that has not yet been open for the usual length of time.
+        A mark is a periodic sample of the server's replication offset. A segment normally ends at
+        that many marks, so this only affects one that was kept open longer because no writes
+        arrived.
         """
         if len(self._marks) >= MARKS_PER_SEGMENT:
             self.seal()

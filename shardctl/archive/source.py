@@ -76,13 +76,14 @@ class Source:
             return any(map(destination.received.knows, replids))
 
     def _admit(self, client: Client, info: dict[str, str]) -> str:
-        """Check that this backup is of this server, and return the name that identifies it.
+        """Check that the existing backup belongs to this server, and return the server's name.
 
         The name is the --group option if given, else the server's Sentinel group, else its address.
 
-        If the backup was made under another name, it must contain the server's replication ID. A
-        promoted replica may match by its previous ID instead, unless its old primary kept running.
-        Raises ArchiveError if the check fails.
+        A backup made under another name must contain the server's replication ID. For a promoted
+        replica, the ID from before the promotion is enough. But if its old primary kept running,
+        the replica is a separate copy of the data, and is refused. Raises ArchiveError if the check
+        fails.
         """
         destination = self._destination
         group = self._group_name or admission.default_group(client, self.target)

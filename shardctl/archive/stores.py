@@ -252,9 +252,9 @@ class S3Store:
     def put(self, name: str, file: Path) -> str:
         """Upload a file, read it back to verify it, and return its stamp (size and ETag).
 
-        Some S3 services wrongly store the aws-chunked framing that carries boto3's checksum. Object
-        Lock requires that checksum, so it is turned off only after an upload has failed
-        verification. The upload is then retried.
+        By default boto3 sends a checksum, which S3 Object Lock requires. However, some S3 services
+        corrupt such uploads by storing the aws-chunked framing with the data. So if verification
+        fails, checksums are turned off and the upload is retried once.
         """
         client, key = self._client, self._prefix + name
         reply: dict[str, Any] = {}

@@ -134,7 +134,7 @@ class UploadQueue(Spool):
         self._enqueue(record)
 
     def release(self, queue: deque[Entry]) -> None:
-        """Remove the first object from `queue`, and delete its file from the spool."""
+        """Remove the first pending upload from `queue`, and delete its local file."""
         self._delete(self.path / queue[0].name)
         queue.popleft()
 

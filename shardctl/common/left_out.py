@@ -30,6 +30,9 @@ class LeftOut:
             yield f"Unsupported keys left out: {counts}."
 
     def fields(self) -> dict[str, Any]:
-        """Return the counts and names of the skipped keys, for a JSON report."""
+        """Return the JSON report's fields about skipped keys.
+
+        They give the count for each type, and list the first KEYS_SHOWN_MAX keys.
+        """
         keys = [{"database": one[0], "key": one[1], "type": one[2]} for one in self.keys]
         return {"left_out": dict(self.counts), "left_out_keys": keys}

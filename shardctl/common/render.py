@@ -243,7 +243,10 @@ def screen(
 
 
 def show(*parts: RenderableType) -> None:
-    """Print `parts` to stdout. A pipe gets PIPE_COLUMNS columns, so that tables are not cut off."""
+    """Print `parts` to stdout.
+
+    If stdout is not a terminal, the line width is PIPE_COLUMNS, so that tables are not cut off.
+    """
     from rich.console import Console
 
     console = Console(highlight=False, emoji=False)

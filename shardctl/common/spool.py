@@ -37,7 +37,7 @@ class Spool:
             raise self._overflow()
 
     def add_bytes(self, size: int) -> None:
-        """Add a finished file's `size` to the spool's total.
+        """Add a finished file's `size` to the bytes that count toward this directory's limit.
 
         Pass a negative `size` when a file is deleted.
         """
@@ -46,11 +46,12 @@ class Spool:
 
 
 class SpoolFile:
-    """A new file in `spool`, a size-limited directory of buffers. Its methods may raise OSError.
+    """A new buffer file in `spool`, a directory with a size limit. Methods may raise OSError.
 
-    Any thread may append, but only one may read. An append fails if this file and the spool's
-    finished files together would exceed `share` times the size limit. Other unfinished files do not
-    count, so a growing snapshot cannot take the space that the replication stream needs.
+    Any thread may append, but only one may read. An append fails if the space in use would exceed
+    `share` times the size limit. That space counts this file and all completely written files. It
+    omits other files that are still being written, so a growing snapshot cannot take the space that
+    the replication stream needs.
     """
 
     def __init__(self, spool: Spool, name: str, share: float = 1.0) -> None:

@@ -22,13 +22,14 @@ CHECKSUM_VERSION: Final = 5
 
 
 class TypeFilter:
-    """Removes keys of unsupported types from one server's snapshot and the commands after it.
+    """Filters keys of unsupported types out of one server's snapshot and replication stream.
 
-    The data must be passed in order. `module_commands` are the lower-case names of the source
-    server's module commands.
+    Pass the snapshot to `copy_snapshot`, then each command in order to `translate`.
+    `module_commands` are the lower-case names of the source server's module commands.
 
-    `report(database, key, description)` is called for each key removed from the snapshot. It is
-    also called for the key of a dropped command, unless a key with that name was already removed.
+    The callback `report(database, key, description)` is called for each key removed from the
+    snapshot. It is also called when a command is filtered out, unless a key of the same name was
+    removed earlier.
     """
 
     def __init__(

@@ -609,9 +609,10 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
 
 
 def _examine_server(target: Target) -> tuple[str, list[Finding], str]:
-    """Run all checks on a running server.
+    """Run all checks on a running server, and return (report title, findings, INFO text).
 
-    Return the report's title, the findings, and the INFO text about cross-shard commands.
+    The INFO text has the sections that are needed to analyze cross-shard commands. It is "" if the
+    server is too unresponsive to be examined.
     """
     with Client(target) as client:
         try:

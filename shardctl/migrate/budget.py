@@ -83,8 +83,8 @@ class Budget:
     ) -> Iterator[tuple[str, Any]]:
         """Run one command per key, in batches that fit the budget, and yield (key, reply).
 
-        `commands` maps each key to its command, and `sizes` to its size in bytes. A key is skipped
-        if its reply alone would make the server evict keys.
+        `commands` maps each key to its command. `sizes` maps each key to its size in bytes. A key
+        is skipped if its reply is so large that buffering it would make the server evict keys.
         """
         for batch in self.batches({key: sizes[key] for key in commands if self.fits(sizes[key])}):
             replies = self._server.pipeline([commands[key] for key in batch])

@@ -90,8 +90,8 @@ class Completion:
     def _needs_snapshot(self) -> bool:
         """Return whether the target must save an RDB snapshot for the data to survive a restart.
 
-        That is so if it has save points, or if the migration enabled `appendonly` on it. Until that
-        setting is in the config file, a restart would load the snapshot rather than the AOF.
+        It must if it has save points. It also must if the migration turned on `appendonly`: until
+        the config file says so too, a restart would load the snapshot and ignore the AOF.
         """
         is_aof_new = "appendonly" in self._report.fields.get("copied_settings", ())
         return is_aof_new or bool(self._target.settings("save")["save"])

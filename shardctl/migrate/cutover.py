@@ -51,10 +51,10 @@ def cut_over(
 
     If a step before the promotion fails, the source accepts writes again.
 
-    `sources` are the source's primaries, and `standbys` its other cluster nodes. `link` carries
-    their writes to the target. `busy` has, for each primary, the keys that differed from the
-    target's earlier; they are compared again while writes are paused. Keys that were skipped as
-    unsupported are added to `left_out`.
+    `sources` are the source's primaries, and `standbys` are its other cluster nodes. `link` carries
+    the source's writes to the target. `busy` lists, for each primary, the keys that did not match
+    the target in an earlier comparison. They are compared again while writes are paused. Keys that
+    were skipped as unsupported are added to `left_out`.
     """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     before = {node.address: node.settings(*FENCE) for node in nodes}

@@ -1,6 +1,7 @@
-"""Replicates one primary of a migration's source, and buffers its snapshot and stream on disk.
+"""Acts as a replica of one source primary in a migration, and buffers its data on disk.
 
-This module needs the compiled extensions.
+The data is the primary's snapshot and the replication stream that follows it. This module needs the
+compiled extensions.
 """
 
 from __future__ import annotations
@@ -101,10 +102,10 @@ class Stream:
 
 
 class Feed(threading.Thread):
-    """A thread that acts as a replica of one primary of the source.
+    """A thread that acts as a replica of one of the primaries being migrated from.
 
     It writes the RDB to the file `snapshot`, and appends later commands to `stream`, which all
-    primaries share. `types`, if given, filters out unsupported types.
+    Feeds share. If `types` is given, keys of unsupported data types are left out.
 
     The thread runs until it is closed, or fails and sets `error`. Other threads only read its
     attributes.

@@ -107,7 +107,10 @@ class Relay(Link):
         self._thread = threading.Thread(target=self._serve, daemon=True)
 
     def prepare(self, progress: Progress) -> None:
-        """Receive and merge the source primaries' snapshots, then let the target sync from here."""
+        """Receive the source primaries' snapshots, and merge them into one RDB file.
+
+        Then start the thread that serves the target, which replicates from this relay.
+        """
         while (done := sum(feed.has_snapshot for feed in self._feeds)) < len(self._feeds):
             self._require_feeds()
             size = human(sum(feed.snapshot_bytes for feed in self._feeds))

@@ -100,8 +100,9 @@ def discover(seed: Source, previous: Topology | None = None) -> Topology:
 def _require_agreement(source: Source, expected: Node) -> None:
     """Raise MigrationError unless the node `source` reports the ID and slots in `expected`.
 
-    Also raise if it is migrating or importing a slot. Each node must be asked, because only the
-    node itself lists such slots, and it is the first to know of its promotion.
+    Also raise if it is migrating or importing a slot. Call this for every node, because the other
+    nodes do not list a node's migrating and importing slots. They also learn of a failover later
+    than the promoted node does.
     """
     node = next(one for one in take_cluster(source).nodes if one.myself)
     if node.open_slots:

@@ -30,11 +30,11 @@ class Decoder:
         self._context = Context(self._keyspace, Settings({}), None, 1)  # type: ignore[arg-type]
 
     def contents(self, payload: str | None, expired_before_ms: int) -> object:
-        """Decode a DUMP payload into a form that is equal for equal values. O(size)
+        """Decode a DUMP payload into a canonical form that can be compared with ==. O(size)
 
-        Hash fields that expire before the Unix time `expired_before_ms` are left out, and a hash
-        with no other fields gives None. A payload that is None or cannot be decoded is returned as
-        is.
+        Hash fields that expire before the Unix time `expired_before_ms` are left out. If that
+        empties the hash, return None. A payload that is None or cannot be decoded is returned
+        unchanged.
         """
         if not self._restore(payload):
             return payload

@@ -95,9 +95,11 @@ def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
 def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | None) -> KeyGroups:
     """Return a copy of `stored` with the key group rule for `prefix` added or removed.
 
-    `stored` has the rules for the server's next start, and `active` those in use now. `form` is the
-    rule to add, such as `2` or `{jobs}`, or None to remove the rule. Exits with an error if the
-    rule to remove is in neither `stored` nor `active`.
+    `stored` has the rules for the server's next start, and `active` those in use now.
+
+    `form` says what the new rule hashes: `2` is the key up to its second colon, and `{jobs}` is a
+    fixed hash tag. None removes the rule, or exits with an error if neither `stored` nor `active`
+    has it.
     """
     if form is None:
         if all(rule.prefix != prefix for rule in active.rules + stored.rules):
@@ -110,10 +112,13 @@ def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | No
 
 
 def _regroup(client: Client, prefix: str, form: str | None) -> dict[str, Any]:
-    """Set the running server's key group rule for `prefix`, or remove it if `form` is None.
+    """Set the server's key group rule for `prefix`, or remove it if `form` is None.
 
-    `form` is the text of the rule, such as `2` or `{jobs}` (see protocol/key_groups.py). Wait for
-    any earlier change to finish, and then for this one. Return the new SHARDIS KEY-GROUPS status.
+    A rule gives an implied hash tag to the keys that start with `prefix`. For example, the `form`
+    `2` hashes a key up to its second colon, and `{jobs}` gives it the tag `jobs`.
+
+    Wait for any earlier change to finish, and then for this one. Return the new SHARDIS KEY-GROUPS
+    status.
     """
     _await_regrouping(client)
     client.call("SHARDIS", "REGROUP", prefix, *([] if form is None else [form]))

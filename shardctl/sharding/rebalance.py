@@ -112,11 +112,10 @@ def _planned_shards(status: Status, weights: Sequence[str]) -> int:
 
 
 def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
-    """Clear the plan's moves if all shards or nodes are already balanced well enough.
+    """Clear the plan's moves if no shard is over `threshold` percent above its target load.
 
-    That is so if no load exceeds its target by more than `threshold` percent. `shares` has the
-    weight of each shard or node. The moves are always kept if they take slots from one whose weight
-    is 0.
+    `shares` has the weight of each shard (or cluster node). A weight of 0 means that the shard must
+    be emptied, so a plan that moves slots off such a shard is never cleared.
     """
     drains = any(shares[source] == 0 for _, source, _ in plan.moves)
     if not drains and plan.skew(plan.before) <= 1 + threshold / 100:

@@ -60,9 +60,11 @@ def write_export(
 ) -> Export:
     """Combine the shards' RDB `files` into one RDB file, which replaces `path` atomically.
 
-    `wanted` is the format to convert to if necessary, or None for no conversion. If that format has
-    no hash field TTLs, `drop_field_ttls` removes them instead of failing. Return the file's size,
-    RDB version and any warnings. Raises MergeError, OSError.
+    Files too new for the format `wanted` are converted to it. If `wanted` is None, nothing is
+    converted. Hash field TTLs are an error if `wanted` does not support them, unless
+    `drop_field_ttls` is set to discard them.
+
+    Return the new file's size, RDB version and any warnings. Raises MergeError, OSError.
     """
     modules_warning = _check_modules(files, wanted)
     written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)

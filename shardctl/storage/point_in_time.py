@@ -57,8 +57,8 @@ def await_archive(
 def recent_archive(source: Path | str, second: int | None) -> Archive:
     """Open the continuous backup at `source`, waiting briefly for recent writes to be uploaded.
 
-    The wait ends once the backup reaches the Unix time `second`, or the present if that is None.
-    There is no wait if the backup is already more than LAG_SECONDS_MAX behind.
+    Wait until the backup covers the Unix time `second`. None means the time of this call. Do not
+    wait if the backup ends more than LAG_SECONDS_MAX in the past.
     """
     now = time.time()
     wanted = now if second is None else min(now, second - 1)

@@ -296,10 +296,11 @@ def _report(result: Result, as_json: bool) -> None:
 def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) -> Archive:
     """Wait until the continuous backup at `source` is recent enough, and return it.
 
-    It must reach the Unix time `second` or, if that is None, the server's current replication
-    position `now`. Otherwise the backup could lack the latest FLUSHALL or FLUSHDB, and `undo` would
-    undo an earlier flush by mistake. Exit after `wait` seconds without success. With a `wait` of 0,
-    return the backup as it is.
+    The backup must reach the Unix time `second`. If `second` is None, it must reach `now`, the
+    server's current replication position. An older backup could lack the latest FLUSHALL or
+    FLUSHDB, so `undo` would revert an earlier flush by mistake.
+
+    Exit with an error after `wait` seconds. If `wait` is 0, return the backup without checking it.
     """
     from shardctl.storage.point_in_time import await_archive
 

@@ -166,10 +166,9 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
 
 
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:
-    """Return the keys that are integer counters in both the backup and the server.
+    """Return the keys that hold one integer in the backup, and a different one on the server.
 
-    Only keys whose two values differ are considered, and at most BATCH_KEYS_MAX of them are checked
-    on the server.
+    At most BATCH_KEYS_MAX keys are checked on the server, so the list may be incomplete.
     """
     candidates = (key for key in transfer.conflicts if counter_value(transfer.values, key))
     keys = next(batched(candidates), [])

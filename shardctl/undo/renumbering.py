@@ -40,9 +40,11 @@ def prefix_of(counter: bytes) -> bytes:
 class Renumbering:
     """Gives new IDs to restored keys, such as `jobs:7`, whose IDs the server has issued again.
 
-    `counter` is the key that generates the IDs, such as `jobs:id`. Its value is `issued` on the
-    server, and `self.count` in the backup. If those are 3 and 10, then IDs 1 to 3 were issued
-    twice, and the backup's become 11 to 13. The caller must increase the server's counter by
+    `counter` is the key that generates the IDs, such as `jobs:id`. The argument `issued` is the
+    counter's value on the server, and `self.count` is its value in the backup.
+
+    For example, with `issued` = 3 and `self.count` = 10, IDs 1 to 3 were issued twice. The restored
+    keys with those IDs get 11 to 13 instead. The caller must increase the server's counter by
     `self.count` to reserve the new IDs.
     """
 
@@ -68,10 +70,10 @@ class Renumbering:
         return b"%b%d%b" % (found[1], int(found[2]) + self.offset, found[3] or b"")
 
     def commands(self, key: bytes, name: bytes) -> Iterator[Command]:
-        """Yield the commands that restore the list, set or sorted set `key` under the name `name`.
+        """Yield the commands that restore the backup's list, set or sorted set `key` as `name`.
 
-        A member that is the ID of a renumbered key, such as 7 for `jobs:7`, is replaced by the new
-        ID.
+        Members that are IDs are updated to match the keys that got new IDs. For example, if
+        `jobs:7` is restored as `jobs:12`, the member 7 becomes 12.
         """
         for command in map(list, self._values.pieces(key, name)):
             if members := MEMBERS.get(command[0]):

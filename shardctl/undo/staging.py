@@ -120,8 +120,8 @@ def read_fingerprints(client: Client, database: int) -> set[bytes]:
 def staged_keys(values: Values) -> list[bytes]:
     """Return the temporary keys of any `shardctl undo` that was running when a backup was made.
 
-    `values` is one database of that backup. The result includes the undo's MARKER key, and is empty
-    if the database has no such key.
+    `values` is one database of that backup. A running undo records its temporary keys in the hash
+    named by MARKER, which is returned too. Return [] if that hash does not exist.
     """
     marker, staged = MARKER.encode(), set[bytes]()
     if values.type(marker) != b"hash":
@@ -162,10 +162,12 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
 def revoke(client: Client, database: int) -> dict[str, str]:
     """Stop an undo from committing the temporary keys that it has restored into `database`.
 
-    This deletes the `token` field of the hash key MARKER there, so even a commit that is in flight
-    fails. Return those of the hash's fields `owner` (the undo's client name), `done` (its request)
-    and `left` (the number of keys not restored) that exist. The last two exist only if the commit
-    had already run.
+    This deletes the `token` field of the hash MARKER in that database, so even a commit that is in
+    flight fails.
+
+    Return the hash's `owner` field (the undo's client name), if any, in a dict. If the commit had
+    already run, the dict also has `done` (which request was committed) and `left` (how many keys
+    were not restored).
     """
     client.call("SELECT", str(database))
     client.call("HDEL", MARKER, "token")
@@ -234,10 +236,10 @@ class Staging:
         raise _in_use(database)
 
     def check(self) -> None:
-        """Raise UndoError if the restored keys were deleted before this undo could commit them.
+        """Raise UndoError if the keys staged by this undo have been deleted, as by another flush.
 
-        Until the commit, those keys are staged in otherwise unused databases. The connection must
-        have selected one of those databases.
+        An undo keeps the keys that it restores in spare databases until it commits. The connection
+        must have one of those databases selected.
         """
         if self._client.call("HGET", MARKER, "token") != self._token:
             raise UndoError(f"{DELETED}, perhaps by another flush")
@@ -246,12 +248,13 @@ class Staging:
         """Move the staged keys into their target databases, and yield the result of each step.
 
         All keys move in one atomic step, unless that would block the server for too long. In that
-        case, the keys move in batches, except for sets, sorted sets, streams and lists. Those move
-        last, because they may be queues that refer to other keys. They move in one atomic step if
-        possible, and otherwise in batches too.
+        case, they move in batches. Sets, sorted sets, streams and lists then go last, because they
+        may be queues that refer to other keys. These last keys still move in one atomic step if
+        possible.
 
-        The atomic step records two values in the MARKER hash: `request`, which identifies the undo,
-        and `left`, the number of the backup's keys that are known not to be restored.
+        `request` identifies the undo, and `left` counts the backup's keys that have been skipped so
+        far. The atomic step saves both in the MARKER hash, so that a later run can see that the
+        commit happened.
         """
         for is_queue in (False, True):
             sizes = [self._checked_size(database) for database, _ in self._pairs]
