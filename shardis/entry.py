@@ -35,8 +35,9 @@ def find_modules() -> None:
 def exit_on_sigterm(code: int) -> None:
     """Unblock SIGTERM and, if this process is PID 1, make that signal exit with `code`.
 
-    PID 1 ignores signals that have no handler, so this one serves until the program installs its
-    own. The Docker image's scripts block SIGTERM so that it is not lost while Python starts.
+    PID 1 ignores signals that have no handler, so it needs a temporary handler until the program
+    installs its own. SIGTERM needs unblocking because the Docker image's scripts block it, so that
+    it is not lost while Python starts.
     """
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(code))
