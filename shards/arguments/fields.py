@@ -1,4 +1,4 @@
-"""Lists the expiry options and parses positive counts, for several command families."""
+"""Argument helpers that several commands share: expiry option names and a count parser."""
 
 from __future__ import annotations
 

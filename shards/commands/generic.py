@@ -624,7 +624,8 @@ def object_refcount(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def references(ctx: Context, encoding: bytes | None, text: bytes | None) -> int:
     """Return the refcount that Redis would report: 1, or INT_MAX for a shared integer.
 
-    `encoding` is the key's OBJECT ENCODING. `text` is its value, and is read only for `int`.
+    `encoding` is the key's OBJECT ENCODING. `text` is the key's value, which is ignored unless the
+    encoding is "int".
     """
     if encoding != b"int":
         return 1

@@ -3,12 +3,15 @@
 Workers are the processes that hold client connections. A client that sends one of these commands
 gets "unknown command". The main ones are:
 
-    LOCK, COMMIT, RELEASE       steps of a transaction, which the shard's executor handles itself
-    COPIES, PROBE, SPECULATE    lock the keys of a batch of commands, and run it speculatively:
-                                compute its replies and writes, then roll it back
-    PUT, POP, MEET, SILENT      apply the writes of such a batch
-    LEND, PIECE, BORROW         copy a value to another shard, where WITH, INTO or STORE uses it
+    LOCK, COMMIT, RELEASE       begin, commit and end a transaction
+    COPIES, PROBE               lock keys for a batch of commands, and copy or describe them
+    SPECULATE                   dry-run such a batch: compute its replies and writes, then roll back
+    PUT, POP, MEET, SILENT      apply the writes that the dry run computed
+    LEND, PIECE, BORROW         copy a value to another shard
+    WITH, INTO, STORE           run a command on such a copy, or store the copy in a key
     DIGEST, HTSTATS, POPULATE   run this shard's part of a DEBUG subcommand
+
+The shard's executor does the work of LOCK, COMMIT and RELEASE itself.
 """
 
 from __future__ import annotations
@@ -73,10 +76,10 @@ def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.LEND", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a key's serialized value for another shard, or "" if the key is missing.
+    """Reply with a key's serialized value, to be copied to another shard. O(bytes returned)
 
-    For a large value, reply with its memory usage instead; SHARDIS.PIECE then fetches the value in
-    chunks. O(N) for N bytes returned
+    The reply is "" if the key is missing. If the value is large, the reply is an integer, its
+    memory usage, and the caller fetches the value in chunks with SHARDIS.PIECE.
     """
     parcel = lent(ctx, args[1])
     if isinstance(parcel, bytes):
@@ -113,10 +116,11 @@ def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PRELOG", arity=2, flags=READS)
 def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Prepare to receive a key from another shard, logging each chunk as it arrives. O(1)
+    """Make this shard write an incoming key to the AOF chunk by chunk, as it arrives. O(1)
 
-    The argument is the key. SHARDIS.BORROW then writes the chunks to the AOF, so that the final
-    SHARDIS.STORE need not log the whole value at once. Does nothing if the AOF is off.
+    The argument is the key's name. Another shard's value then arrives in SHARDIS.BORROW commands,
+    and SHARDIS.STORE finally stores it. Logging the chunks early avoids one large AOF write at the
+    end. Does nothing if the AOF is off.
     """
     if ctx.settings.aof_file is not None:
         ctx.transaction.borrowed[args[1]] = StagedParcel(ctx)
@@ -141,10 +145,10 @@ def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.KEEP", arity=-2, flags=READS)
 def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Buffer copies of other shards' keys for this transaction's next SHARDIS.WITH. O(bytes)
+    """Buffer copies of other shards' keys, for a later command in this transaction. O(bytes)
 
-    Each argument holds several keys, serialized by SHARDIS.GIVE on another shard. SHARDIS.WITH runs
-    a command with these copies, followed by the copies in its own arguments.
+    Each argument holds several keys, serialized by SHARDIS.GIVE on another shard. The next
+    SHARDIS.WITH, which runs a command on such copies, uses them and empties the buffer.
     """
     ctx.transaction.given.extend(args[1:])
     reply.ok()
@@ -221,11 +225,13 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.INTO", arity=-3, flags=READS)
 def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command that writes to another shard's key, using a temporary copy of the key.
+    """Run a command whose destination key is on another shard, and reply with the new value.
 
-    The arguments are that key, then the command. This shard's data is unchanged. The reply has two
-    elements. The first is the key's new value, in the format of `lend`. The second is an array with
-    the command's reply and key access stats, as `with_keys` describes.
+    The arguments are the destination key, then the command. The command writes to a temporary key,
+    so this shard's data is unchanged.
+
+    The reply has two elements: the key's new value, serialized as by SHARDIS.LEND, and the
+    command's result. The result is an array in the format that `with_keys` describes.
     """
     changes = ctx.keyspace.changes
     ctx.transaction.borrowed.setdefault(args[1], Parcel())
@@ -289,15 +295,15 @@ def run_lent(
 
 @command("SHARDIS.COPIES", arity=-5, flags=WRITES, keys=Keys(4, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a status byte per key, then copies of the small keys. O(N)
+    """Reply with copies of the given keys, for another shard to run commands on. O(N)
 
-    The status bytes hold flags, such as "too large to copy" (protocol/probes). The copies go to
-    another shard, which runs a batch of cross-shard commands on them (SHARDIS.SPECULATE). The
-    arguments are:
+    That shard runs a batch of cross-shard commands on the copies (SHARDIS.SPECULATE). The reply has
+    one byte of flags per key (protocol/probes), followed by the copies. Large keys are flagged and
+    not copied. The arguments are:
 
-    1. A size in bytes. Copying stops once that much has been copied.
-    2. A number K. The batch does not read the values of the first K keys.
-    3. "", or one byte per key that names its group. The keys of a group are only used
+    1. A limit in bytes. Copying stops once that much has been copied.
+    2. A number K, meaning that the commands do not read the values of the first K keys.
+    3. "", or a group number (one byte) for each key. Keys in the same group are only used
        together, as in a PFCOUNT, so this shard may combine them and send a single copy.
     4. The keys.
     """
@@ -363,15 +369,15 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Report which requests come just after and just before this transaction on this shard.
 
     A worker uses this to check that a blocking command runs in the same order on all shards. The
-    arguments are the shard count, then the keys. The reply has three numbers:
+    arguments are the shard count, then the keys. Every request has a position: its sequence number
+    in the order that all shards share. The reply has three numbers, each 0 if there is none:
 
     1. The position of the first request that is waiting for this transaction's locks.
     2. The position of the last request that used any of the keys.
-    3. The first waiting request's timestamp (Unix time in ms), if it has been assigned one.
+    3. The timestamp of the first waiting request (Unix time in ms).
 
-    A position is a sequence number in the order that all shards share. 0 means that there is no
-    such request or time. Item 1 ignores single-shard requests, unless this transaction is serving a
-    blocked client that has been woken. O(keys + waiting requests)
+    Single-shard requests count for item 1 only when this transaction is serving a woken client,
+    such as one that was blocked in BLPOP. O(keys + waiting requests)
     """
     reply.array(3)
     for position in ctx.scripts.lock_queries.order(int(args[1]), args[2:]):
@@ -383,15 +389,16 @@ def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Dry-run a batch of cross-shard commands, using copies of the other shards' keys.
 
     The batch is rolled back. The reply has the commands' replies and writes, or says why they could
-    not run. protocol/probes defines the reply, the roles and the flags. Arguments:
+    not run. See protocol/probes for the constants used below and in the reply. Arguments:
 
     1. The commands' binary headers (CommandHeader structs).
     2. The commands in RESP.
-    3. One role byte per command, which says, for example, that it is inside an EXEC. The clients'
-       IDs and tracking flags may follow (see SHARDIS.BEHALF).
-    4. 1 if keys that the commands do not declare can still be locked, otherwise 0.
-    5. One byte of flags, such as LARGE, for each key that SHARDIS.PROBE or SHARDIS.COPIES flagged.
-    6. Those flagged keys, in the same order.
+    3. One byte per command that gives its role, such as being part of an EXEC. These bytes may be
+       followed by the clients' IDs and tracking flags (see SHARDIS.BEHALF).
+    4. 1 if the batch may still lock keys that its commands did not declare, otherwise 0.
+    5. The flags that SHARDIS.PROBE or SHARDIS.COPIES reported, one byte per flagged key. For
+       example, LARGE means that the key is too large to copy.
+    6. The names of the flagged keys, in the same order.
     7. The copies of other shards' keys.
     """
     headers, raw, roles, explores, flags = args[1:6]
@@ -402,7 +409,10 @@ def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.NOOP", arity=1, flags=READS)
 def noop(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply OK. A worker uses this to wait for this shard's earlier messages to arrive."""
+    """Reply OK, and do nothing else.
+
+    When a worker gets this reply, it has also received everything that the shard sent it earlier.
+    """
     reply.ok()
 
 
@@ -410,7 +420,8 @@ def noop(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run the command in the arguments, and return its keyspace events instead of publishing them.
 
-    The reply is the command's raw reply, followed by the events as SHARDIS.ANNOUNCE arguments.
+    The reply is a flat array: the command's raw reply, then the database, key and name of each
+    event. SHARDIS.ANNOUNCE can publish the events later.
     """
     inner = Reply(reply.resp)
     events = ctx.keyspace_events.capture(ctx.runner.run_arguments, args[1:], inner)
@@ -490,7 +501,7 @@ def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a key whose value has moved to another shard, such as a RENAME's source.
 
     Arguments: the key, and the keyspace event to publish. The dirty counter is not incremented,
-    because the destination shard counts the change. O(1), plus the size of a collection
+    because the destination shard counts the change. O(1), or O(N) for a collection of N elements.
     """
     if ctx.delete(args[1]):
         ctx.propagate([b"DEL", args[1]])

@@ -77,8 +77,9 @@ def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -
 def propagate_libraries(ctx: Context) -> None:
     """Replicate a FUNCTION write, such as FUNCTION LOAD, as a FUNCTION RESTORE of all libraries.
 
-    A cluster client sends the same write to each shard's own port, so replicas receive it once per
-    shard. FUNCTION RESTORE FLUSH is safe to repeat. The AOF gets the original command.
+    A cluster client sends such a write to every shard's own port, so replicas get it once per
+    shard. Repeating the original command could fail, but repeating FUNCTION RESTORE FLUSH is safe.
+    The AOF still gets the original command.
 
     Does nothing if the write came through the main port, or if the shard is not replicating.
     """

@@ -65,14 +65,14 @@ def pfsummary() -> None:
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Compute this shard's partial results for a cross-shard command such as SUNION.
 
-    The arguments are a scratch key, then one or more steps of (source key, argument count,
-    command). Each step's command, such as SUNIONSTORE, writes to the scratch key. Consecutive steps
-    with the same source key build one result. The cross-shard command later uses that result in
-    place of the source key's value.
+    For example, the shard unites its own sets, so that it has to send only their union.
 
-    The reply has one item per result, in the format of SHARDIS.LEND (which exports a value to
-    another shard). The caller must wrap this command in SHARDIS.INTO, so that the writes to the
-    scratch key are temporary.
+    The arguments are a scratch key, then one or more steps. A step is a source key, an argument
+    count, and a command that writes to the scratch key, such as SUNIONSTORE. Consecutive steps with
+    the same source key build one result, which the cross-shard command reads in place of that key.
+
+    The reply has one item per result, serialized as by SHARDIS.LEND. The caller must wrap this
+    command in SHARDIS.INTO, so that the writes to the scratch key are temporary.
     """
     scratch, at = args[1], 2
     results: list[bytes | int] = []

@@ -44,10 +44,10 @@ def watch_now() -> None:
 
 @command("SHARDIS.UNCHANGED", arity=2, flags=F.READONLY | F.INTERNAL)
 def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply 0 if a key that a client watches has changed or expired. O(keys)
+    """Check the keys that a client watches. `args[1]` is the client's ID. O(keys)
 
-    Otherwise reply with the earliest expiry time of its watched keys in Unix ms, or INT64_MAX if
-    none has a TTL. The argument is the client's ID.
+    Reply 0 if any of them has changed or expired. Otherwise reply with their earliest expiry time
+    in Unix ms, or INT64_MAX if none has a TTL.
     """
     reply.integer(ctx.watches.hold_until(int(args[1])))
 
@@ -76,10 +76,10 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def anchor() -> None:
     """Reply with this transaction's position in the request order that all shards share. O(1)
 
-    Also assign a timestamp, no later than now, to all earlier requests (actors/ipc/timeline). Some
-    of them may not have run on every shard yet, and could otherwise get a later timestamp than this
-    transaction. Time would then run backwards for a key that such a request uses and this
-    transaction locks afterwards.
+    Also fix the timestamps of all earlier requests at no later than now (see actors/ipc/timeline).
+    Otherwise an earlier request that a shard has yet to run could get a later timestamp than this
+    transaction. If the transaction then locked one of that request's keys, time would appear to run
+    backwards for that key.
     """
 
 

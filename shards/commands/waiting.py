@@ -62,20 +62,24 @@ def xblock() -> None:
     """Block a cross-shard XREAD on this shard's streams, unless they have data. O(keys)
 
     Arguments: the key count, a group and a consumer (empty except in SHARDIS.XBLOCKGROUP), the
-    keys, then the XREAD command. If the XREAD would not block, reply 1 without running it.
-    Otherwise add the client to each stream's wait queue, and reply 0. The XREAD is then run too,
-    but only for its side effects, such as counting key lookups.
+    keys, then the XREAD command.
+
+    If the XREAD would not block, reply 1 without running it. Otherwise run it only for its side
+    effects, such as counting key lookups. Then add the client to each stream's wait queue, and
+    reply 0.
     """
 
 
 @command("SHARDIS.XBLOCKGROUP", arity=-9, flags=F.WRITE | F.INTERNAL | F.NOSCRIPT, keys=STREAMS)
 @native_only
 def xblockgroup() -> None:
-    """If a client's XREADGROUP would block, add the client to each stream's wait queue. O(keys)
+    """Block a cross-shard XREADGROUP on this shard's streams, unless they have data. O(keys)
 
-    It works like SHARDIS.XBLOCK, but is a write command, because the read may create the consumer.
-    The group and the consumer are at the same argument positions as in XCLAIM, which is where slot
-    migration looks for them.
+    See `xblock` for the arguments and the reply. Unlike `xblock`, this is a write command, because
+    XREADGROUP may create the consumer.
+
+    Slot migration expects the group and the consumer to be the second and third arguments, as in
+    XCLAIM.
     """
 
 
@@ -115,8 +119,8 @@ def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply OK once the blocked clients that this shard has already woken have been served.
 
-    The handler itself does not wait. The command is sent with a lock request, and that request
-    queues behind the woken clients of all workers. O(locked keys)
+    The handler itself does not wait. Instead, the command must acquire key locks before it runs,
+    and so queues behind those clients, whichever worker they are connected to. O(locked keys)
     """
     reply.ok()
 

@@ -69,10 +69,10 @@ class AofRewrite:
     async def prepare(self, log: bool, root: Path) -> None:
         """Begin a rewrite. If the AOF is enabled (`log`), create the next incr file.
 
-        `root` is the directory for all shards' new AOF files. It can differ from the current one,
-        as after CONFIG SET dir. The new incr file is then created under `root`, and the old
-        directory gets a symlink to it. The old directory stays in use until the new base file is
-        committed. Raises OSError.
+        `root` is the directory under which all shards put their new AOF files. If the AOF is now
+        elsewhere, as after CONFIG SET dir, its old directory stays in use until the new base file
+        is committed. The old directory therefore gets a symlink to the new incr file. Raises
+        OSError.
         """
         files = self._files
         if self._next is not None:  # left by a rewrite that was aborted before its snapshot point

@@ -5,12 +5,12 @@ The AOF's location depends on the shard count at server startup (persistence/aof
     one shard        dir/appendonlydir/          the same files and paths as redis-server
     several shards   dir/shard-N/appendonlydir/  each directory is a valid AOF
 
-`AppendOnly` owns the components `files`, `writer` and `rewrite`. Its `load` replays the files,
-`open` starts logging, and `apply` handles CONFIG SET.
+The entry point is the class `AppendOnly`. Its `load` method replays the files, `open` starts
+logging, and `apply` handles CONFIG SET.
 
-No reply is sent before the AOF is as durable as `appendfsync` requires. To ensure this, `wrap`
-wraps each connection to a worker (persistence/aof/logged_link). For clients that are connected
-directly to the shard, its port calls `log.settle_output` before it sends replies.
+No reply is sent before the AOF is as durable as `appendfsync` requires. Replies to workers are held
+back by a wrapper around the connection (`AppendOnly.wrap`). For clients that connect directly to
+the shard, the code that serves them calls `log.settle_output` before replying.
 """
 
 from __future__ import annotations

@@ -98,10 +98,11 @@ class LogHistory:
             self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
-        """Record in this shard's AOF the committed writes that crashed shards have missed.
+        """Log the writes that other shards missed because they crashed during a transaction.
 
-        Those shards redo the writes when they restart. `release` is the SHARDIS.RELEASE command
-        that carries them. Call this before the transaction's writes become visible.
+        The transaction has committed, so those shards redo the writes from this shard's AOF when
+        they restart. `release` is the SHARDIS.RELEASE command that carries the writes. Call this
+        before the transaction's writes become visible.
         """
         for debt in debts_in(release) if self.generation else ():
             for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):

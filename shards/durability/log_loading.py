@@ -105,12 +105,13 @@ def replayable_sizes(paths: Sequence[Path]) -> list[int]:
 
 
 def _is_complete(first: Path) -> bool:
-    """Whether an AOF's first file must be read in full, including any zeros at its end.
+    """Return whether an AOF's first file is known to have been written to disk completely.
 
-    Trailing zeros are normally ignored, because a power failure can leave them. This returns True
-    for two kinds of file whose zeros cannot have that cause. One is a base file, which is fsynced
-    before it is used. The other is a single-file AOF that is all zeros, because its start is
-    fsynced too.
+    A power failure can leave zeros at the end of a file, so the loader normally ignores them. In a
+    complete file, it must not. A base file is complete, because it is fsynced before it is used.
+
+    A single-file AOF that holds only zeros counts as complete too. The first bytes of such an AOF
+    are fsynced, so a power failure cannot explain the zeros.
     """
     if first.name.endswith(".incr.aof"):
         return False

@@ -126,7 +126,7 @@ class LogRecovery:
 def _sync(logs: Iterable[ScannedLog]) -> None:
     """Fsync the AOF data that a killed process may have left in the page cache.
 
-    It must be durable first, because new writes will depend on it.
+    Call this before accepting new writes, because they will depend on that data.
     """
     paths = []
     for log in logs:

@@ -5,9 +5,9 @@
     pace.ended(now)
     await asyncio.sleep(pace.pause_seconds)        then serve clients for a while
 
-Steps are short, because the shard runs no commands during a step, so every active writer has to
-wait for it to end. A step that starts late may run longer, so that delays do not slow down the
-snapshot.
+Steps are short, because the shard runs no commands during a step. Under load, a step's length is
+proportional to the time since the previous step, up to a limit. The snapshot thus keeps its share
+of the time even if a pause lasts longer than planned.
 """
 
 from __future__ import annotations

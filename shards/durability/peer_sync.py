@@ -63,8 +63,8 @@ class PeerSync:
     async def sync_all(self, shards: int) -> None:
         """Fsync the AOF of every other shard that has unsynced writes. `shards` is the shard count.
 
-        A shard normally has its AOF fsynced by another only after missing its own fsync deadline.
-        This ignores those deadlines.
+        Normally a shard fsyncs another shard's AOF only if that shard is late in doing so itself.
+        This method does it even if the other shard is not late.
         """
         for shard in self._board.overdue(shards, NEVER_MS):
             if shard != self._index:

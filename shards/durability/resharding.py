@@ -71,11 +71,14 @@ def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own
 
 
 class Resharding:
-    """Does one shard's share of converting the AOFs to a new shard count or new key groups.
+    """Does one shard's part of rewriting the AOFs after the shard count or key groups change.
 
-    `numbers` is (this shard's index, new shard count, old shard count). `ask` sends a request to
-    the router, and is None if there is only one shard. `cut` takes a snapshot of the loaded data.
-    `slots_of(i)` returns the mask of the slots that shard i will own.
+    Key groups are prefix rules that affect a key's slot, so either change moves keys between
+    shards. `numbers` is (this shard's index, new shard count, old shard count).
+
+    The callback `ask` sends a request to the router; it is None if there is only one shard. The
+    callback `cut` takes a snapshot of the loaded data. `slots_of(i)` returns the mask of the slots
+    that shard i will own.
     """
 
     def __init__(

@@ -135,11 +135,12 @@ class Saving:
 
         If `alone` is true, all commands are paused; otherwise only writes are.
 
-        All shards run cross-shard batches in the same order. If `position` is nonzero, the pause
-        begins at that position in the order, so all shards pause between the same two batches.
+        Batches of cross-shard commands are numbered, and all shards run them in that order. A
+        nonzero `position` is the number at which to pause, so that all shards stop between the same
+        two batches.
 
-        This is not a coroutine, because the very next control message may call `release`, before a
-        task would have started.
+        This is not a coroutine, because the router's next message may call `release` before a task
+        would have started.
         """
         assert self.granted is None, "the router saves one thing at a time"
         granted = self.granted = asyncio.get_running_loop().create_future()
@@ -270,9 +271,12 @@ class Saving:
     ) -> Snapshot:
         """Create a point-in-time snapshot of the data, which sends its RDB bytes to `write`.
 
-        `slots` is a mask with one byte per slot; None saves every slot that may have keys here.
-        `only_keys` omits the aux fields and functions. Otherwise the aux fields include `is_base`
-        (the file is an AOF base), the replication `position`, and the extra fields in `stamp`.
+        `slots` is a mask of the slots to save, one byte each. None saves this shard's slots,
+        including those that are migrating or importing.
+
+        `is_base` marks the file as an AOF base, `position` is the replication position, and `stamp`
+        has extra (name, value) pairs. All three are saved as RDB aux fields. With `only_keys`, no
+        aux fields or functions are saved.
         """
         definitions = [] if only_keys else self.libraries()
         aux = [
@@ -297,7 +301,11 @@ class Saving:
         )
 
     async def saved(self) -> dict[str, Any]:
-        """Wait for the latest snapshot to finish. Return a dict whose "error" is "" on success."""
+        """Wait for the latest snapshot to finish, and return its result.
+
+        In the result, "error" is an error message, or "" on success. After a success, "bytes" is
+        the number of bytes written.
+        """
         assert self.task is not None
         return await asyncio.shield(self.task)
 

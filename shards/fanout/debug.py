@@ -163,7 +163,7 @@ async def show_help(shards: Targets, args: list[bytes]) -> bytes:
 
 
 async def protocol(shards: Targets, args: list[bytes]) -> bytes:
-    """DEBUG PROTOCOL: return redis-server's sample of a reply type, which clients test with."""
+    """DEBUG PROTOCOL: return the same sample of a RESP type as Redis, for testing clients."""
     if len(args) != 3:
         raise bad_subcommand(args)
     reply = Reply(shards.resp)

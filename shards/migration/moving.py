@@ -1,10 +1,10 @@
 """Sends or receives a shard's keys when slots migrate between the shards of one server.
 
-The router (the control process) directs a move with the messages below, from
-router/control/topology/slot_migration. Quoted words are message fields, and -> marks the reply.
-To seal slots is to stop serving them on the source, so that the target can take them over.
+The router (router/control/topology/slot_migration) directs a move by sending the messages below to
+the source and target shards. Quoted words are message fields, and -> marks the reply. To seal slots
+is to stop serving them on the source, so that the target can take them over.
 
-    source  slots-fit       -> how many of the listed slots, from the first, fit in "bytes"
+    source  slots-fit       -> the largest N such that the first N listed slots fit in "bytes"
             slots-blocked   -> how many blocked commands the workers would have to resend to the
                             target, and how many keys they wait for
             slots-leave     start tracking changes in these slots. "keys" is the approximate number
@@ -14,11 +14,11 @@ To seal slots is to stop serving them on the source, so that the target can take
                             split, and each part but the last is marked "cut". If "seals" is set,
                             write all remaining keys, then seal the slots: hide them and refuse
                             their commands. The message is ignored after the deadline "until"
-            slots-awaited   -> every slot that clients blocked on these slots are waiting on
+            slots-awaited   find the clients blocked on these slots -> all slots that they wait on
                             (one BLPOP may name keys in several slots)
             slots-left      -> the slots with changed keys still to send; all migrating slots if
                             there are many such keys
-            slots-credit    stop counting "bytes" of the sent keys towards maxmemory
+            slots-credit    stop counting the sent keys towards maxmemory; "bytes" is their size
     target  slots-await     wait until leftover keys in these slots are deleted, then begin the
                             import -> 0, or the number of keys that remain and prevent the import
             slots-put       store these keys, hidden from counts, scans and commands. If "sealed" is
@@ -46,8 +46,8 @@ The target logs imported keys to its AOF as ordinary writes, and the source logs
 A crash between the two leaves keys in the AOF of a shard that does not own them; `forget_foreign`
 deletes those. Slot migration is not replicated.
 
-Only this module tells the shard's command runner which slots to serve: the owned slots minus the
-sealed ones, with open (migrating or importing) slots taking precedence.
+Only this module tells the shard's command runner which slots to serve. Normally these are the owned
+slots that are not sealed. Open slots are marked as migrating or importing instead.
 """
 
 from __future__ import annotations
@@ -417,8 +417,9 @@ class Moving:
     def kept(self) -> bytes | None:
         """A mask of the slots that may have keys on this shard, or None if all slots may.
 
-        It has one byte per slot, nonzero for those slots. During a key-by-key migration, a slot's
-        byte is the constant GIVES on the source shard, and TAKES on the target shard.
+        The mask has one byte per slot, which is 0 if the slot has no keys here. For a slot that is
+        being migrated key by key, the byte is GIVES if its keys are leaving this shard, and TAKES
+        if they are arriving.
         """
         if not self._open:
             return self.owned
@@ -697,11 +698,13 @@ class Moving:
         return size
 
     def _put(self, message: PutSlots) -> bool:
-        """Store the next migrated keys from the shared transfer buffer, and return True. O(bytes)
+        """Store the next batch of migrated keys, read from the shared transfer buffer. O(bytes)
 
-        After the last keys, start serving their slots. Return False if the transfer must restart:
-        the deadline has passed, or earlier keys may be missing, as after a FLUSHALL on our own port
-        or a restart of this process.
+        After the last batch, start serving the migrated slots.
+
+        Return True on success, or False if the transfer must restart. That happens if its deadline
+        has passed, or if earlier batches may have been lost. For example, this shard may have
+        restarted, or received a FLUSHALL on its own port.
         """
         if self._exchanges != self._keyspace.exchanges:
             return False
@@ -734,11 +737,10 @@ class Moving:
         return True
 
     async def _await_indexing(self, answer: int) -> int:
-        """Wait until the search indexes have caught up with the imported keys.
+        """Wait until the search indexes have caught up with the imported keys; return `answer`.
 
-        Then return `answer`, the reply to the import request, unchanged. Delaying that reply slows
-        down the sender. Otherwise a backlog could build up, and queries would have to wait for it
-        once this shard owns the slots.
+        `answer` is the reply to the import request, so the wait slows down the sender. Without the
+        wait, unindexed keys could pile up, and delay queries once this shard owns the slots.
         """
         while self._context.search.follower.imported:  # noqa: ASYNC110 - the follower does no I/O
             await asyncio.sleep(STEP_SECONDS)
@@ -801,9 +803,10 @@ class Moving:
     # Both
 
     def own(self, owned: bytes | None) -> None:
-        """Make `owned` this shard's slot mask (None: all slots), after a topology change.
+        """Set the slots that this shard owns, after a topology change.
 
-        The keys of slots that the shard has lost are deleted in the background.
+        `owned` has one byte per slot, nonzero if the shard owns it. None means all slots. The keys
+        in slots that the shard has lost are deleted in the background.
         """
         if owned == self.owned:
             return

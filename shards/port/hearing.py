@@ -38,9 +38,9 @@ class Hearing:
     # For Subscriptions
 
     def hearing_shards(self) -> list[int]:
-        """Return the shards that must be told the subscriptions of this shard's direct clients.
+        """Return the shards to notify when subscriptions on this shard's own port change.
 
-        These are all the shards to which it has a pub/sub connection, including itself.
+        These are this shard and every shard to which it has a pub/sub connection.
         """
         return list(self.links)
 

@@ -27,13 +27,13 @@ NULL = b"$-1\r\n"
 
 
 class LockedKeys:
-    """Locks, reads and deletes the keys of one MIGRATE on this shard.
+    """Locks, reads and deletes the keys that one MIGRATE command sends from this shard.
 
-    It implements `Source` in sessions/cluster/targets. `call` runs a command on this shard, and
-    `copy` is MIGRATE's COPY option.
+    `migrate` in sessions/cluster/targets uses this object as its `Source` of keys. `call` runs a
+    command on this shard. `copy` is true for MIGRATE's COPY option.
 
-    `record` collects the writes of the enclosing EXEC, and is None outside one. Inside an EXEC no
-    keys are locked, because the EXEC has locked the whole shard.
+    Inside an EXEC, `record` collects the transaction's writes; otherwise it is None. An EXEC has
+    already locked the whole shard, so this object then takes no locks.
     """
 
     def __init__(

@@ -1,9 +1,8 @@
 """Serves cluster-aware clients on a shard's own TCP port, without a worker process in between.
 
-`ShardPort` owns the listening sockets that the router (the control process) has bound for this
-shard, and runs commands through a LocalDispatcher (sessions/core/dispatcher). Everything runs in
-the shard's one thread. Commands that only the router can answer, such as CONFIG and INFO, are
-forwarded over the shard's control connection.
+The router (the control process) binds the listening sockets, and hands them to `ShardPort`.
+Commands run in the shard's only thread, through a `LocalDispatcher`. Those that only the router can
+answer, such as CONFIG and INFO, are forwarded to it.
 """
 
 from __future__ import annotations

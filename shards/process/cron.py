@@ -85,9 +85,9 @@ class Cron:
         self.reclaimer.check()
 
     def set_client_pause(self, mode: str, until: float) -> None:
-        """Apply CLIENT PAUSE: suspend expiry until the monotonic time `until`.
+        """Apply CLIENT PAUSE on this shard: expire no keys until the monotonic time `until`.
 
-        An empty `mode` ends the pause.
+        `mode` is "" to end the pause. All other modes have the same effect here.
         """
         self.expire_from = until if mode else 0.0
         self.runner.set_paused(bool(mode))

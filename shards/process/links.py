@@ -72,9 +72,10 @@ class ShardLinks:
         return None
 
     def await_members(self) -> None:
-        """After a restart, delay commands until the other processes resend their subscriptions.
+        """If this shard has restarted, delay commands until workers resend their subscriptions.
 
-        Otherwise their pub/sub clients would miss messages. The delay is at most MEMBERS_SECONDS.
+        A message published before then would not reach the workers' pub/sub clients. The delay is
+        at most MEMBERS_SECONDS.
         """
         if self.boot.epoch > 1 and len(self.links) > 1:
             self.executor.await_members([number for _, number in self.links.values()])
@@ -122,9 +123,9 @@ class ShardLinks:
     def _connect_port(self, shard: int, epoch: int) -> SocketLink:
         """Open and return a link on which this shard receives pub/sub messages from `shard`.
 
-        The messages are for clients connected to this shard's own port, in cluster mode. `epoch`
-        identifies the current run of `shard`. Unlike a worker's link, this one needs no second
-        connection for large values.
+        The messages are for clients connected to this shard's own port, in cluster mode. `epoch` is
+        a number that changes whenever `shard` restarts. The link is a single connection, whereas a
+        link between a worker and a shard has a second one for large values.
         """
         index, own_epoch = PORTS + self.boot.index, self.boot.epoch
         link = ZmtpLink(link_path(self.boot.directory, shard, epoch, index, own_epoch), False)

@@ -491,8 +491,9 @@ class ShardProcess:
     def _load_scripts(self, texts: list[bytes], *, flush: bool) -> list[tuple[bytes, bytes]]:
         """Cache the scripts `texts` on this shard, after emptying the cache if `flush` is set.
 
-        This is how SCRIPT LOAD and SCRIPT FLUSH take effect on every server of a replication group.
-        Return (digest, b"") for each script that was loaded, and (b"", error) for each that failed.
+        The router requests this in a sentinel group, where SCRIPT LOAD and SCRIPT FLUSH apply to
+        all servers. Return one pair per script: (SHA1, b"") if it was loaded, or (b"", error) if it
+        failed.
         """
         host, results = self.runner.context.scripts, []
         if flush:

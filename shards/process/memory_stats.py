@@ -1,8 +1,9 @@
 """Collects a shard's memory statistics for INFO and MEMORY STATS.
 
 Frequent polling must not delay clients, however large the dataset. Querying malloc visits every
-free chunk, so it is done only before the first key is stored, and later growth is added to that
-baseline. Measuring the key tables, one per slot, takes at most about 2% of the shard's time.
+free chunk, so it is done only before the first key is stored. Later reports add the keyspace's own
+`used_memory` counter to that baseline. The sizes of the hash tables (one per slot) are cached, so
+that measuring them takes at most about 2% of the shard's time.
 """
 
 from __future__ import annotations
@@ -21,7 +22,11 @@ REST: Final = 50
 
 
 class Index(NamedTuple):
-    """The memory use of a database's key tables or expiry tables (`Keyspace.index_figures`)."""
+    """The memory used by one database's index of all keys, or of the keys with a TTL.
+
+    `table_bytes` is the part of `total_bytes` that is in hash tables. The `rehashing_*` fields
+    cover the old tables that are still being rehashed.
+    """
 
     total_bytes: int
     table_bytes: int

@@ -1,9 +1,11 @@
 """Returns the memory of deleted keys to the operating system, in the background.
 
-A sweep releases the heap's free pages. It is triggered by the shard's slack: resident bytes that
-hold no data. Some slack can never be returned (the interpreter, partly used pages), so only its
-growth since the last sweep counts. If a sweep leaves too much slack, the keys are defragmented and
-the heap is swept again.
+It watches the shard's *slack*: resident memory that holds no data. When the slack has grown enough,
+it runs a *sweep*, which releases the heap's free pages. If too much slack remains, it defragments
+the keys and sweeps again.
+
+Only growth since the last sweep counts, because some slack can never be released, such as the
+interpreter's memory and partly used pages.
 """
 
 from __future__ import annotations

@@ -92,9 +92,9 @@ class ShardReplica:
         The data arrives as a series of small RDB files, and `is_last` marks a file's last chunk.
         The keys go into staging databases, which clients cannot see until the sync commits.
 
-        Return True only if loading has paused inside a large value. To resume, call again with b""
-        and `is_last`. Raises CommandError if the data is invalid, or (LOADING) if the sync was
-        aborted.
+        Return True if loading paused partway through a large value, and False otherwise. To resume,
+        call `stage(b"", is_last=True)`. Raises CommandError if the data is invalid or the sync was
+        aborted; in the latter case, the error is LOADING.
         """
         if self._staging is None:
             raise CommandError(LOADING)

@@ -86,7 +86,7 @@ def bf_exists() -> None:
 
 @command("BF.CARD", arity=2, **READS)
 def bf_card(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the number of items that were new when they were added. O(layers)"""
+    """Estimate the number of distinct items added to a Bloom filter. O(sub-filters)"""
     view = Filter.open(ctx, args[1])
     reply.integer(view.shape.items if view.exists else 0)
 

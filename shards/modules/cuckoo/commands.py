@@ -86,4 +86,4 @@ def cf_scandump() -> None:
 @command("CF.LOADCHUNK", arity=4, **GROWS)
 @native_only
 def cf_loadchunk() -> None:
-    """Restore one reply of CF.SCANDUMP. O(N) for N bytes"""
+    """Load one chunk of a filter that was dumped with CF.SCANDUMP. O(N) for N bytes"""

@@ -18,9 +18,10 @@ TYPED_ARRAYS: Final = {  # the little-endian tags of RFC 8746, and their struct 
 
 
 class _TagDecoders(dict[int, Callable[[Any, bool], Any]]):
-    """Maps CBOR tags to decoders that accept typed arrays of numbers and reject all other tags.
+    """Maps every CBOR tag to a decoder. All tags but typed arrays of numbers raise ValueError.
 
-    This overrides the CBOR library's decoders, which could expand shared references without bound.
+    This replaces the CBOR library's own decoders, which could expand shared references without
+    bound.
     """
 
     def __missing__(self, tag: int) -> Callable[[Any, bool], Any]:

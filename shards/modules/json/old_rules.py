@@ -50,13 +50,13 @@ AS_IN_REDIS: Final = (
 def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
     """Return a write's JSON `path`, as interpreted by the server that first ran the write.
 
-    This matters for writes replayed from a primary or an AOF, because versions of Redis and shardis
-    interpret some paths differently. If `old_steps` is set on the returned path, the write's result
-    must be propagated instead of its command (see `log_write`).
+    Versions of Redis and shardis interpret some paths differently, which matters for writes
+    replayed from a primary or an AOF. The result has `old_steps` set if it is such a path.
+    `log_write` then propagates the write's result instead of its command.
 
-    If the Redis version is unknown, the path is assumed to have matched something, since Redis
-    propagated the write. `may_miss` drops that assumption. Pass it for JSON.MSET, which Redis
-    propagates even if one of its paths matches nothing.
+    If the Redis version is unknown, interpretations that match nothing are ruled out, because Redis
+    normally propagates only writes that matched. Pass `may_miss` to keep them. JSON.MSET needs
+    this, because Redis propagates it even if one of its paths matches nothing.
     """
     if not path.source:
         return path
@@ -107,15 +107,15 @@ def keeps_empty_root(ctx: Context) -> bool:
 
 
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
-    """Work out how Redis interpreted `path` in a replayed JSON write, and return the flags.
+    """Return the flags that describe how Redis interpreted `path` in a replayed JSON write.
 
-    Each flag (protocol/json_rules) is a difference between RedisJSON versions. The exact version
-    may be unknown, so `rules` has the certain flags, plus uncertain ones shifted left by
-    UNCERTAIN_SHIFT.
+    Each flag (protocol/json_rules) stands for one difference between RedisJSON versions. `rules`
+    holds the flags that are known to apply. Flags that may or may not apply are in its higher bits,
+    shifted left by UNCERTAIN_SHIFT.
 
-    Each combination of the uncertain flags is tried on the document at `key`. Combinations that
-    match nothing are ruled out, unless `may_miss` is set. Raises CommandError if the rest do not
-    all match the same values.
+    Every combination of the uncertain flags is tried on the document at `key`. A combination is
+    ruled out if the path then matches nothing, unless `may_miss` is set. Raises CommandError if the
+    remaining combinations disagree on what the path matches.
     """
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
@@ -135,10 +135,10 @@ def _unknown(reason: str) -> CommandError:
 
 
 def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
-    """Return `path` as Redis would interpret it, or None if our interpretation will do.
+    """Return `path` adjusted to match the same values as in Redis, or None if it already does.
 
-    Ours will do if both match the same values in the document at `key`. `rules` has the
-    compatibility flags (protocol/json_rules) of the Redis version to imitate.
+    The matches are compared in the document at `key`. `rules` has the compatibility flags
+    (protocol/json_rules) of the Redis version to imitate.
     """
     steps = steps_under(path, rules)
     theirs = path._replace(steps=steps, old_steps=steps)

@@ -153,8 +153,10 @@ class Update:
         return [next(rest) if is_target else None for is_target in self._is_target]
 
     def answer(self, reply: Reply, results: Sequence[Answer]) -> None:
-        """Reply with one result per match, or null for a match of the wrong type.
+        """Reply with an array that has one element for each value that the path matched.
 
-        For a legacy path, reply with only the last of `results`.
+        `results` has one item per updated value. A value that was skipped because of its type gets
+        a null. For a legacy path (such as `.a` rather than `$.a`), reply with only the last of
+        `results`.
         """
         write(reply, results[-1] if self.path.is_legacy else self.per_match(results))

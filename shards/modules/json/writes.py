@@ -25,7 +25,11 @@ def deepest_first(addresses: Iterable[Address]) -> list[Address]:
 
 
 def outermost(addresses: Iterable[Address]) -> list[Address]:
-    """Return the distinct addresses, omitting any that lies inside the value at another address."""
+    """Return `addresses` without duplicates, and without those nested inside another.
+
+    An address is a tuple of the keys and indexes that lead to a JSON value. For example, ("a", 0)
+    is dropped if ("a",) is present.
+    """
     distinct = dict.fromkeys(addresses)
     depths = {len(address) for address in distinct}
     if len(depths) == 1:

@@ -107,7 +107,10 @@ def note(ctx: Context, name: bytes, reason: bytes) -> list[bytes]:
 
 @command("SHARDIS.FT.AUTHORIZE", arity=-3, flags=F.READONLY | F.INTERNAL, place=Place.FANOUT)
 def authorize_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply OK if the user may run the index-changing command in `args[1:]`. O(command size)"""
+    """Check that the user may run `args[1:]`, a command such as FT.CREATE. O(command size)
+
+    Reply OK if so, and otherwise raise CommandError. The command itself is not run.
+    """
     authorize(ctx, args[1:])
     reply.ok()
 
@@ -163,9 +166,11 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
     """Create an index from Redis's binary definition, unless the index exists. O(definition size)
 
-    Normally return None, meaning that this command is not propagated: the equivalent FT commands
-    are propagated instead. A replayed SKIPPED form of the command only records that an index could
-    not be loaded; that form is returned for propagation.
+    Return None, so that this command is not propagated. The equivalent FT commands are propagated
+    instead.
+
+    The exception is `FT._RESTOREIFNX SKIPPED name reason`, which is accepted only during replay. It
+    just records that an index could not be loaded, and is returned for propagation.
     """
     from shards.modules.search.schema.serialized import restore_commands
 

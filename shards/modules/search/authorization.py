@@ -71,9 +71,11 @@ def _authorize_creation(ctx: Context, args: list[bytes]) -> None:
     """Raise CommandError unless the user may create the index that `args` defines.
 
     Most indexes need no key permissions, since a query returns only the documents that its user may
-    read. A TEMPORARY index deletes its keys on expiry, so it needs permission to delete them. An
-    FT._RESTOREIFNX that includes aliases or synonyms needs read and write access to the indexed
-    keys.
+    read. There are two exceptions.
+
+    A TEMPORARY index deletes its keys when it expires, so the user must be allowed to delete them.
+    FT._RESTOREIFNX creates an index from a serialized definition. If that has aliases or synonyms,
+    the user needs read and write access to the indexed keys.
     """
     from shards.modules.search.schema.serialized import restore_commands
 

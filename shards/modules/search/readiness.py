@@ -36,11 +36,14 @@ def open_query(ctx: Context, args: list[bytes]) -> View:
 
 
 def as_query(args: list[bytes]) -> list[bytes]:
-    """Convert a search command to an FT.SEARCH or FT.AGGREGATE that reads the same fields.
+    """Return the FT.SEARCH or FT.AGGREGATE command that reads the same fields as `args`.
 
-    FT.PROFILE gives the query that it profiles. `FT.TAGVALS index field` gives `FT.SEARCH index *
-    SORTBY field`, and FT.CURSOR READ gives `FT.AGGREGATE index *`. Any other command is returned
-    unchanged. Raises CommandError.
+    For FT.PROFILE, that is the query being profiled. Two other commands are converted:
+
+        FT.TAGVALS index field    ->  FT.SEARCH index * SORTBY field
+        FT.CURSOR READ index ...  ->  FT.AGGREGATE index *
+
+    Any other command is returned unchanged. Raises CommandError.
     """
     if args[0] == b"FT.TAGVALS":
         return [b"FT.SEARCH", args[1], b"*", b"SORTBY", args[2]]

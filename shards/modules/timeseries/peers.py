@@ -1,14 +1,15 @@
-"""Lets a TS.* handler access the series that compaction rules link to its own, on any shard.
+"""Gives a TS.* handler access to its series' compaction source and destinations, on any shard.
 
-A series' *peers* are its compaction source and destinations, and its *links* name them. A handler
-reads the peers' links with `links_of`. It writes to peers with *outputs*, which are internal
-single-key commands. There are three cases:
+Those series are called *peers*. A series' *links* are its own record of its source and rules.
 
-    A worker coordinates the command    The worker supplies the links, and sends the outputs to
-    (SHARDIS.LINKED)                    their shards.
-    All keys are on this shard          The links are read, and the outputs run, directly.
-    Otherwise                           The command is refused before it changes anything. A script
-                                        or a batch then moves to the worker.
+A handler reads its peers' links with `links_of`. To write to a peer, it emits an internal
+single-key command, called an *output*. There are three cases:
+
+- A worker coordinates the command (SHARDIS.LINKED). It supplies the links, and sends each output
+  to the right shard.
+- All keys are on this shard. The shard reads the links and runs the outputs itself.
+- Otherwise, the command is refused before it changes anything. If it is part of a script or a
+  batch, the worker then runs that request across shards.
 
 Replicas get the client's command, and update the peers themselves. Each shard's AOF gets only the
 changes to its own keys, in a form that does not update peers when it is replayed.
@@ -54,10 +55,12 @@ _plans: list[Plan] = []  # holds the running command's Plan while inside SHARDIS
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
     """Handle SHARDIS.LINKED: run a TS.* command whose compaction rules may span shards.
 
-    The related series (the compaction source and destinations) may be on other shards, so the
-    worker passes their rules in `args`. If the command needs rules that were not passed, the reply
-    lists those series' keys instead of a result. Writes to related series are not run here. They
-    are returned in the reply, for the worker to send to the right shards.
+    A series' compaction source and destinations may be on other shards, so the worker passes the
+    rules of those series in `args`. If the command needs a series that was not passed, the reply
+    lists the missing keys instead of a result.
+
+    This function does not write to the source or the destinations. It adds those writes to the
+    reply, and the worker sends them to the right shards.
     """
     end = 3 + 2 * int(args[2])
     command, inner = args[end:], Reply(reply.resp)
@@ -97,11 +100,11 @@ def is_unplanned(ctx: Context) -> bool:
 
 
 def admit(ctx: Context, keys: Iterable[bytes]) -> None:
-    """Raise unless the running time series command may access the linked series `keys`.
+    """Check that the running TS.* command may access `keys`, which may be on other shards.
 
-    These are the compaction source or destinations of the command's own series. The exception is
-    normally CommandError. In a script or a batch of commands it is NeedKeys, which makes the worker
-    run the request across shards.
+    `keys` are the series that compaction rules link to the command's own series. If access is not
+    allowed, raise CommandError. In a script or a batch of commands, raise NeedKeys instead, so that
+    the worker reruns the request across shards.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return
@@ -135,11 +138,13 @@ def local_links(ctx: Context, key: bytes) -> bytes:
 
 
 def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
-    """Return each key's links: its compaction source and rules, serialized.
+    """Return each time series' links to other series, as serialized by `Links.pack`.
 
-    A missing key gives NO_SERIES, and a key of another type gives OTHER_TYPE. The keys may be on
-    any shard. Call this before changing anything: it may raise NeedKeys, so that the worker fetches
-    the links and retries the command.
+    A series' links are its own compaction rules, and the series that is compacted into it. A
+    missing key gives NO_SERIES, and a key of another type gives OTHER_TYPE.
+
+    The keys may be on any shard. Call this before changing anything, because it may raise NeedKeys.
+    The worker then fetches the links and retries the command.
     """
     if not keys:
         return []

@@ -61,9 +61,9 @@ def _parse_rule(args: list[bytes]) -> Rule:
 def _relink(ctx: Context, args: list[bytes], ours: Links, theirs: Links, event: bytes) -> None:
     """Update both series after a compaction rule is created or deleted, and replicate `args`.
 
-    The source series, `args[1]`, gets the links `ours`. The destination, `args[2]`, gets `theirs`.
-    A series' links are the name of its source, and its own rules. Each series publishes the
-    keyspace `event`, with the suffix `:src` or `:dest`.
+    A `Links` value holds a series' compaction rules and the key of its source. `ours` is the new
+    value for the source series, `args[1]`, and `theirs` is the new value for the destination,
+    `args[2]`. Each series publishes the keyspace `event`, with the suffix `:src` or `:dest`.
     """
     peers.replicate(ctx, args)
     creation.set_links(ctx, args[1], _open(ctx, args[1]), ours.pack())

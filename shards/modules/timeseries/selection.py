@@ -55,7 +55,8 @@ def _matcher(text: bytes) -> Matcher:
 def parse_filter(args: list[bytes]) -> list[Matcher]:
     """Parse label filters such as `label=value` into matchers.
 
-    Raises CommandError if one is invalid, or if none requires a label to have a given value.
+    At least one filter must have the form `label=value` or `label=(a,b)`. Raises CommandError if
+    none does, or if a filter is invalid.
     """
     matchers = list(map(_matcher, args))
     if not any(is_wanted and values is not None for _, values, is_wanted in matchers):

@@ -147,9 +147,10 @@ class Scanner:
 
 
 def _postfix(scanner: Scanner) -> Iterator[tuple[int, bytes]]:
-    """Convert the tokens to postfix order with the shunting-yard algorithm.
+    """Compile a filter expression to postfix order, with the shunting-yard algorithm.
 
-    Yields (number of operands, instruction) pairs.
+    Yield (number of operands, encoded instruction) for each value and operator. A value has 0
+    operands.
     """
     waiting: list[tuple[int, Op] | None] = []  # None is an opening parenthesis
 

@@ -43,10 +43,11 @@ class Reader(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The cursor state that a worker needs to build the next page, of up to `rows` rows.
+    """The state of an FT.AGGREGATE cursor, from which a worker builds the next page of results.
 
-    `query` is the cursor's query, and `length` is the number of result rows stored in the cursor.
-    `mark` says where to resume: after a key name, or at an offset into the stored rows.
+    `query` is the cursor's query, and `rows` is the page size. Some cursors store their result
+    rows, and `length` is the number stored. `mark` is where the page starts: either a key name to
+    continue after, or an offset into the stored rows.
     """
 
     query: bytes
@@ -99,10 +100,10 @@ class Batch:
         return b"*2\r\n%b%b%b:%d\r\n" % (head, self._text(start, stop), tail, cursor_id), mark
 
     def rest(self) -> tuple[Any, ...] | None:
-        """Return the rows that the client has not read yet, as arguments for a new `Batch(...)`.
+        """Return constructor arguments for a new `Batch` with the rows that are still unread.
 
-        Only as many rows as fit in AHEAD_BYTES_MAX are included; later reads fetch the others
-        again. Return None if no row is left, or none fits.
+        The new batch holds at most AHEAD_BYTES_MAX. Rows that do not fit are dropped, and are
+        fetched again when the client reaches them. Return None if no row is left, or none fits.
         """
         start, offsets = self.taken, self.offsets
         stop = bisect_right(offsets, offsets[start] + AHEAD_BYTES_MAX) - 1
@@ -123,9 +124,10 @@ class Batch:
 class Cursor:
     """An open FT.AGGREGATE cursor. It either reruns its query for each page, or stores its rows.
 
-    `mark` is its position. If it reruns the query, that is the key to resume after. Otherwise it is
-    an index into the `length` stored rows, which are serialized in `blocks`. `count` is the page
-    size, and `ahead` holds prefetched rows.
+    For a cursor that reruns its query, `mark` is the key after which the next page starts. For a
+    cursor that stores its rows, `mark` is the index of the next row, `length` is the number of
+    rows, and `blocks` holds them serialized. `count` is the page size, and `ahead` holds prefetched
+    rows.
     """
 
     owner: Reader

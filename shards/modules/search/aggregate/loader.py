@@ -42,10 +42,11 @@ class Loader:
         return Table(len(ids), {KEYS: keys}, self.budget, self._column)
 
     def is_indexed(self, name: bytes) -> bool:
-        """Whether the property `name` can be read from the index, without loading documents.
+        """Whether the value of field `name` can be read from the index, without the documents.
 
-        That is true of NUMERIC fields, and of SORTABLE ones other than GEO. If the property is in
-        LOAD, its original value is needed, which the index has only for NUMERIC fields of hashes.
+        Normally it can for NUMERIC fields, and for SORTABLE fields other than GEO. However, a field
+        in the query's LOAD clause needs its exact original value. The index has that only for the
+        NUMERIC fields of hashes.
         """
         definition = self.view.index.definition
         if (field := definition.field(self.plan.loads.get(name, name))) is None:

@@ -74,7 +74,8 @@ class Part(NamedTuple):
 class Result(NamedTuple):
     """An aggregation's final rows, in order.
 
-    `total` is the result count to report. `outputs` maps each reply property to its column.
+    `total` is the number of results that the reply reports; LIMIT does not reduce it. `outputs`
+    maps each field name in the reply to the name of the column in `table` that has its values.
     """
 
     total: int
@@ -149,9 +150,10 @@ def run_steps(start: Result, steps: Iterable[Step]) -> Result:
 def write_maps(
     reply: Reply, result: Result, before: bytes = b"", after: bytes = b""
 ) -> Sequence[int]:
-    """Write each row as a map, with the raw RESP `before` and `after` around each map.
+    """Write each row of `result` to `reply` as a RESP map.
 
-    Return the byte offsets of the row boundaries in the reply.
+    `before` and `after` are raw RESP to write before and after every map. Return the byte offsets
+    of the row boundaries in the reply.
     """
     table = result.table
     columns = table.export(result.outputs.values())

@@ -148,8 +148,9 @@ class Plan:
     def best_scores(self) -> int | None:
         """Return N if the pipeline starts by keeping only the N highest-scoring rows, or else None.
 
-        Also return None if the query's SCORER normalizes scores, because different raw scores may
-        then tie.
+        A shard uses N to skip documents whose raw scores are too low. That is unsafe if the query's
+        SCORER normalizes scores, which can turn different raw scores into a tie. So the result is
+        None in that case too.
         """
         step = next(iter(self.steps), None)
         if not isinstance(step, Arrange) or step.keys != [(SCORE, True)]:

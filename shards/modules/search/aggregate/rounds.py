@@ -57,10 +57,10 @@ ALTERNATIVES = re.compile(rb"[|~*%]|w'")
 
 
 def needs_survey(plan: Plan) -> bool:
-    """Whether to spend a round trip on collecting all shards' scoring statistics first.
+    """Whether to collect scoring statistics from all shards before running the query.
 
-    With those, each shard can score its own rows, and so sends fewer to the worker. This affects
-    only the cost, not the result.
+    This costs a round trip, but lets each shard compute final scores, and so send fewer rows to the
+    worker. The query's result is the same either way.
     """
     if not plan.adds_scores or len(plan.query) > limits.QUERY_BYTES_MAX or KNN.search(plan.query):
         return False
@@ -113,10 +113,11 @@ def keep(
 ) -> Steps[int]:
     """Open a cursor for the query in `args`, and return its ID.
 
-    If `after` is None, the cursor stores the rows of `result` from index `start` on. Otherwise
-    `after` is the key name to resume after, and no rows are stored: each read reruns the query from
-    where the previous one stopped. `shards` is the shard count, which those reads use to estimate
-    how many rows to request from each shard.
+    If `after` is None, the cursor stores the remaining rows of `result`, from index `start` on.
+
+    Otherwise it stores no rows. Each read reruns the query and resumes after the last key returned,
+    which at first is `after`. Such reads use `shards`, the shard count, to estimate how many rows
+    to request from each shard.
     """
     total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]

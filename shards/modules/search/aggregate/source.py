@@ -66,10 +66,10 @@ def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
 
 
 def _matches(view: View, plan: Plan, request: Request) -> Matches:
-    """Return the query's matches on this shard.
+    """Return the documents on this shard that match the query.
 
-    A cursor's later pages use cached matches where possible, and evaluate the query only on the
-    documents that have changed since.
+    For a cursor's later pages, the matches are cached where possible. The query is then evaluated
+    only on documents that were added or changed after the cache was last updated.
     """
     if request.after is None or plan.adds_scores or _is_large(plan.args):
         return Matches(view, plan.query, plan.options)
@@ -219,8 +219,8 @@ class _Source:
     def _sent(self, is_eager: bool) -> list[Name]:
         """Return the names of the columns that this shard sends to the worker.
 
-        Some document fields appear in the reply but are not used by any pipeline step. With
-        `is_eager` they are sent now. Otherwise the worker requests them later.
+        Document fields that only the final reply needs are included only with `is_eager`. Without
+        it, the worker requests those fields later.
         """
         plan, layout = self.plan, self.layout
         needed = plan.needed(len(self.local), layout.outputs.values() if is_eager else ())

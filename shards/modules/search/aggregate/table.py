@@ -139,7 +139,10 @@ def restored(column: Any) -> Any:
 
 
 def imported(length: int, columns: dict[Name, Any], budget: Budget) -> Table:
-    """Build a table from the columns that `Table.export` returned."""
+    """Build a table of `length` rows from the columns that `Table.export` returned.
+
+    `budget` has the query's memory and time limits.
+    """
     return Table(length, {name: restored(column) for name, column in columns.items()}, budget)
 
 

@@ -117,9 +117,9 @@ class Expression:
         self._expect(b"")
 
     def evaluate(self, document: Mapping[bytes, Value]) -> Value:
-        """Return the expression's value for a single document.
+        """Return the expression's value for one document, given as {field name: value}.
 
-        As a condition, zero, null and empty values count as false.
+        If the result is used as a filter condition, zero, null and empty values mean false.
         """
         budget = Budget(DOCUMENT_BYTES_MAX, lambda: None)
         value: Value = self.root(Frame(1, lambda name: document.get(name, MISSING), budget))

@@ -147,10 +147,11 @@ class Catalog:
         self._mask_version = None
 
     def flushed(self) -> None:
-        """Drop all indexes after a flush of database 0.
+        """Drop all search indexes after a flush of database 0, unless only this shard was flushed.
 
-        If the flush came through this shard's own port, it affects no other shard. The indexes then
-        stay, and their definitions are written to the AOF again so that they survive a replay.
+        In cluster mode, a client can flush one shard by connecting to that shard's port. In that
+        case, keep the indexes, and write their definitions to the AOF again so that they survive a
+        replay.
         """
         if not is_at_shard_port(self._ctx):
             self._save_for_rollback()

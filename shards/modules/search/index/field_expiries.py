@@ -55,12 +55,12 @@ class FieldExpiries:
     def backlog_after_ms(self) -> int:
         """Return the Unix time in ms after which queries must wait for reindexing. O(log N)
 
-        A hash must be reindexed when one of its fields expires. A query can do that itself for up
-        to OVERDUE_KEYS_MAX hashes, so the result is the time when more than that many will be due.
-        It is NEVER if too few hashes have field TTLs.
+        A hash must be reindexed when one of its fields expires. A query can reindex up to
+        OVERDUE_KEYS_MAX such hashes itself, so the result is the time when that limit will be
+        exceeded. It is NEVER if too few hashes have field TTLs.
 
-        Before a mass expiry (over twice the limit due at once), the result is NOTICE_MS earlier, so
-        that no query is in flight when the fields expire.
+        If more than 2 * OVERDUE_KEYS_MAX hashes will need reindexing at that time, return a time
+        NOTICE_MS earlier, so that no query is in flight when their fields expire.
         """
         if len(self.by_key) <= OVERDUE_KEYS_MAX:
             return NEVER

@@ -195,8 +195,9 @@ class Follower:
     def set_migrating(self, slots: Iterable[int]) -> None:
         """Set the slots that are migrating to or from this shard, replacing the previous set.
 
-        During the migration, their documents stay indexed even when this shard does not serve them.
-        At the time of this call, each slot must be either served by this shard or empty.
+        Documents in these slots stay indexed during the migration, even while this shard does not
+        serve them. Any slot in `slots` that this shard does not serve must be empty when this is
+        called.
         """
         was_migrating, self._migrating = self._migrating != NO_SLOTS, NO_SLOTS
         if was_migrating:
@@ -293,7 +294,7 @@ class Follower:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """The Unix time in ms after which `run_slice` next has work to do, or None if never.
+        """The Unix time in ms after which background indexing next has work, or None if never.
 
         That work includes removing expired documents from the indexes, and continuing a key scan.
         """

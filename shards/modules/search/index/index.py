@@ -123,8 +123,8 @@ class Index:
         `deadline_ms` is the key's expiry time. Unchanged fields are not reindexed.
 
         If a value is invalid for its field, remove any earlier version of the document and return
-        None. However, if FT.ALTER added that field and it is still being built, a document that is
-        already indexed stays until `complete_fields` is called.
+        None. The exception is a field that FT.ALTER has added and is still indexing. An invalid
+        value there does not remove an already indexed document until `complete_fields` is called.
         """
         doc_id = self.ids.get(key)
         language = self._language(document) if self.definition.language_field else None
@@ -228,9 +228,9 @@ class Index:
     def discard(self, key: bytes, now_ms: int, *, is_one_of_many: bool) -> None:
         """Remove a key's document from query results.
 
-        If it has expired, or `is_one_of_many` says that many other keys await indexing, it is only
-        hidden (masked) and deleted later. This keeps mass deletions cheap. Otherwise it is deleted
-        immediately.
+        The document is normally deleted at once. To keep mass deletions cheap, it is only hidden
+        now and deleted later if the key has expired or `is_one_of_many` is true. That flag means
+        that many other changed keys are waiting to be indexed.
         """
         doc_id = self.ids.get(key)
         if doc_id is None or doc_id in self.masked:

@@ -27,10 +27,11 @@ class Known:
     matches: BitMap = field(default_factory=BitMap)
 
     def update(self, visible: BitMap, new_matches: BitMap) -> BitMap:
-        """Update the cached matches, and return all documents in `visible` that match the query.
+        """Add `new_matches` to the cached matches of a query, and return all current matches.
 
-        The caller has run the query on the `visible` documents that are not in `self.tested`, and
-        found `new_matches`. Afterwards, all of `visible` counts as tested.
+        `visible` is the set of documents that queries can currently see. The caller must have run
+        the query on `visible - self.tested`, and passes the result as `new_matches`. Cached matches
+        that are no longer visible are dropped, and `self.tested` becomes `visible`.
         """
         self.matches = (self.matches & self.tested & visible) | new_matches
         self.tested = visible.copy()

@@ -97,7 +97,8 @@ class Explanation:
     def lines(self, node: nodes.Node) -> Lines:
         """Return the FT.EXPLAIN lines of a clause. Raises CommandError.
 
-        The list is empty if the clause has only stop words, unless it is a phrase.
+        A clause with only stop words has no lines, except that a phrase still gets an empty EXACT
+        block.
         """
         if isinstance(node, nodes.Term) and isinstance(node.text, bytes):
             return self._word(node, fold(node.text))

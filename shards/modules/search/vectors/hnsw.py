@@ -47,10 +47,11 @@ class Hnsw:
         self._current.add(document, blobs)
 
     def remove(self, document: int) -> None:
-        """Remove a document, and advance the rebuild of the graph if one is in progress.
+        """Remove a document's vectors from the index. O(vectors removed or moved)
 
-        For each vector removed, about MOVES_PER_REMOVAL vectors move from the old graph to the new
-        one, in whole documents. O(vectors removed or moved)
+        After many deletions, the remaining vectors gradually move to a new graph. While that is in
+        progress, this also moves about MOVES_PER_REMOVAL vectors for each one that it removes. A
+        document's vectors always move together.
         """
         graph = self._current
         if self._retired and document in self._retired.rows.documents:
@@ -65,8 +66,9 @@ class Hnsw:
     def work(self) -> bool:
         """Do one step of background work on the graph, and return whether more remains.
 
-        A step inserts a queued vector, or moves a document to the new graph during a rebuild.
-        Failing that, it checks whether a vector must be reinserted to stay reachable.
+        In order of priority, a step inserts a queued vector, moves a document to the new graph
+        during a rebuild, or maintains the graph. Maintenance queues stored vectors for reinsertion,
+        to repair their links and keep them reachable.
         """
         if self.backlog:
             self._current.link_next()

@@ -87,7 +87,8 @@ class Rows:
     def remove(self, document: int) -> None:
         """Remove a document's vectors, and fill each freed row with the last row in storage.
 
-        O(bytes removed + R), where R counts all rows of the documents that had a row moved.
+        Moving a row also rebuilds the list of rows of the document that owns it. O(bytes removed +
+        total length of those lists)
         """
         moved: dict[int, dict[int, int]] = {}
         for row in sorted(self.documents.pop(document), reverse=True):
