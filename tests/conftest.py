@@ -146,9 +146,9 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
 
 
 def pytest_collection_finish() -> None:
-    """Exempt modules and collected tests from garbage collection, to make it faster.
+    """Speed up garbage collection by making it skip the loaded modules and the test items.
 
-    The leak check (NativeBlocks) runs a collection after many tests.
+    This matters because the leak check (NativeBlocks) runs the garbage collector after many tests.
     """
     gc.collect()
     gc.freeze()
@@ -156,7 +156,10 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture
 def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
-    """Exclude what asyncio logs when it finalizes the tasks and futures of earlier tests."""
+    """Return pytest's `caplog`, after collecting the garbage of earlier tests.
+
+    Otherwise asyncio could log about their leftover tasks and futures during this test.
+    """
     gc.collect()
     return caplog
 
@@ -164,7 +167,7 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
 # No server outlives a test file, because the files that share a process differ from run to run.
 @pytest.fixture(scope="module")
 def oracle_server() -> Iterator[Oracle]:
-    """The running redis-server, with whatever earlier tests of this file left in it."""
+    """A redis-server that all tests of one test module share. It is not reset between them."""
     server = Oracle()
     server.start()
     yield server
@@ -239,7 +242,7 @@ def shardis(server_pool: ServerPool) -> Shardis:
 
 @pytest.fixture
 def connect(shardis: Shardis) -> Iterator[Callable[..., RespClient]]:
-    """Open connections to `shardis` that are closed after the test."""
+    """A function that opens a connection to `shardis`. All are closed after the test."""
     opened: list[RespClient] = []
 
     def open_one(resp: int = 2, timeout: float = 10.0) -> RespClient:
@@ -279,7 +282,8 @@ def ours_only() -> None:
 def no_linked_keys() -> None:
     """Reset the process-wide record of linked keys, so that it does not leak between test files.
 
-    Linked keys are, for example, a time series and the destinations of its compaction rules.
+    Two keys are linked if a command on one may also use the other. For example, a time series is
+    linked to the destinations of its compaction rules.
     """
     if links := sys.modules.get("protocol.links"):
         links.renew_marks()

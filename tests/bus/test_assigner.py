@@ -1,7 +1,9 @@
-"""How the cluster bus applies slot changes to its server, directly or through the router.
+"""How the cluster bus process passes slot changes on to the rest of its node.
 
-The server may serve keys only until a deadline, its lease, which the bus keeps extending. If the
-node loses a slot, the bus stops extending the lease until the server has applied that change.
+It either updates the shared routing table itself, or asks the router to apply the change.
+
+The node may serve keys only while it has a lease, which the bus keeps extending. If the node loses
+a slot, the bus stops extending the lease until that change has been applied.
 """
 
 from __future__ import annotations
@@ -75,9 +77,10 @@ def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
 
 
 class Server(SharedView):
-    """A fake server that records in `ways` who published each cluster view: "bus" or "router".
+    """A fake server that records which process applied each update of the cluster state.
 
-    Clearing the event `responsive` stalls the router.
+    Each update appends "bus" (the cluster bus process) or "router" to the list `ways`. To stall the
+    router, clear the `responsive` event.
     """
 
     def __init__(self) -> None:

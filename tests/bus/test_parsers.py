@@ -1,4 +1,4 @@
-"""Valid, damaged and fuzzed input for the packet parser and the nodes file parser."""
+"""Tests the parsers of cluster bus packets and nodes.conf with valid, damaged and fuzzed input."""
 
 from __future__ import annotations
 

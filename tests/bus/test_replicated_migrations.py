@@ -1,4 +1,4 @@
-"""Our replicas follow the slot migrations of Redis 8 and Valkey 9 primaries."""
+"""A shardis replica stays consistent while its Redis 8 or Valkey 9 primary migrates slots."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""In a manual failover, the router sends replication offsets to the cluster bus at once.
+"""In a manual failover, primary and replica report their replication offsets at once.
 
-It does not wait for its next periodic report.
+On each, the router passes the offset to the cluster bus without waiting for its periodic report.
 """
 
 from __future__ import annotations

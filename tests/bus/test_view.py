@@ -1,4 +1,7 @@
-"""The slot table that the cluster bus sends to workers and shards has each slot's right owner."""
+"""Tests the slot table that the cluster bus sends to workers and shards.
+
+The table must name the right owner for every slot.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Run containers' commands as processes, in network namespaces with no outside route.
 
-Each host has a stable address, like a Service's, and a source address that can change, like a
-pod's. Names resolve through a private /etc/hosts, and mount paths are rewritten to test folders.
+Each namespace acts as a host with two addresses. It is reached at a stable one, like a Kubernetes
+Service. It connects from one that can change, like a pod. Names resolve through a private
+/etc/hosts, and mount paths are rewritten to test folders.
 """
 
 import contextlib

@@ -1,4 +1,7 @@
-"""A test client for three deployed servers. It writes keys, and checks roles, data and backup."""
+"""A test client for a deployment of one primary and two replicas.
+
+It writes keys, checks that all three servers have them, and verifies the deployment's backup.
+"""
 
 from tests.deploy.containers import PATIENCE_SECONDS
 from tests.sentinel.fleet import plain

@@ -100,7 +100,10 @@ class StatefulSet(Group):
         return dict(zip(fields[::2], fields[1::2], strict=True))
 
     def wait_ready(self):
-        """Wait until the sentinels know all members, and return the primary."""
+        """Wait until all pods are ready, and return the number of the primary's pod.
+
+        Each sentinel must also know the primary, both replicas and the other two sentinels.
+        """
 
         def agreed():
             primary = self.primary()

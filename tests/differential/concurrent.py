@@ -213,7 +213,8 @@ class Side:
     def data(self) -> dict[str, bytes]:
         """Read every key in databases 0 and 1, and return {"database/key": raw reply}.
 
-        The command depends on the key's type, such as GET for a string or HLEN for a hash.
+        Each key is read with a command that suits its type, such as GET for a string or HLEN for a
+        hash.
         """
         found: dict[str, bytes] = {}
         reads: dict[bytes, tuple[bytes, ...]] = {

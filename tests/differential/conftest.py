@@ -22,7 +22,10 @@ def is_72(server: Server) -> bool:
 
 @pytest.fixture
 def machine_for(oracle_server: Oracle, server_pool: ServerPool) -> Iterator[Callable[..., Machine]]:
-    """Yield a function that creates a `Machine` for a shardis configuration and a RESP version."""
+    """Yield a function that creates a `Machine`, which compares shardis's replies with Redis's.
+
+    The function takes a shardis configuration and a RESP version.
+    """
     made: list[Machine] = []
 
     def make(

@@ -11,8 +11,8 @@ INTEGERS = ("0", "1", "-1", "2", "7", "-9", "100", "9223372036854775807", "-9223
 def position(random: Random, member: str | None = None) -> list[str]:
     """Draw a [longitude, latitude] pair, which is sometimes invalid.
 
-    Pass `member` when adding one, so that no two members get the same position. With COUNT, Redis
-    orders ties arbitrarily.
+    For GEOADD, pass the `member` being added, so that no two members get the same position.
+    Otherwise they would tie on distance, and a Redis search with COUNT orders ties arbitrarily.
     """
     fixed = [["11.1", "51"], ["-.5", "5."], ["1e1", "0x1p3"], ["-0", "12.3456789012345678"]]
     return random.choice(

@@ -206,7 +206,10 @@ class Draw(random.Random):
 
 @dataclass
 class Family:
-    """A group of related commands, such as the list commands, as weighted random generators."""
+    """A group of functions that generate related random commands, such as list commands.
+
+    `draw` picks one of the functions by its weight, and returns the commands that it generates.
+    """
 
     name: str
     weight: float
@@ -245,9 +248,9 @@ def is_unfit(args: tuple[bytes, ...]) -> bool:
 
     This covers:
 
-    - near expiry times, and GT or LT with close relative times, which depend on timing;
+    - timing-dependent TTLs: those under 30 s, and GT or LT with a TTL close to the key's own;
     - sleeps, pauses, and commands that might block for long;
-    - a NUL in a client name, which Redis 7.2 accepts, or in a directive, which it truncates;
+    - a NUL byte in a client name (Redis 7.2 accepts it) or in a CONFIG name (Redis truncates it);
     - CLIENT LIST without a filter;
     - SPOP of some of a set's members, and SORT in hash table order;
     - an LSET index that does not fit in a C int;
@@ -310,9 +313,9 @@ def _is_unfit_chance(name: bytes, args: tuple[bytes, ...]) -> bool:
 
 
 def _without_invalid_range(args: Args) -> Args:
-    """Return `args`, without the range if it is a BITCOUNT or BITPOS with an invalid one.
+    """Strip an invalid range from a BITCOUNT or BITPOS. Return other commands unchanged.
 
-    Redis 7.4 changed the errors for such ranges, and test_versions.py compares those.
+    Redis 7.4 changed the errors for invalid ranges, so test_versions.py compares them separately.
     """
     at = {b"BITCOUNT": 2, b"BITPOS": 3}.get(args[0].upper())
     if at is None or len(args) <= at:

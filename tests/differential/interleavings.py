@@ -1,7 +1,8 @@
-"""Generate concurrent programs of transactions, blocking commands and commands that affect them.
+"""Generate random programs in which several clients use transactions and blocking commands.
 
-There are few keys, so that clients interact. No reply depends on randomness or on the clock, except
-for short timeouts, which the step waits for. The seed fully determines a program.
+A program is a list of steps, fully determined by its seed. In each step, one client sends commands
+or disconnects. There are few keys, so that clients interact. No reply depends on randomness or
+timing: a step that blocks with a short timeout also waits for its reply.
 """
 
 from __future__ import annotations
@@ -330,7 +331,11 @@ def momentary(commands: list[Args]) -> list[Args]:
 
 
 def program(seed: str, length: int, theme: str, *, is_72: bool) -> list[Step]:
-    """Generate a program of `length` steps from a seed. `theme` is a key of `THEMES`."""
+    """Return `length` random steps. In each, one client sends a pipeline or disconnects.
+
+    `theme` selects the mix of commands from `THEMES`. Unless `is_72` is set, the steps avoid
+    features that Redis 7.0 lacks or handles differently.
+    """
     ideas, weights = zip(*THEMES[theme].items(), strict=True)
     draw = Draw(seed)
     maker = Maker(draw, is_72=is_72)

@@ -5,8 +5,8 @@ possibly split into several writes. It reads all the replies before the next ste
 is deterministic. A case that shows a difference is shrunk, and printed as a test to paste into
 test_reproductions.py.
 
-With `accounts`, the machine also reads both servers' counters after each command, and compares how
-they changed. See `Account`.
+`Machine` runs the cases. With `accounts=True`, it also compares how each command changes the two
+servers' counters, such as keyspace hits and misses. See `Account`.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class Account(NamedTuple):
 
     @classmethod
     def of(cls, stats: bytes, size: bytes) -> Account:
-        """Parse the INFO and DBSIZE replies to `PROBE`."""
+        """Build the counters from the raw replies to INFO (`stats`) and DBSIZE (`size`)."""
         fields = dict(line.split(b":", 1) for line in stats.split(b"\r\n") if b":" in line)
         names = (
             *(b"keyspace_hits", b"keyspace_misses", b"expired_keys"),
@@ -467,9 +467,10 @@ class Machine:
     ) -> bytes:
         """Return, as text, how `server`'s counters have changed since the previous call.
 
-        The counters are the fields of `Account`, such as keyspace hits and the dirty count. They
-        are parsed from `probed`, the replies to INFO and DBSIZE. `command` is the command that just
-        ran, if any. The dirty count is ignored if Redis versions disagree on it for that command.
+        The counters (see `Account`) are parsed from `probed`, the replies to INFO and DBSIZE.
+        `command` is the command that just ran, if any. Redis versions count the writes of some
+        commands differently. For those commands, the change in rdb_changes_since_last_save is
+        reported as 0.
         """
         account = Account.of(*probed)
         change = account.since(self._last.get(server, account))
@@ -485,10 +486,11 @@ class Machine:
         return command.name == b"XREADGROUP" and self.ours.configuration.extra != AS_72
 
     def _spoils_accounts(self, command: Command) -> bool:
-        """Return whether to skip `command` because it could make the servers' counters differ.
+        """Return whether to skip `command` because it could make the servers' stats differ.
 
-        Such a command accesses random keys, or may enable active expiry. Counters are compared only
-        if `self.accounts` is set, so otherwise nothing is skipped.
+        If `self.accounts` is set, counters such as keyspace hits and expired keys are compared
+        after each command. Commands that access random keys or may enable active expiry are then
+        skipped. If it is not set, return False.
         """
         if not self.accounts:
             return False
@@ -660,11 +662,11 @@ def cut_points(length: int, seed: int) -> list[int]:
 
 
 def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[Step]:
-    """Shrink `case` while it still shows a difference in the same command as `found`.
+    """Return a shorter `case` in which our reply still differs from Redis's as in `found`.
 
-    Redis's reply must also keep its RESP type, or shrinking could end at a known Redis bug instead.
-    For example, Redis's SORT can fail on a stale errno, so cases send an HSCAN first to clear
-    errno. Dropping that HSCAN could cause a new, unrelated difference.
+    The difference must be in a command of the same name, and Redis's reply must keep its RESP type.
+    Otherwise shrinking could drift to an unrelated Redis bug. For example, it could drop the HSCAN
+    that keeps Redis's SORT from failing on a stale errno.
     """
     machine.reply_seconds = SHRINK_REPLY_SECONDS
 

@@ -484,8 +484,8 @@ def equally_far(exchange: Exchange) -> Pair | None:
 def shortest_doubles(exchange: Exchange) -> Pair | None:
     """Return both replies with doubles rounded to 13 digits, and with -0 changed to 0.
 
-    This hides two more differences: Redis 7.2 stores -0 as 0 in a listpack, and rounds distances.
-    Return None if the command is not a sorted set or geo command.
+    Redis 7.0 and 7.2 format doubles differently. Redis 7.2 also stores -0 as 0 in a listpack, and
+    rounds geo distances. Return None if the command is not a sorted set or geo command.
     """
     if not exchange.name.startswith((b"Z", b"BZ", b"GEO")):
         return None

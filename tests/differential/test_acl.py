@@ -1,7 +1,8 @@
-"""Compare ACL with Redis 7.2, byte for byte, using scripted commands from several clients.
+"""Compare ACL replies with Redis 7.2's, byte for byte, for the command sequences in SCRIPTS.
 
 Redis 7.0 words nearly all of these replies differently, so 7.2's replies are recorded in
-tests/data. A 7.2 oracle also verifies the recording. After changing the scripts, regenerate it:
+tests/data. If the reference server (SHARDIS_ORACLE) is Redis 7.2, the tests also check the
+recording against it. After changing SCRIPTS, regenerate the recording:
 
     SHARDIS_ORACLE=... python -m tests.differential.test_acl
 

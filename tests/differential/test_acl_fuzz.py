@@ -1,6 +1,6 @@
 """With random ACL rules, ACL DRYRUN and real calls permit the same commands as Redis does.
 
-If the oracle is Redis 7.2, ACL LIST is compared too.
+If the reference server is Redis 7.2, ACL LIST is compared too.
 """
 
 from __future__ import annotations

@@ -19,9 +19,10 @@ CHANGES = {
 
 
 def outcome(port, user, change, a, b):
-    """As `user`, run transactions in which the command `change` alters the client's permissions.
+    """Log in as `user`, and run three MULTI blocks that each include the command `change`.
 
-    For each one, return the replies that follow `change`, and the final values of keys `a` and `b`.
+    `change` alters the client's own permissions. The commands after it use the keys `a` and `b`.
+    For each block, return the replies to those commands, and then the values of both keys.
     """
     script = "return redis.pcall('SET', ARGV[1], 'script')"
     later = [("SET", a, 1), ("SET", b, 2), ("INCR", a), ("MGET", a, b), ("PUBLISH", "c", "m")]

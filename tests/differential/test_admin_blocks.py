@@ -100,10 +100,10 @@ class Side:
     def observe(self, lines: list[str], *, paused: bool, replica: bool) -> list[Any]:
         """Run the commands `lines` in a MULTI block, and return replies to compare between servers.
 
-        The result has the block's replies, the replies to other clients' writes, and a few queries
-        of the server's state. If `paused`, the other clients send their writes before the block,
-        during a CLIENT PAUSE. Otherwise they send them after it. If `replica`, the server is made a
-        replica before the block.
+        The result has the block's replies, the replies to other clients' writes, and the replies to
+        a few state queries such as ROLE. The other clients normally write after the block. If
+        `paused`, they send their writes first, and a CLIENT PAUSE holds them back. If `replica`,
+        the server is made a replica before the block.
         """
         saves = self.field("persistence", "rdb_saves") + 1 if "BGSAVE" in lines else 0
         with contextlib.ExitStack() as stack:

@@ -141,10 +141,10 @@ def test_a_node_answers_as_one_of_redis(
 def test_hostnames_are_announced_as_by_redis(
     call: tuple[str, ...], oracles: list[Oracle], server_pool: ServerPool
 ) -> None:
-    """Compare only the queried node's own entry.
+    """CLUSTER SLOTS and SHARDS show hostnames and endpoint types as Redis does.
 
-    Our shards share one configuration, whereas the oracle's other nodes learn of a change by
-    gossip.
+    Only the queried node's own entry is compared. A CONFIG SET applies to all our shards at once,
+    whereas Redis's other nodes learn of it by gossip.
     """
     ours = server_pool.get(Configuration(shards=SHARDS, extra=MODE))
     reset = {"cluster-announce-hostname": "", "cluster-preferred-endpoint-type": "ip"}
@@ -222,7 +222,8 @@ def test_replies_at_a_shard_port_equal_those_of_redis(
 def script(text: str, *rest: str, flags: str | None = None) -> tuple[str, ...]:
     """Build an EVAL. `rest` is numkeys, keys and args, and `flags` go in a `#!lua` line.
 
-    It is meant for node 0, which owns the keys b (slot 3300) and f (slot 3168), but not a.
+    The tests send these scripts to cluster node 0. That node owns the keys "b" (slot 3300) and "f"
+    (slot 3168), but not the key "a".
     """
     return "EVAL", text if flags is None else f"#!lua {flags}\n{text}", *rest
 

@@ -1,7 +1,7 @@
 """MULTI, EXEC and WATCH on a shard's cluster port reply as a Redis Cluster node does.
 
-For the comparison, our one shard and the redis-server each own all slots. A separate test covers
-keys of other nodes.
+A single-shard server is compared with a Redis node that owns all slots. A separate test uses three
+shards, and checks that a key on another shard gets a MOVED error.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
 """Concurrent clients get the same replies as from Redis, in transactions and blocking commands.
 
-Each test case is a random "program": a fixed interleaving of several clients' commands.
+Each test case is a random "program": a fixed interleaving of several clients' commands. If the
+reference server is Redis 7.0, stream reads, consumer groups and INFO are not compared.
 
 Environment:
   SHARDIS_PROGRAMS       number of programs per configuration
   SHARDIS_PROGRAM_STEPS  number of steps per program
   SHARDIS_DIFF_SEED      the seed, any string
-  SHARDIS_ORACLE         path of a Redis 7.2; 7.0 skips stream reads, consumer groups and INFO
+  SHARDIS_ORACLE         path of the reference redis-server, preferably 7.2
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ SHAPES = [Configuration(shards=shards, workers=workers) for shards in (1, 3) for
 
 
 class Renewed:
-    """A context manager that starts a new server each time it is called, killing the previous one.
+    """A server factory. Each call kills the previous server, then starts and returns a new one.
 
-    Leaving the `with` block kills the last server.
+    Use it in a `with` block, which kills the last server on exit.
     """
 
     def __init__(self, configuration: Configuration) -> None:

@@ -1,9 +1,11 @@
 """Compare configuration with Redis: CONFIG GET, SET and REWRITE, invalid files, and options.
 
 Most tests call the router's `Config` class directly, without starting a server. The last one uses a
-real connection. shardis normally refuses some settings that it does not implement
-(router/config/no_effect.py), but the comparisons turn that check off. Against Redis 7.0, whatever
-changed in 7.2 is not compared.
+real connection.
+
+shardis normally rejects some settings that it does not implement (router/config/no_effect.py). The
+comparisons make it accept them. If the reference server is Redis 7.0, they skip whatever changed in
+7.2.
 """
 
 from __future__ import annotations
@@ -66,7 +68,7 @@ def reply_of(config: Config, *words: str) -> bytes:
 
 
 def as_the_oracle() -> Config:
-    """Return the default configuration, plus the options that the oracle is started with."""
+    """Return the default configuration, plus the reference Redis server's startup options."""
     config = Config()
     config.load('save ""\nlua-enable-deprecated-api no')
     return config
@@ -270,10 +272,10 @@ def run(command: list[str], directory: Path, text: bytes = b"") -> tuple[int, li
 
 
 def _without_version(text: str) -> list[str]:
-    """Return the lines of the first config error report, without the Redis version.
+    """Return the lines of a server's output about its first config error, minus the Redis version.
 
-    Redis stops at the first bad line. We append hints and the other bad lines, which are dropped
-    here.
+    Redis stops at the first bad line. Shardis also prints hints and further errors, which are
+    dropped here so that the two outputs can be compared.
     """
     text = re.split(
         r"\n(?:Did you mean |This line is in |\nReading the config|\nFatal error)", text
@@ -289,7 +291,8 @@ def loaded(
 ) -> tuple[int, list[str], list[str]]:
     """Parse a config file with this text in-process, as the server does at startup.
 
-    Return (exit code, fatal error messages, stderr lines), like `run`.
+    `options` are extra command line arguments. Return (exit code, fatal error messages, stderr
+    lines).
     """
     from router.command_line import Finished, read_command_line
 

@@ -118,7 +118,10 @@ def test_what_can_not_be_debugged_is_refused(
 
 
 def test_a_script_goes_on_when_its_debugger_leaves(server_pool: ServerPool) -> None:
-    """Other clients are served once the script has finished."""
+    """A script that is being debugged runs to its end if the debugging client disconnects.
+
+    Other clients are served once the script has finished.
+    """
     server = server_pool.get(Configuration(shards=3))
     for mode, left in (("SYNC", b"$1\r\n6\r\n"), ("YES", b"$-1\r\n")):
         with server.client() as other:
@@ -132,7 +135,10 @@ def test_a_script_goes_on_when_its_debugger_leaves(server_pool: ServerPool) -> N
 
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="no redis-cli in PATH")
 def test_redis_cli_debugs(server_pool: ServerPool, oracle_server: Oracle, tmp_path: Path) -> None:
-    """Compare the whole output of redis-cli, apart from ports and memory addresses."""
+    """A `redis-cli --ldb` session prints the same output with shardis as with Redis.
+
+    Ports and memory addresses are ignored.
+    """
     path = tmp_path / "script.lua"
     path.write_text(SCRIPT)
     shown = []

@@ -114,10 +114,10 @@ class Shard:
 
 
 def is_for_a_shard(args: Sequence[bytes]) -> bool:
-    """Return whether a lone shard can run this call, so that it can be compared with Redis.
+    """Return whether a shard can run this command without a worker, to compare it with Redis.
 
-    That is true of commands that a worker passes to shards, except those in LEFT_OUT or with the
-    wrong arity. It is also true of SELECT for a few databases.
+    It must be a command that workers forward to shards, have a valid arity, and not be in LEFT_OUT.
+    As a special case, SELECT of database 0, 1, 2 or 15 also qualifies.
     """
     name = args[0].upper()
     if name in LEFT_OUT:
@@ -165,7 +165,11 @@ def difference(reason: str, *, since_72: bool = False) -> Callable[[Difference],
 
 
 def differ(args: Sequence[bytes], ours: Told, theirs: Told, *, is_72: bool) -> str:
-    """Describe how the effects differ, or return "" if they differ only in allowed ways."""
+    """Describe how the two servers' keyspace events and replicated commands differ for `args`.
+
+    Return "" if they differ only in the ways that DIFFERENCES allows. `is_72` says whether `theirs`
+    comes from Redis 7.2.
+    """
     mine, yours = ours, theirs
     for named in DIFFERENCES:
         if mine.same_effects(yours):
@@ -320,8 +324,9 @@ def witness(oracle_server: Oracle) -> Iterator[Witness]:
 def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]]) -> list[str]:
     """Run the commands on an in-process shard and on Redis, and describe each difference.
 
-    `witness` runs them on Redis, and collects its keyspace events and replication stream. Also
-    assert that the shard's events and propagated commands pass the checks in `Contract`.
+    `witness` runs them on Redis, and collects its keyspace events and replication stream. This
+    function also asserts that the shard's debug check (`Contract`) found no violation, such as
+    changing a key without calling `before_change`.
     """
     shard, oracle_is_72 = Shard(), is_72(oracle)
     found = []

@@ -480,7 +480,7 @@ NULLS = (b"$-1\r\n", b"_\r\n")
 def described(line: bytes) -> list[bytes] | None:
     """Return [encoding, serialized length] from a DEBUG OBJECT reply, or None for any other reply.
 
-    The encoding `int` is reported as `embstr`.
+    `int` is replaced with `embstr`, so that these two encodings compare as equal.
     """
     found = re.fullmatch(
         rb"\+Value at:0x[0-9a-f]+ refcount:[0-9]+ encoding:([a-z]+) serializedlength:([0-9]+)"

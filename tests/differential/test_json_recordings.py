@@ -1,13 +1,14 @@
 """Compares our JSON commands with replies that were recorded from valkey-json.
 
-The command sequences come from json_calls.random_call, without JSON.MERGE, which valkey-json lacks.
-A line of the recording is [command, arguments after the key, reply], plus the document if it has
-changed. A blank line starts a new sequence. Strings in replies keep their RESP type byte, and
-errors keep only their code.
+The commands come from json_calls.random_call. JSON.MERGE is left out, because valkey-json lacks it.
+
+Each line of the recording is [command, arguments after the key, reply]. If the command changed the
+document, the new document is a fourth item. A blank line starts a new command sequence. Strings in
+replies keep their RESP type byte, and errors keep only their code.
 
 Where valkey-json and Redis 8 differ, we follow Redis. `as_in_redis` converts replies that differ
-only in format. DIFFERENCES lists the cases that differ in behavior. After such a case, the replay
-continues from the recorded document.
+only in format. DIFFERENCES lists the cases that differ in behavior. After such a case, our document
+is reset to the recorded one.
 """
 
 from __future__ import annotations

@@ -118,7 +118,10 @@ def test_the_keys_of_a_family_lie_over_three_shards(pool: list[bytes]) -> None:
 def test_a_difference_is_found_and_shrunk_to_the_command_that_shows_it(
     machine_for: Callable[..., Machine],
 ) -> None:
-    """The test uses TIME, because with `exact=True` the servers' replies to it always differ."""
+    """A test case with one differing reply is detected, and shrunk to just that command.
+
+    The command is TIME. Its replies always differ, because `exact=True` turns off normalization.
+    """
     machine = machine_for(Configuration(shards=2), 2, exact=True)
     case = [
         Step(0, tuple(Command((b"SET", b"k%d" % i, b"v")) for i in range(20)), cuts=7),
@@ -145,7 +148,10 @@ def mortal_oracle() -> Iterator[Oracle]:
 def test_a_crash_of_the_oracle_is_no_difference(
     mortal_oracle: Oracle, server_pool: ServerPool
 ) -> None:
-    """DEBUG SEGFAULT crashes the oracle, but not our server. The next case gets a new oracle."""
+    """A crash of redis-server raises OracleEndedError instead of counting as a difference.
+
+    The test crashes it with DEBUG SEGFAULT, and checks that it is restarted for the next case.
+    """
     ours = server_pool.get(Configuration())
     machine = Machine(ours, mortal_oracle, resp=2, oracle_is_72=False)
     crash = Step(0, (Command((b"SET", b"a", b"1")), Command((b"DEBUG", b"SEGFAULT"))))

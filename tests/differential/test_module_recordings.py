@@ -1,7 +1,8 @@
-"""Search and JSON against the recorded replies of RediSearch 2.10.5 and RedisJSON 2.8.3.
+"""Compares FT.* and JSON.* replies with recordings of RediSearch 2.10.5 and RedisJSON 2.8.3.
 
-A line of the recording is [command, reply]. Most commands are random. Scores were recorded one
-document at a time with INKEYS, because that RediSearch can otherwise miss terms of a union.
+Each line of the recording is [command, reply]. Most commands are random. Search scores were
+recorded with one query per document (INKEYS). Otherwise RediSearch 2.10.5 can leave some terms of
+an OR query out of a score.
 """
 
 import json

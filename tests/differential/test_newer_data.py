@@ -1,4 +1,7 @@
-"""Data written by Redis 8 and Valkey 9 loads unchanged, or the error names the key and its type."""
+"""Tests loading data written by Redis 8 and Valkey 9.
+
+Supported data loads unchanged. Unsupported data causes an error that names the key and its type.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,11 @@ def load_through_import(path: Path, target: Shardis, scratch: Path) -> None:
 
 
 def write_aof(source: Oracle, release: str, seed: int, preamble: str) -> Path:
-    """Write an AOF with data in both its base and incr files, and return its directory."""
+    """Make `source` write an AOF with data in its base and incr files. Return its directory.
+
+    `release` names the release that `source` runs, such as "redis8". `preamble` is the value for
+    aof-use-rdb-preamble: "yes" or "no".
+    """
     fill(source, release, seed)
     run(source, f"CONFIG SET aof-use-rdb-preamble {preamble}", "BGREWRITEAOF")
     until(lambda: "aof_rewrite_in_progress:0" in source.info("persistence"), 60)

@@ -1,7 +1,12 @@
-"""Compare CLUSTER SETSLOT on the shards' ports with a Redis Cluster: slot states and redirections.
+"""Compare CLUSTER SETSLOT, and the redirections that it causes, with a real Redis Cluster.
 
-Each step is a node number and a command. In a command, <0> is the ID of node 0, and <p1> is the
-port of node 1. <slot> is a slot of node 0, and <t> is a hash tag for that slot.
+In cluster mode, each shard is a node with its own port. A scenario is a list of (node number,
+command) steps. The commands use these placeholders:
+
+    <0>     the ID of node 0
+    <p1>    the port of node 1
+    <slot>  a slot that node 0 owns
+    <t>     a hash tag that maps to that slot
 """
 
 from __future__ import annotations
@@ -229,9 +234,9 @@ def test_a_node_with_an_open_slot_answers_as_one_of_redis(
 def test_a_command_with_some_keys_gone_ahead_is_to_try_again(
     oracles: list[Server], server_pool: ServerPool
 ) -> None:
-    """The source shard replies TRYAGAIN, as in Redis 7.2.
+    """If a migrating slot's source has only some of a command's keys, it replies TRYAGAIN.
 
-    Redis 7.0 redirects the client to the target, which then replies TRYAGAIN.
+    This matches Redis 7.2. Redis 7.0 redirects the client to the target, which replies TRYAGAIN.
     """
     ours = server_pool.get(Configuration(shards=SHARDS, extra=MODE))
     steps = [(0, "SET <t>a 1"), *OPEN, (0, "MGET <t>a <t>b")]

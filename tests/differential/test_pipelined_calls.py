@@ -1,6 +1,7 @@
-"""Compares random scripts and transactions that run in a worker with the same ones on Redis.
+"""Run random scripts and transactions on shardis and on Redis, and compare the results.
 
-The replies, the data, the keyspace events and the command stats must all match.
+The replies, the data, the keyspace events and the command stats must all match. The keys span
+several shards, so the tests cover requests that a worker runs, rather than a single shard.
 """
 
 import re

@@ -92,9 +92,10 @@ def test_a_cursor_clears_what_an_earlier_timeout_left(replay: Replay) -> None:
 
 
 def test_a_sorted_set_keeps_its_encoding_on_the_way_to_another_shard(replay: Replay) -> None:
-    """Covers a sorted set whose scores are all equal.
+    """A sorted set with equal scores keeps its encoding when it is copied between shards.
 
-    The receiving shard rebuilds such a set member by member, instead of using its bytes unchanged.
+    Equal scores are a special case: the receiving shard rebuilds the set member by member, instead
+    of reusing the serialized bytes.
     """
     replay(
         3,
@@ -162,7 +163,10 @@ def test_an_error_comes_after_the_same_lookups(
 
 
 def test_a_wrong_id_of_one_stream_takes_nothing_from_others(replay: Replay) -> None:
-    """Regression: one shard rejected an XREADGROUP's ID, but the others still delivered entries."""
+    """An XREADGROUP with an invalid ID for one stream delivers nothing from the others.
+
+    Regression: one shard rejected the ID, but the other shards still delivered entries.
+    """
     streams = (b"a", b"b", b"c")
     pending = tuple(command(b"XPENDING", key, b"g") for key in streams)
 
@@ -195,10 +199,10 @@ def test_a_large_geo_set_is_stored_into_the_last_of_two_keys(targets, oracle, se
 def test_scan_with_a_type_counts_each_key_as_one_hit(
     shards: int, machine_for: Callable[..., Machine]
 ) -> None:
-    """A key must count as one keyspace hit, even if its shard scans it twice.
+    """SCAN with TYPE counts each key as one keyspace hit, even if the key is scanned twice.
 
-    That happens when a shard scans more keys than fit into the merged reply. The next call scans
-    them again.
+    The shards can find more keys than fit into one reply. The next SCAN call then scans the
+    leftover keys again.
     """
     pairs = [word for number in range(60) for word in (b"key%d" % number, b"v")]
     case = (

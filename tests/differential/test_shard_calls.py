@@ -174,9 +174,10 @@ def test_calls_from_templates_behave_as_in_redis(redis72, family, resp, limits):
 
 @pytest.mark.parametrize(("resp", "limits"), [(2, {}), (2, SMALL), (3, {}), (3, SMALL)])
 def test_stream_deletions_reply_as_in_redis_8(redis8, resp, limits):
-    """Only the replies are compared, not the keyspace stats.
+    """Random commands that delete stream entries get the same replies as from Redis 8.
 
-    Those differ: for example, Redis counts XACKDEL's lookup as a read.
+    The keyspace stats are not compared, because they are known to differ. For example, Redis counts
+    XACKDEL's lookup as a read.
     """
     compare(redis8, drawn("deletions", Random(f"{resp} {bool(limits)}")), resp, limits)
 

@@ -1,4 +1,4 @@
-"""`entries-read` and `lag` of a consumer group, over seeded histories of deletions and trims."""
+"""Compares a consumer group's `entries-read` and `lag` with Redis, after random stream commands."""
 
 from __future__ import annotations
 

@@ -61,5 +61,9 @@ def test_what_is_a_server_s_own(connect: Connect) -> None:
 
 @pytest.mark.parametrize(("call", "reply"), SINCE_7_2.items())
 def test_waiting_is_as_in_7_2(connect: Connect, call: str, reply: bytes) -> None:
-    """redis-server 7.0 does not know WAITAOF; the replies are those of 7.2.6."""
+    """Without replicas, WAIT and WAITAOF give the same replies as in Redis 7.2.6.
+
+    The expected replies are hard-coded, because the reference server may be 7.0, which lacks
+    WAITAOF.
+    """
     assert connect().call(*call.split()) == reply

@@ -1,8 +1,10 @@
 """Clients that connect to the group's `primary-port` and record the outcome of each write.
 
 Every write appends a unique ID to a list, or to two lists in a transaction. Each writer has its own
-keys, so a stalled shard delays only some writers. Some blocked consumers move jobs from one list to
-another. Others pop probe items, which show whether a pushed item reaches a live client.
+keys, so a stalled shard delays only some writers.
+
+There are also blocking consumers. Half of them move jobs between two lists with BLMOVE. The other
+half wait in BRPOP, so that `Clients.probe` can check that no pushed item is lost.
 """
 
 from __future__ import annotations
@@ -36,9 +38,11 @@ class Outcome(enum.Enum):
 
 
 def violations(outcomes, lists, may_lose):
-    """Compare one writer's outcomes with the lists that it wrote to, and yield each problem.
+    """Yield a message for each way in which one client's writes were lost or wrongly applied.
 
-    With `may_lose`, acknowledged writes may be missing unless WAIT confirmed them.
+    Each write appends a unique ID to every list of that client. `lists` has their final contents,
+    and `outcomes` maps each ID to its `Outcome`. With `may_lose`, acknowledged writes may be
+    missing unless WAIT confirmed them.
     """
     if any(other != lists[0] for other in lists):
         yield "a transaction ran in part"

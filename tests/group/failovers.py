@@ -1,8 +1,10 @@
-"""Faults that cause an unplanned failover, and one schedule of faults per election rule.
+"""Test steps that cause an unplanned failover.
 
-Each schedule is named after a rule in replication/election/rules.py. It loses acknowledged writes
-if that rule is skipped, and must lose none otherwise. A is the primary at the start of a schedule,
-and B and C are the replicas. A member "reports" when it sends its ballot to the election's leader.
+A `@fault` is a general failure, such as a crash or a network partition. A `@schedule` is an exact
+sequence of failures that tests one rule in replication/election/rules.py, and is named after it. It
+loses acknowledged writes if that rule is disabled, and must lose none otherwise.
+
+At the start of a schedule, A is the primary, and B and C are the replicas.
 """
 
 from __future__ import annotations
@@ -155,9 +157,10 @@ def during_election(run):
 
 @schedule
 def fence(run):
-    """Let replica B keep receiving old primary A's writes after B has sent its ballot.
+    """Keep the old primary streaming writes to one replica during an election.
 
-    B must not acknowledge them, because replica C wins the election without them.
+    That replica has already reported its state to the election's leader. It must not acknowledge
+    the new writes, because the other replica wins the election without them.
     """
     with during_election(run):
         await_successor(run.replicas[1])
@@ -166,9 +169,10 @@ def fence(run):
 
 @schedule
 def quorum(run):
-    """Check that replica C, which lacks writes, is not elected when it is the only voter.
+    """Check that a replica that lacks writes cannot win an election on its own.
 
-    The primary A is dead, and the up-to-date replica B is frozen.
+    Replica C misses some writes. Then the primary A dies while the up-to-date replica B is frozen,
+    so C is the only server that can take part in the election.
     """
     a, (b, c) = run.primary, run.replicas
     with a.muted(c, FROM_SERVER):
@@ -182,10 +186,11 @@ def quorum(run):
 
 @schedule
 def epoch_order(run):
-    """Check that an election prefers a newer epoch to a longer history.
+    """Check that an election prefers a newer epoch to a higher replication offset.
 
-    The primary A is cut off and takes a large unconfirmed write. Replica B is promoted, takes
-    writes and dies. Replica C, which has B's writes, must then win against A.
+    The primary A is cut off from its replicas, and receives a large write that they never get.
+    Replica B is promoted, takes writes and dies. Replica C, which has B's writes, must then win
+    against A.
     """
     a = run.primary
     with a.cut_from(*run.replicas):
@@ -223,9 +228,10 @@ def first_byte(run):
 
 @schedule
 def abstain(run):
-    """Kill primary A, and wipe the disk of replica B, the only one that has the last writes.
+    """Check that a replica whose disk was wiped does not count toward an election's quorum.
 
-    B must not count in the election, or a server that lacks those writes would be promoted.
+    Only replica B receives the primary's last writes. The primary is then killed, and B restarts
+    empty. If B counted, a server that lacks those writes would be promoted.
     """
     a, (b, c) = run.primary, run.replicas
     with a.muted(c, FROM_SERVER):
@@ -240,10 +246,11 @@ def abstain(run):
 
 @schedule
 def remember(run):
-    """Check that a replica's election promise, to stop replicating, survives a restart.
+    """Check that a replica does not return to the old primary if it restarts mid-election.
 
-    Replica B makes that promise and restarts, while the promotion of replica C is delayed. If B
-    forgot it, B would replicate from the old primary again, and acknowledge writes that C lacks.
+    By joining the election, replica B promises to stop replicating from the old primary. B then
+    restarts while the promotion of replica C is delayed. If B forgot its promise, it would
+    acknowledge new writes from the old primary, which C lacks.
     """
     a, (b, c) = run.primary, run.replicas
     c.ask_sentinel("SET", "main", "quorum", 3)  # so that B's sentinel leads

@@ -90,9 +90,9 @@ class Libraries(contextlib.ExitStack):
         return set(re.findall(rf"^{state} (\d+)\n", text, re.MULTILINE))
 
     def violations(self):
-        """Yield a message if two clients held the lock at once, or acknowledged writes were lost.
+        """Yield a message for each violation: a lock with two holders, or lost writes or jobs.
 
-        Call this only while the group is healthy.
+        Only acknowledged writes and jobs count. Call this only while the group is healthy.
         """
         assert not [client.result() for client in self._running if client.done()]
         for first, second in itertools.pairwise(sorted(self.grants)):

@@ -1,8 +1,8 @@
 """A linearizability checker for one object, and models of a register and a queue.
 
-The checker goes through the history in time order, and keeps every possible explanation of it so
-far. An explanation is a state of the object, plus the operations in flight that have already taken
-effect. Written values must be unique.
+The checker goes through the history in time order, and tracks every state that the object could be
+in. With each state, it records which of the in-flight operations have already taken effect. If no
+possible state is left, the history is not linearizable. Written values must be unique.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ class Operation(NamedTuple):
 
 
 def register(state, operation):
-    """Apply an operation to a register, and return the next state and the result.
+    """Apply an operation to a register (a single value), and return (new value, result).
 
-    A lock is a register that only "cas" changes.
+    The operation is "get", "set", "swap" or "cas" (compare-and-set). Locks use this model too, with
+    "cas" to acquire and release them.
     """
     match operation.name:
         case "set":

@@ -1,7 +1,8 @@
-"""Three machines, each with its own network namespace and volume, that run a replicated server.
+"""Simulates three machines that each run a server and a sentinel, as one replication group.
 
-The config files are read from docs/availability.md. The calling thread moves to a network namespace
-of its own, from which it can reach only these machines, through a bridge.
+Each machine has its own network namespace and volume. The config files are read from
+docs/availability.md. The thread that starts the group also moves to a new network namespace, from
+which it can reach only these machines.
 """
 
 from __future__ import annotations
@@ -213,7 +214,10 @@ class Machine:
 
     @contextlib.contextmanager
     def unplugged(self):
-        """Silently drop this machine's packets, so that its peers' connections stay open."""
+        """Drop all packets to and from this machine during the `with` block.
+
+        Its peers get no error, so their connections stay open.
+        """
         ip(f"link set {self.link} nomaster")
         self.is_lost = True
         yield
@@ -237,14 +241,16 @@ class Machine:
         """Return a context manager that drops this machine's packets to the machine `towards`.
 
         `selector` is an `ip rule` selector that limits which packets are dropped. Connections stay
-        open, and resume afterwards without a retransmission backoff.
+        open. TCP does not back off while the packets are dropped, so traffic resumes promptly after
+        the block.
         """
         return self._rule(f"to {towards.host} {selector} blackhole", 10_000)
 
     def streaming(self, replica):
-        """Return a context in which the current replication link to `replica` keeps working.
+        """Return a context manager that exempts the replication link to `replica` from `muted`.
 
-        The link's packets get through even inside `self.muted(replica)`, which drops all others.
+        Only the connection that is open now is exempt. `self.muted(replica)` still drops all other
+        packets to that machine.
         """
         links = self.ask("CLIENT", "LIST", "TYPE", "replica")
         port = re.search(rf" addr={replica.host}:(\d+)", links)[1]

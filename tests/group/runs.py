@@ -23,7 +23,10 @@ DIGEST_KEYS = 50
 
 
 def fill(primary, megabytes):
-    """Write test data, half as large strings and half as small hash fields. Return the keys."""
+    """Write about `megabytes` MiB of test data to `primary`, and return the keys.
+
+    Half of the data is in large strings, and the other half is in hashes with small fields.
+    """
     random, keys = Random(0), []
     with connect(primary.host) as client:
         for number in range(megabytes // 2):
@@ -38,10 +41,10 @@ def fill(primary, megabytes):
 
 
 def digests(host):
-    """Return {key: digest} for the server on `host`, plus its non-empty "databases".
+    """Return {key: digest of its value} for the server on `host`.
 
-    The keys are digested in batches, because one DEBUG DIGEST could block the server for long
-    enough to cause a failover.
+    An extra entry, "databases", lists the non-empty databases. The keys are digested in batches,
+    because one DEBUG DIGEST could block the server for long enough to cause a failover.
     """
     keys = ask(host, PORT, "KEYS", "*")
     found = {"databases": re.findall(r"db\d+", ask(host, PORT, "INFO", "keyspace"))}
@@ -98,9 +101,9 @@ class Run:
         return step in (MULTIPLE_FAILURES if self.is_sync else FAILURES)
 
     def await_equal_members(self):
-        """Wait for the replicas to catch up, check that all digests match, and return them.
+        """Wait for the replicas to catch up, and assert that they have the primary's data.
 
-        The clients must be paused.
+        Return the primary's digests by key, as `digests` does. The clients must be paused.
         """
         until(lambda: self.primary.ask("EXISTS", "jobs", "probes") == "0", what="jobs wait")
         offset = int(self.primary.info()["master_repl_offset"])
@@ -140,10 +143,11 @@ class Run:
 
 
 def run(directory, seed, steps, megabytes, *, is_sync=False):
-    """Start a group with `megabytes` of data, and run the named `steps` under client load.
+    """Start a primary and two replicas, each with a sentinel, and run `steps` under load.
 
-    The data is checked after each step. With `is_sync`, the servers use min-sync-replicas 1.
-    Otherwise the clients confirm writes with WAIT.
+    `steps` lists step names, and `megabytes` is the size of the initial data. The data is checked
+    after each step. With `is_sync`, the servers use min-sync-replicas 1. Otherwise the clients
+    confirm writes with WAIT.
     """
     with Group() as group:
         this = Run(seed, group, is_sync)

@@ -1,8 +1,8 @@
 """Operations and failures to apply to a healthy group while its clients keep writing.
 
-A routine step must lose no acknowledged write. After a failure, only the writes that `WAIT 2`
-confirmed must remain. With min-sync-replicas, a single failure must lose no acknowledged write
-either.
+A routine operation must lose no acknowledged write. A failure may lose acknowledged writes, but
+none that `WAIT 2` confirmed. With min-sync-replicas, it takes several failures at once to lose any
+acknowledged write.
 """
 
 from __future__ import annotations
@@ -91,9 +91,10 @@ def resize(run):
 
 @routine
 def reshape(run):
-    """Resize the primary, maybe switch primaries, and wait until all have the same shard count.
+    """Change the primary's shard count, and wait until all servers have the same count.
 
-    The replicas resize by themselves, because all servers are set to `shards auto`.
+    Half the time, a replica is also promoted before the wait. The replicas resize by themselves,
+    because this step sets `shards auto` on every server.
     """
 
     def counts():
@@ -180,7 +181,10 @@ def configure(run):
 
 @routine
 def slow_script(run):
-    """Keep one shard busy for longer than the sentinels' timeout, while the others are free."""
+    """Run a script that keeps one of the primary's shards busy past the sentinels' timeout.
+
+    The other shards stay responsive.
+    """
     started = time.monotonic()
     run.primary.ask("EVAL", SLOW_SCRIPT, 1, "slow", 50, "write")
     rounds = int(50 * 12 / (time.monotonic() - started))

@@ -63,7 +63,11 @@ def has_an_order(model, history):
 
 
 def random_history(random, model):
-    """Generate a linearizable history, then replace or drop some of its results."""
+    """Return a random history of five concurrent operations, which may not be linearizable.
+
+    `model` is `register` or `queue`. The history starts out correct. Then some operations get the
+    result of another one, and a register write may lose its reply.
+    """
     history, state = [], None
     for at in range(5):
         name = random.choice(["push", "pop"] if model is queue else ["get", "set", "swap", "cas"])

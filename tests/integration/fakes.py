@@ -1,13 +1,16 @@
-"""A server with fake workers and shards that only answer the supervisor. Run it as a script:
+"""A server with a real router, but fake workers and shards. Run it as a script:
 
     python fakes.py COMMAND-LINE-OF-SHARDIS-SERVER...
 
-A fake worker accepts connections. It passes a RESP command, or the line `admin ARG...`, to the
-router as an admin command and returns the reply. It answers `topology` with the latest topology,
-`config NAME` with its copy of that setting, and any other line with its own index and pid.
+A fake worker accepts connections, and handles these lines:
 
-`last ARG...` is like `admin`, but the worker exits in the middle of the command. It exits when the
-router asks it to finish its running commands (a `settle` request), so use a command that does that.
+    admin ARG...  Pass an admin command to the router. Any RESP command is passed on too.
+    last ARG...   Like `admin`, but exit when the router asks the worker to finish its running
+                  commands (a `settle` request). Use an admin command that triggers this.
+    topology      Reply with the latest topology.
+    config NAME   Reply with the worker's copy of that setting.
+
+It answers any other line with its own index and pid.
 """
 
 from __future__ import annotations

@@ -72,7 +72,10 @@ def send_all(client: RespClient, calls: list[list[str]]) -> list[bytes]:
 
 
 def test_nothing_is_served_behind_auth(server: Shardis) -> None:
-    """Commands pipelined right after an AUTH as a user without permissions all get NOPERM."""
+    """AUTH applies to the commands that follow it in the same pipeline.
+
+    Here it switches to a user with no permissions, so they must all get NOPERM.
+    """
     with server.client() as client:
         replies = send_all(client, [["AUTH", "nobody", "x"], *CALLS.values()])[1:]
     refused = b"-NOPERM User nobody has no permissions to run the '"

@@ -80,7 +80,7 @@ def test_a_command_that_fails_stops_the_conversion(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("before", "after"), [(1, 1), (2, 2), (1, 2), (2, 1)])
 def test_a_tail_of_zeros_loads(tmp_path: Path, before: int, after: int) -> None:
-    """The AOF's last command is cut off inside a value, and many zero bytes follow.
+    """An AOF still loads if its last command is cut off inside a value and followed by zeros.
 
     The AOF is written with `before` shards, and loaded with `after` shards.
     """

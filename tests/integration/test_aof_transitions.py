@@ -40,10 +40,10 @@ def values(server, *keys):
 
 
 def commit_without_redo(client, data):
-    """Start a cross-shard transaction, and return once key `a`'s shard has its writes in the AOF.
+    """Start a cross-shard transaction, and return once its write to key `a` is in the AOF.
 
-    `data` is the server's data directory. The transaction includes SPOP, which is random, so
-    recovery cannot redo that shard's part.
+    `data` is the server's data directory. The part on `a`'s shard includes SPOP, which is random.
+    If that part is lost, recovery therefore cannot rebuild it by running the commands again.
     """
     writes = "SET b committed", "SADD {a}set x y", "SPOP {a}set", "SET a committed"
     commands = "MULTI", *writes, "CONFIG GET port", "DBSIZE"  # these rule out the fast paths

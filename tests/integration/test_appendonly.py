@@ -37,9 +37,10 @@ def write_something(client: RespClient, seed: int, count: int = 400) -> None:
 
 
 def drop_new(client: RespClient) -> None:
-    """If the oracle is Redis 7.0, delete the keys whose DEBUG DIGEST would differ from ours.
+    """Delete the keys for which Redis 7.0 and shardis compute different digests.
 
-    These are streams, listpack sets, and sorted sets with fractional or very large scores.
+    These are streams, listpack sets, and sorted sets with fractional or very large scores. Do
+    nothing if the tests compare with Redis 7.2 or later.
     """
     for database in ("0", "1") if OLD else ():
         client.call("SELECT", database)
@@ -320,9 +321,10 @@ def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_server_that_ends_before_the_first_base_begins_again(tmp_path: Path, shards: int) -> None:
-    """The server stops after the AOF is turned on, but before the first rewrite ends.
+    """If the server stops during its first AOF rewrite, a restart loads the newer snapshot.
 
-    Regression: a restart with `appendonly yes` then loaded a stale AOF, or nothing at all.
+    The first rewrite is the one that `CONFIG SET appendonly yes` starts. Regression: a restart with
+    `appendonly yes` loaded a stale AOF, or nothing at all.
     """
     with started(ours(tmp_path, *LOGGED, shards=shards)) as server, server.client() as client:
         client.pipeline([("SET", name, "old") for name in "abcd"])
@@ -367,7 +369,8 @@ def test_a_backup_is_of_one_moment_and_any_server_restores_it(tmp_path: Path) ->
 def test_slots_go_back_with_the_logs_to_an_earlier_moment(tmp_path: Path) -> None:
     """A point-in-time restore also restores which shard owned each slot at that time.
 
-    This matters because the keys of slots that moved later were then in another shard's AOF.
+    This matters for a slot that has moved since: its keys as of that time are in its former shard's
+    AOF.
     """
     data, backup = tmp_path / "data", tmp_path / "backup"
     data.mkdir()
@@ -432,10 +435,11 @@ def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("begins", [False, True])
 def test_slots_that_moved_without_the_log_lose_nothing_of_it(tmp_path: Path, begins: bool) -> None:
-    """Regression: keys whose slots had moved while the AOF was off were lost on restart.
+    """Moving slots while the AOF is off does not lose their keys when the old AOF is loaded.
 
-    They were still in the old shard's AOF, and were dropped when it was loaded. With `begins`, the
-    AOF is switched on again, but its first rewrite never finishes.
+    Regression: the keys were still in their previous shard's AOF, and that shard dropped them on
+    restart. If `begins` is true, the AOF is switched on again before the restart, but its first
+    rewrite never finishes.
     """
     with started(ours(tmp_path, *LOGGED, shards=2)) as server, server.client() as client:
         write_something(client, 1)

@@ -1,7 +1,7 @@
-"""Continuous backup survives restarts and storage failures, and refuses the wrong server.
+"""Continuous backup survives restarts and storage failures, and never mixes two servers' data.
 
-For example, it continues from a promoted replica, but not from a server started on a copy of the
-data.
+For example, a backup may continue from a promoted replica of the original server. It refuses to
+continue from a separate server that was started on a copy of the data.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Batching of scripts from several clients that share one restricted ACL user.
+"""Tests ACL checks of scripts that several clients send as one restricted user.
 
-Their scripts run in one batch, but ACL LOG attributes each denial to the right client.
+The server may run these scripts in one batch, but ACL LOG must still attribute each denial to the
+right client.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tests auto-unite, which moves keys that are often used together onto one shard.
 
-It must not copy a queue's large backlog to do so.
+It must give up on an expensive move, such as one that would copy a very long list.
 """
 
 from __future__ import annotations

@@ -116,9 +116,10 @@ KEPT = frozenset({"port", "tls-port", "requirepass", "timeout", "maxclients"})
 
 @pytest.mark.parametrize("tls", [False, True])
 def test_a_wrong_value_of_any_directive_is_an_answer_and_no_traceback(tls: bool) -> None:
-    """CONFIG SET with a bad value replies with OK or an error, and never causes a traceback.
+    """CONFIG SET never causes a traceback, whatever odd value a directive is given.
 
-    This includes the directives that only shardis has. The tls-* ones are tested with TLS enabled.
+    It must either accept the value or reply with an error. The directives that only shardis has are
+    tested too. The tls-* ones are tested with TLS enabled.
     """
     server = Shardis(
         Configuration(

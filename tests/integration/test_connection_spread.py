@@ -40,9 +40,10 @@ class Pool:
         return [worker["connections"] for worker in self.workers()]
 
     def other_worker(self):
-        """Return the status of a worker that has no connections.
+        """Return the INFO statistics of a worker that has no connections.
 
-        Call this while only the INFO connection is open. Later, every worker may have some.
+        Call this while `self.admin` is the only open connection. Later, there may be no such
+        worker.
         """
         return next(worker for worker in self.workers() if not worker["connections"])
 
@@ -64,9 +65,10 @@ def pool(own_server):
 
 
 def is_even(counts: list[int]) -> bool:
-    """Return whether the workers' connection counts are roughly equal.
+    """Return whether no worker's connection count is more than 25% above the average.
 
-    The margin is needed because a worker that gets no CPU for 100 ms is skipped.
+    The counts need not be equal, because new connections bypass a worker that gets no CPU for 100
+    ms.
     """
     return max(counts) <= 1.25 * sum(counts) / len(counts)
 

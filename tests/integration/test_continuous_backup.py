@@ -1,4 +1,4 @@
-"""backup --follow, restore and undo with real servers."""
+"""Tests the shardctl commands `backup --follow`, `restore` and `undo` with real servers."""
 
 from __future__ import annotations
 

@@ -318,7 +318,10 @@ def test_dark_and_light_are_kept(page: Page) -> None:
 
 @pytest.mark.parametrize("size", SIZES)
 def test_nothing_is_cut_off_or_scrolls_sideways(page: Page, size: str) -> None:
-    """The "narrow" size, 683 pixels wide, stands for a laptop screen at 200% zoom."""
+    """At each window size, the dashboard cuts off no content and needs no sideways scrolling.
+
+    The "narrow" size, 683 pixels wide, stands for a laptop screen at 200% zoom.
+    """
     width, height = SIZES[size]
     page.set_viewport_size({"width": width, "height": height})
     sign_in(page)

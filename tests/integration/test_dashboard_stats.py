@@ -1,4 +1,7 @@
-"""The dashboard's per-shard history, snapshot status, and exclusion of its own polling."""
+"""Tests the statistics that the dashboard shows, such as latency and per-shard history.
+
+The dashboard's own polling must not appear in the slow log or among the busiest commands.
+"""
 
 from __future__ import annotations
 

@@ -80,7 +80,11 @@ def test_processes_restart_after_the_socket_directory_is_deleted(
 def test_shards_follow_the_topology_while_the_socket_directory_cannot_be_recreated(
     tmp_path: Path, sockets: Path
 ) -> None:
-    """Regression: a failed bind for a restarting worker aborted every topology update."""
+    """The server keeps serving while a worker cannot restart for lack of a socket directory.
+
+    Regression: the failure to bind that worker's socket aborted every topology update, so the other
+    processes were not told of changes.
+    """
     with started(server := sharded(tmp_path)):
         call(server, "MSET", "a", 1, "b", 1, "c", 1)
         shards, workers = server.shard_pids(), server.worker_pids()

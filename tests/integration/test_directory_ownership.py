@@ -1,6 +1,7 @@
 """Only one server or tool can use a data directory at a time.
 
-Also, redis-server must not silently start empty in a directory whose AOF shardis has converted.
+Also, once shardis has split an AOF among its shards, redis-server must refuse to start in that
+directory. It must not silently start empty.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Names that clients choose are escaped wherever they are displayed or exported.
 
-They cannot send terminal control codes, reverse the direction of text or break a parser.
+A malicious name must not be able to inject terminal control codes, reverse the direction of text,
+or break a parser.
 """
 
 from __future__ import annotations

@@ -147,7 +147,10 @@ def existing(server: Shardis, keys: list[bytes]) -> set[bytes]:
 @pytest.mark.usefixtures("ours_only")
 @pytest.mark.timed
 def test_clients_learn_at_once_that_their_shard_has_died(own_server: StartServer) -> None:
-    """The shard is stopped before the kill, so the test knows which commands are in flight."""
+    """When a shard dies, its pending reads get LOADING and its writers are disconnected.
+
+    The shard gets SIGSTOP before it is killed, so the test knows which commands are in flight.
+    """
     server = own_server(shards=2, workers=2)
     tags = tags_by_shard(server)
     dying, living = tags[0][0], tags[1]
@@ -267,7 +270,10 @@ def test_no_write_is_executed_after_it_was_told_to_have_failed(
 
 
 def test_a_stalled_shard_loses_and_repeats_nothing(own_server: StartServer) -> None:
-    """Each connection increments its own keys, so a lost or repeated command is visible."""
+    """Commands sent while a shard is suspended each run exactly once after it resumes.
+
+    Each connection increments its own keys, so a lost or repeated command changes the replies.
+    """
     server = own_server(shards=2, workers=2)
     pid = server.shard_pids()[0]
     clients = [server.client(timeout=30.0) for _ in range(12)]

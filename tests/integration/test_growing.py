@@ -31,7 +31,10 @@ def set_number(client: RespClient, name: str, number: int) -> None:
 
 
 def lines_of(server: Shardis, section: str, prefix: str) -> list[str]:
-    """Return the per-process lines of an INFO `section`, such as `shard0:...` for `shard`."""
+    """Return the lines of an INFO `section` that each describe one process.
+
+    `prefix` is the lines' name without its number, such as "shard" for `shard0:...`.
+    """
     return [
         line for line in server.info(section).splitlines() if line[: len(prefix) + 1][-1:].isdigit()
     ]

@@ -262,7 +262,10 @@ def test_a_key_that_comes_first_is_not_overwritten_unseen(
 
 @pytest.mark.usefixtures("ours_only")
 def test_a_flush_beside_a_move_leaves_nothing_behind(shards: int, server: Server) -> None:
-    """Regression: a list that LMOVE had copied to another shard reappeared after FLUSHDB."""
+    """FLUSHDB leaves a list empty, even while a cross-shard LMOVE from it is in flight.
+
+    Regression: a list that LMOVE had copied to another shard reappeared after FLUSHDB.
+    """
     source, target = keys_of(shards, 2)
     clients = Clients(server)
     for seed in range(2):
@@ -338,8 +341,8 @@ MADE: list[Call] = [
 def figures(client: RespClient, key: bytes) -> list[bytes]:
     """Return the encoding, expiry time and quicklist stats of `key`, as raw bytes.
 
-    For a listpack or quicklist, the DUMP payload is included too. The address and memory size are
-    left out.
+    For a listpack or quicklist, the DUMP payload is included too. The stats are the `ql_*` fields
+    of DEBUG OBJECT.
     """
     shown = client.call("DEBUG", "OBJECT", key).split()
     return [

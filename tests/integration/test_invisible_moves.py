@@ -117,8 +117,8 @@ SLOW_PUSH = "for _ = 1, 1e8 do end return redis.call('RPUSH', KEYS[1], 'element'
 def test_a_pop_that_a_move_resumes_waits_for_the_end_of_a_pause(server: Shardis) -> None:
     """A BLPOP that is retried after a slot migration must not pop during CLIENT PAUSE.
 
-    A slow script pushes the element. It is still running when the migration pauses the slots, and
-    also when CLIENT PAUSE starts.
+    A slow script pushes the element that the BLPOP is waiting for. Both the migration and CLIENT
+    PAUSE start while that script is still running.
     """
     for shard in (1, 0, 1):
         with blocked(server, ["BLPOP a b 0"]) as (popper,), server.client(60) as admin:
@@ -156,9 +156,10 @@ def test_pops_that_a_pause_postpones_keep_their_order(server: Shardis) -> None:
 
 
 def test_a_pop_that_a_pause_postpones_is_not_lost_in_a_demotion() -> None:
-    """A pushed element stays in its list if the server is demoted while the pops are paused.
+    """An element is not lost if the server becomes a replica while a BLPOP for it is paused.
 
-    This holds even if the first blocked client disconnects, so that the next one is due to pop.
+    The element is pushed just as CLIENT PAUSE begins, so the blocked clients cannot pop it yet. It
+    must stay in its list, even if the first of those clients disconnects during the pause.
     """
     with (
         running("--auto-unite", "no", shards=3) as server,

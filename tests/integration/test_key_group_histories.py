@@ -39,9 +39,11 @@ OK = b"+OK\r\n"
 
 
 def previous_release_refuses(directory: Path, *, logged: bool) -> bool:
-    """Return whether a release that predates key groups would reject a manifest in `directory`.
+    """Return whether an older release would refuse to load the files in `directory`.
 
-    `logged` means that the AOF is enabled, so that the release would also read the AOF manifests.
+    That release predates key groups (rules that keep related keys in one slot), so it rejects any
+    manifest file that mentions them. `logged` means that the AOF is on, so the AOF manifests are
+    checked too.
     """
     maps = [directory / name for name in ("shards.manifest", "shards.slots")]
     lines = [line for path in maps if path.exists() for line in path.read_text().splitlines()]
@@ -145,10 +147,10 @@ class History:
             self.data, self.logged = dict(data), True
 
     def downgrade(self) -> None:
-        """Check that the previous release either loads every key or refuses to start.
+        """Start the previous release on this data. It must load every key or refuse to start.
 
         Half the time, the key groups (rules that keep keys with a common prefix in one slot) are
-        removed first. In that case it must load the keys.
+        removed first. The previous release is then not allowed to refuse.
         """
         if self.random.random() < 0.5:
             with started(self.server("none")) as server:

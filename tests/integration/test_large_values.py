@@ -1,6 +1,7 @@
 """Values of 100 MiB and more arrive intact, and do not block other clients in the meantime.
 
-Another client's latency is measured from a separate process. The limits are in bench/limits.py.
+During a transfer, a client in a separate process measures its own latency. The maximum allowed
+latencies are in bench/limits.py.
 """
 
 from __future__ import annotations
@@ -61,9 +62,10 @@ def fetch(client: RespClient, key: str) -> bytearray:
 
 
 def holds_up_nobody(server: Shardis, name: str, move: Callable[[], None]) -> None:
-    """Call `move`, which transfers large values, while recording another client's latency.
+    """Call `move`, which transfers large values, and measure another client's latency.
 
-    `name` labels the printed latencies. This function asserts no limit.
+    The latencies are printed under the label `name`. Their p95 and maximum go to `timings.record`,
+    and are not checked here.
     """
     with latencies(server.port) as seconds:
         move()
@@ -118,7 +120,10 @@ def test_append_grows_a_value_by_large_pieces(shardis: Shardis) -> None:
 
 
 def test_a_small_append_to_a_large_value_is_quick(shardis: Shardis) -> None:
-    """Growing strings have spare capacity. Otherwise each APPEND would copy 50 MiB."""
+    """Many small APPENDs to a 50 MiB string finish quickly.
+
+    The string must grow with spare capacity, or each APPEND would copy all of it.
+    """
     with shardis.client(timeout=60.0) as client:
         send_bulk_command(client, "SET", "k", pattern(50 * MIB))
         replies = client.pipeline([("APPEND", "k", "0123456789")] * 3000)
@@ -128,7 +133,10 @@ def test_a_small_append_to_a_large_value_is_quick(shardis: Shardis) -> None:
 def test_the_first_change_of_a_large_value_copies_little_of_it(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """Regression: the whole value was copied out of its request buffer, blocking all clients."""
+    """The first SETRANGE or APPEND after a large SET copies only a little of the value.
+
+    Regression: the whole value was copied out of its request buffer, blocking all clients.
+    """
     value = bytearray(pattern(40 * MIB + 123))
     server = own_server(shards=1)
     with server.client(timeout=60.0) as client:
@@ -240,7 +248,10 @@ def test_the_query_buffer_limit_is_exact(own_server: Callable[..., Shardis]) -> 
 def test_a_query_buffer_beyond_its_limit_ends_the_connection(
     own_server: Callable[..., Shardis], oracle: Oracle
 ) -> None:
-    """It is closed without a reply, as in Redis. A connection within the limit is unaffected."""
+    """Exceeding `client-query-buffer-limit` closes the connection without a reply, as in Redis.
+
+    A client within the limit is unaffected.
+    """
     ours = own_server(shards=2)
     try:
         for server in (ours, oracle):

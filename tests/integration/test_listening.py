@@ -114,7 +114,10 @@ def test_without_a_place_for_a_private_directory_there_is_no_server() -> None:
 
 @pytest.mark.parametrize("host", ["a..b", "x" * 300, '"\\xff"', "é"])
 def test_what_is_no_name_of_a_host_is_told_as_by_redis(host: str, oracle: Oracle) -> None:
-    """Regression: a host name that Python cannot encode aborted startup with a traceback."""
+    """An invalid host name in `bind` stops the server with the same error as in Redis.
+
+    Regression: a host name that Python cannot encode aborted startup with a traceback.
+    """
     port = str(free_port())
     code, log = run_to_end("--port", port, f"--bind {host}")
     expected = subprocess.run(

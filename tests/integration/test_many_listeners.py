@@ -1,4 +1,7 @@
-"""Ten thousand subscribers, subscribers that don't read, and a hundred thousand cached keys."""
+"""Tests pub/sub and CLIENT TRACKING at scale.
+
+The cases are 10,000 subscribers, subscribers that do not read, and 100,000 tracked keys.
+"""
 
 from __future__ import annotations
 

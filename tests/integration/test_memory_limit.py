@@ -262,7 +262,10 @@ def test_function_load_is_refused_above_maxmemory(own_server) -> None:
 
 
 def test_a_large_list_that_is_read_all_the_time_outlasts_cold_keys(server: Server) -> None:
-    """Regression: the list exceeded its shard's share of maxmemory, so that shard evicted it."""
+    """LFU eviction removes cold keys rather than a large list that is read all the time.
+
+    Regression: the list exceeded its shard's share of maxmemory, so that shard evicted it.
+    """
     with server.client() as client:
         client.pipeline([("RPUSH", "hot", *[VALUE] * 100)] * 40)
         limit(client, "allkeys-lfu", 3 * MIB)

@@ -1,6 +1,6 @@
-"""Tests dump.rdb on a server with several shards, where it is merged from their snapshots.
+"""Tests dump.rdb, which a server with several shards builds by merging their snapshots.
 
-Each save must bring it up to date, so that it can serve as a backup. If a backup is copied over
+Each save must update dump.rdb, so that it can serve as a backup. If a backup is copied over
 dump.rdb, the next start must load that backup.
 """
 

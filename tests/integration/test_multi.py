@@ -375,10 +375,10 @@ def calls_in_multi() -> list[list[str]]:
 
 @pytest.mark.usefixtures("ours_only")
 def test_no_command_waits_for_the_exec_that_it_is_in(own_server: Callable[..., Shardis]) -> None:
-    """One MULTI block runs FLUSHALL, which locks all shards, and then each queueable command.
+    """No command deadlocks on the locks of the transaction that it is in.
 
-    A command that sent a shard a request outside the transaction would wait for those locks
-    forever.
+    One MULTI block runs FLUSHALL, which locks all shards, and then each command allowed in MULTI. A
+    command that contacted a shard outside the transaction would wait for those locks forever.
     """
     calls = calls_in_multi()
     with own_server(shards=2).client(timeout=30) as client:

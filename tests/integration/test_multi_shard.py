@@ -101,8 +101,8 @@ def subsequences() -> Iterable[Call]:
 def sorts() -> Iterable[Call]:
     """Yield SORT calls with BY and GET patterns, and the commands that set up their keys.
 
-    Some values are so large that a SORT that copies them between shards needs its own transaction,
-    instead of sharing one with other requests.
+    The server normally batches cross-shard commands into one transaction. Some values here are too
+    large for that, so a SORT that reads them runs in a transaction of its own.
     """
     yield "RPUSH", "ids", *range(12)
     for number in range(10):
@@ -265,7 +265,10 @@ def test_a_scan_of_few_keys_is_one_step_and_of_more_is_several(
 def test_a_cursor_that_was_never_handed_out_ends_the_scan(
     own_server: Callable[..., Shardis], oracle: Oracle
 ) -> None:
-    """Regression: with several shards, SCAN -1 restarted the scan from the beginning."""
+    """A SCAN with a cursor that the server never returned, such as -1, ends the iteration.
+
+    Regression: with several shards, SCAN -1 restarted the scan from the beginning.
+    """
     server = own_server(shards=3, workers=1)
     with server.client() as client, oracle.client() as theirs:
         for one in (client, theirs):

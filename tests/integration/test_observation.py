@@ -64,8 +64,8 @@ def fields(text: bytes) -> dict[str, str]:
 def slow_sleeps(client: Values) -> list[Any]:
     """Return the slow log's DEBUG entries.
 
-    Other entries are ignored, because on a busy machine other commands can be slow too. Those that
-    go through the router wait for all processes, which can easily take 10 ms.
+    Other entries are ignored, because on a busy machine other commands can be logged as slow too.
+    For example, a command that waits for all of the server's processes can easily take 10 ms.
     """
     return [entry for entry in client.call("SLOWLOG", "GET", "-1") if entry[3][0] == b"DEBUG"]
 
@@ -96,7 +96,10 @@ def test_a_slow_command_is_logged_with_its_client(client: Values) -> None:
 
 
 def test_memory_is_purged_without_a_word(server_pool: ServerPool, client: Values) -> None:
-    """Regression: the workers did not recognize the purge request, and logged a complaint."""
+    """MEMORY PURGE succeeds without logging a complaint.
+
+    Regression: the workers did not recognize the purge request, and logged it.
+    """
     assert client.call("MEMORY", "PURGE") == b"OK"
     assert "'purge'" not in server_pool.get(Configuration(shards=2)).log()
 

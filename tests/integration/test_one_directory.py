@@ -1,4 +1,8 @@
-"""A mixed, copied, linked or incomplete data directory loads consistently or is refused."""
+"""A server either loads consistent data from an altered data directory, or refuses to start.
+
+For example, the directory mixes files from two saves, lacks a manifest, or is a copy of a backup
+made with hard links.
+"""
 
 from __future__ import annotations
 

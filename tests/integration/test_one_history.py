@@ -68,9 +68,10 @@ def is_synced(disk, data, shard):
 
 
 def commit_only_on_b(server, data, client):
-    """Leave `MSET a 1 b 1` committed on the shard of `b`, but not on the shard of `a`.
+    """Send `MSET a 1 b 1` through `client`, and let only the shard that owns `b` commit it.
 
-    The latter is stopped with SIGSTOP before it can commit. Return its pid.
+    The shard that owns `a` is stopped with SIGSTOP before it can commit. Return that shard's pid.
+    `data` is the server's data directory.
     """
     pids = server.shard_pids()
     os.kill(pids[B], signal.SIGSTOP)

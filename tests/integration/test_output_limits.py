@@ -107,9 +107,10 @@ def test_a_single_reply_beyond_the_limit_is_never_assembled(own_server):
 def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """A stopped worker simulates a slow one, and the shard's memory must stay bounded.
+    """A shard's memory stays bounded while a worker does not read its replies.
 
-    No reply is lost, and the shard keeps serving other clients.
+    The test suspends the worker with SIGSTOP. No reply is lost, and the shard keeps serving other
+    clients.
     """
     server = own_server(shards=1, workers=1, extra=("--cluster-enabled", "yes"))
     shard, worker = server.shard_pids()[0], server.worker_pids()[0]
@@ -167,7 +168,10 @@ def require_password(server: Shardis) -> None:
 def test_who_has_not_said_the_password_is_closed_for_replies_that_are_not_read(
     transport: str, port: str, command: tuple[str, ...], own_server: Callable[..., Shardis]
 ) -> None:
-    """Regression: 139 MB of rejected commands grew a worker from 28 MB to 697 MB."""
+    """An unauthenticated client that keeps sending but never reads its replies is disconnected.
+
+    Regression: 139 MB of rejected commands grew a worker from 28 MB to 697 MB.
+    """
     if transport == "unix" and port == "shard":
         pytest.skip("a shard has no unix socket")
     server = own_server(

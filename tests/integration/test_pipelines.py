@@ -1,7 +1,7 @@
 """Many concurrent clients send random pipelines, and check the replies byte for byte.
 
-Each client has its own keys, some of which share a slot. Its model is therefore exact whatever the
-other clients do, and a misdirected reply is detected at once. Pipelines are split into writes as
+Each client has its own keys, some of which share a slot. A client can therefore predict its replies
+exactly, and notices at once if it gets another client's reply. Pipelines are split into writes as
 small as one byte, and some values exceed the socket buffers.
 """
 

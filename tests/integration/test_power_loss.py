@@ -51,9 +51,9 @@ class Marking(Writer):
 
 
 def write(tmp_path: Path, policy: str, shards: int, rewrite: bool) -> Path:
-    """Run a traced server under write load, kill it, and return the trace directory.
+    """Run a server under write load, kill it, and return the directory of its file I/O trace.
 
-    With `rewrite`, an AOF rewrite starts during the load.
+    `policy` is the `appendfsync` setting. With `rewrite`, an AOF rewrite starts during the writes.
     """
     trace = tmp_path / "trace"
     trace.mkdir()
@@ -130,7 +130,10 @@ def check(loaded: Loaded, label: str, answered: list[int], policy: str) -> None:
 
 
 class Unlucky(random.Random):
-    """An RNG that makes the simulated disk lose everything that was not fsynced."""
+    """A fake RNG that always picks the worst outcome for a simulated power loss.
+
+    When it is passed to the disk's `lose` method, every change that was not fsynced is lost.
+    """
 
     def randint(self, a: int, b: int) -> int:
         return a

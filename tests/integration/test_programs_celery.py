@@ -44,7 +44,10 @@ def worker(server: Server, *words: str) -> Worker:
 
 
 def test_tasks_are_done_once_each(server: Server, tasks: ModuleType) -> None:
-    """Half of the tasks are queued before the workers start. The rest wake idle workers."""
+    """Two Celery workers run each task exactly once.
+
+    Half of the tasks are queued before the workers start. The rest arrive when they are idle.
+    """
     for number in range(TASKS):
         tasks.note.delay(str(number))
     marks = tasks.marks()
@@ -113,7 +116,10 @@ def test_chords_groups_and_tasks_for_later(server: Server, tasks: ModuleType) ->
 def test_what_is_revoked_does_not_run(
     server: Server, tasks: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Workers receive the revocation through pub/sub, and reply through a queue."""
+    """A Celery worker does not run a task that has been revoked.
+
+    Celery sends the revocation through pub/sub, and the worker confirms it through a queue.
+    """
     monkeypatch.setenv("PROGRAM_CONTROL", "yes")
     control = tasks.app.control
     with running(worker(server, "--concurrency=1", "--pool=solo")):

@@ -52,7 +52,10 @@ def value_of(result: Any) -> object:
 
 
 def test_results_come_back(server: Server, tasks: ModuleType) -> None:
-    """Half of the tasks are queued before the consumers start. The rest wake idle consumers."""
+    """Huey consumers run every queued task, and the right results come back.
+
+    Half of the tasks are queued before the consumers start. The rest wake idle consumers.
+    """
     results = [tasks.add(number, 1000) for number in range(TASKS)]
     workers = [consumer(server, "plain", "--workers", "2") for _ in range(2)]
     with running(*workers):

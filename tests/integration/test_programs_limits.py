@@ -1,6 +1,7 @@
-"""The unmodified `limits` package on three shards. Each of its strategies is a Lua script.
+"""Tests the unmodified rate limiting package `limits` against a server with three shards.
 
-Flask-Limiter and slowapi are built on it. Its `reset` script deletes keys that it has not declared.
+Flask-Limiter and slowapi are built on it. Each of its strategies is a Lua script. The test also
+calls `reset`, whose script deletes keys that are not declared in KEYS.
 """
 
 from __future__ import annotations

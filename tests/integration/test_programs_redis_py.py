@@ -266,7 +266,7 @@ def test_pubsub_in_asyncio(server: Server, protocol: int) -> None:
 
 
 def test_locks_are_released_extended_and_lost(client: Any) -> None:
-    """Tests one lock on each shard.
+    """redis-py's Lock can be acquired, extended, released and lost, with its key on any shard.
 
     redis-py releases, extends and reacquires a lock with single-key Lua scripts.
     """

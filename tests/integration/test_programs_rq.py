@@ -58,7 +58,7 @@ def test_jobs_of_two_queues_are_done_once_each(server: Server, connection: redis
 def test_a_worker_that_waits_is_woken(
     queues: list[str], server: Server, connection: redis.Redis
 ) -> None:
-    """An RQ worker blocks in BLMOVE if it has one queue, and in BLPOP if it has several."""
+    """A new job wakes an idle RQ worker, which waits in BLMOVE (one queue) or BLPOP (several)."""
     one = worker(server, *queues)
     with running(one):
         until(
@@ -128,7 +128,10 @@ def test_jobs_for_later_are_scheduled(server: Server, connection: redis.Redis) -
 def test_a_queue_survives_kill_9_of_the_whole_server(
     shards: int, workers: int, tmp_path: Path
 ) -> None:
-    """At the kill, some jobs are finished, one is running, and the rest are queued or deferred."""
+    """All RQ jobs complete after the server is killed and restarted.
+
+    At the kill, some jobs are finished, one is running, and the rest are queued or deferred.
+    """
     first, second = (ours(tmp_path, *LOGGED, shards=shards, workers=workers) for _ in range(2))
     second.port = first.port
     gate = tmp_path / "gate"

@@ -169,9 +169,9 @@ EVENTS: dict[str, tuple[str, Script]] = {
 
 
 def messages(heard: dict[int, bytes]) -> dict[int, list[bytes]]:
-    """Split each listener's bytes into messages, and sort them.
+    """Turn {client number: bytes received} into {client number: sorted list of messages}.
 
-    Keyspace events are ordered for each key, but not across shards.
+    The messages are sorted because keyspace events from different shards may arrive in any order.
     """
     found = {}
     for listener, data in heard.items():
@@ -257,7 +257,11 @@ def test_shard_channels_follow_their_slots(server_pool: ServerPool) -> None:
 
 @pytest.mark.usefixtures("ours_only")
 def test_a_node_tells_of_its_own_keys_only(server_pool: ServerPool) -> None:
-    """As in Redis Cluster, a client that wants all events must subscribe at every node."""
+    """In cluster mode, a shard's own port delivers keyspace events for its own keys only.
+
+    This matches a node of Redis Cluster. A subscriber on the main port gets the events for all
+    keys.
+    """
     ours = server_pool.get(Configuration(shards=3, workers=2, extra=("--cluster-enabled", "yes")))
     with ours.client() as client, ours.client() as everywhere, contextlib.ExitStack() as stack:
         client.call("CONFIG", "SET", "notify-keyspace-events", "E$")
@@ -386,10 +390,11 @@ def test_a_client_does_not_hear_what_it_said_before_it_subscribed(
 def test_each_of_several_subscriptions_counts_from_its_own_time(
     own_server: Callable[..., Shardis], transport: str
 ) -> None:
-    """Each SUBSCRIBE takes effect from its arrival, even if the worker reads it later.
+    """A subscriber gets all messages published after its SUBSCRIBE reached the server's socket.
 
-    The kernel timestamps each piece of a socket's unread data, but merges the pieces after about 40
-    ms. An attempt that takes longer proves nothing, and is retried.
+    This holds for each of several SUBSCRIBEs that the worker reads late. The worker relies on the
+    kernel's arrival timestamps, which get merged after about 40 ms. So the test retries if it was
+    too slow to send the commands in that time.
     """
     ours = own_server(shards=2, workers=2, transport=transport)
     with contextlib.ExitStack() as stack:

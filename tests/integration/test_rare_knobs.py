@@ -1,6 +1,7 @@
-"""Cover the code paths below and above thresholds that random tests rarely cross.
+"""Tests code paths that depend on size thresholds which the random tests rarely reach.
 
-The thresholds are "knobs" (protocol/knobs.py), which these tests set very low.
+These tests set the thresholds ("knobs", see protocol/knobs.py) very low, and then use data on both
+sides of them.
 """
 
 import json

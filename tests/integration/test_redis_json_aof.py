@@ -1,7 +1,8 @@
-"""An imported Redis AOF is replayed with the JSON path rules of the version that wrote it.
+"""Tests replaying the JSON commands in an AOF that Redis wrote.
 
-That version is read from the AOF's base file. When the AOF is loaded by a starting server or a
-restore instead of an import, the rules of shardis 0.2.0 apply.
+Some JSON paths match different values in different versions. An import behaves like the Redis
+version named in the AOF's base file. A server startup or a restore behaves like shardis 0.2.0,
+which may have appended to that AOF.
 """
 
 from __future__ import annotations
@@ -43,10 +44,10 @@ def imported(directory, key="k"):
 
 
 def loaded(directory):
-    """Replay the AOF in `directory`, and return the JSON text of the key `k`.
+    """Replay the AOF in `directory` as a server startup would, and return the JSON text of key "k".
 
-    This uses the JSON path rules of shardis 0.2.0, as a startup or a restore does. `imported` uses
-    those of the Redis version that wrote the AOF.
+    Unlike an import, this evaluates JSON paths as shardis 0.2.0 did, whichever version wrote the
+    AOF.
     """
     return parse(call_in(load(aof_files(directory))[1], "JSON.GET", "k")).value
 

@@ -24,7 +24,10 @@ def assert_finishes(server):
 @pytest.mark.parametrize(("shards", "options"), [(1, ()), (2, ()), (2, LOGGED)])
 def test_saves_rewrites_and_restarts_follow_a_rename(tmp_path, shards, options):
     def rename():
-        """Rename the data directory. A new directory takes its old name, and must stay empty."""
+        """Rename the data directory, and create an empty one under its old name.
+
+        The test checks at the end that the server wrote nothing to the empty one.
+        """
         nonlocal data
         left.append(data)
         data = data.rename(tmp_path / f"data{len(left)}")

@@ -1,4 +1,4 @@
-"""A running server keeps its code when the installed files change or disappear.
+"""A running server keeps working when its installed files are replaced or deleted.
 
 Regression: modules were imported lazily, so rolling back a failed upgrade crashed the old server.
 """

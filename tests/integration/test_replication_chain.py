@@ -1,8 +1,10 @@
 """Random writes through Redis -> shardis (3 shards) -> shardis (2) -> Redis, with faults.
 
 As a replica, shardis only forwards its primary's bytes. To test the replication stream that it
-generates itself, half the rounds promote the 3-shard server and write to it directly. Only a crash
-may cause a full sync, since a full sync would hide errors in the stream.
+generates itself, half the rounds promote the 3-shard server and write to it directly.
+
+A full sync would hide errors in the stream. So the tests also assert that none happens, unless the
+fault is a crash.
 """
 
 from __future__ import annotations
@@ -108,7 +110,10 @@ def random_writes(draw: Draw, primary: Server) -> Iterator[list[Args]]:
 
 
 def counting(done: threading.Event) -> Iterator[list[Args]]:
-    """Yield INCR pipelines until `done` is set. Losing or repeating one changes the digest."""
+    """Yield pipelines of INCRs until `done` is set.
+
+    A replica that loses or repeats an INCR ends up with a different DEBUG DIGEST.
+    """
     keys = itertools.cycle(b"count:%d" % number for number in range(100))
     while not done.wait(0.002):
         first, *queued = ([b"INCR", next(keys)] for _ in range(3))

@@ -120,10 +120,10 @@ def test_rehashing_is_reported(own_server: Callable[..., Shardis]) -> None:
     )
 
     def table_sizes() -> list[int]:
-        """Return [total size, old size, rehash count] of the hash tables, from MEMORY STATS.
+        """Return three hash table statistics from MEMORY STATS.
 
-        The old size covers the tables that are being replaced by a rehash, and the count is of
-        rehashes in progress. Both sizes are numbers of buckets, divided by 4096.
+        They are the size of all tables, the size of the old tables that are being rehashed, and the
+        number of rehashes in progress. Sizes are in units of 4096 buckets.
         """
         flat = ask(client, "MEMORY", "STATS")
         tables, old, count = (int(flat[flat.index(name.encode()) + 1]) for name in names)
@@ -168,10 +168,10 @@ def test_field_ttls_with_a_replica_are_logged(
 def test_field_ttls_are_not_logged_for_a_backlog_without_replicas(
     own_server: Callable[..., Shardis], redis8: Oracle
 ) -> None:
-    """The warning about replicating field TTLs is not logged until a replica is connected.
+    """The server warns about replicating hash field TTLs only once a replica is connected.
 
-    It is logged only once, so a replication backlog without replicas must not trigger it. A
-    migration, for example, leaves such a backlog behind.
+    The warning is logged only once, so it must not be wasted on a replication backlog that has no
+    replicas. A migration, for example, leaves such a backlog behind.
     """
     server = own_server(extra=("--repl-diskless-sync-delay", "0"))
     with server.client(60) as client, redis8.client(60) as replica:

@@ -212,7 +212,10 @@ def migrate(server: Shardis, keys: list[str]) -> bytes:
 
 
 def missing(client: RespClient, keys: list[str] = KEYS) -> list[str]:
-    """Return the `keys` that a plain client cannot read with the expected value."""
+    """Return the `keys` whose value, read with MGET, is not the key's own name.
+
+    If MGET fails because a shard is down, return all of them.
+    """
     reply = parse(client.call("MGET", *keys))
     if not isinstance(reply.value, list):  # a shard is down
         return keys
@@ -311,7 +314,10 @@ def test_a_node_that_loads_an_old_snapshot_leaves_out_what_has_gone(start) -> No
 
 
 def test_the_target_of_an_open_slot_comes_back_with_what_was_saved(start) -> None:
-    """Regression: the importing shard loaded only its own slots, and lost the migrated keys."""
+    """No saved key is lost if a shard crashes while it is importing a slot.
+
+    Regression: on restart, it loaded only the slots that it owned, and so lost the migrated keys.
+    """
     server = start()
     before, after, stays = KEYS[:3]
     with server.client(60) as client:

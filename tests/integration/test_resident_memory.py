@@ -1,4 +1,4 @@
-"""The server's memory as the operating system sees it."""
+"""Tests that freed memory is returned to the OS, and that used_memory_rss is accurate."""
 
 from __future__ import annotations
 

@@ -179,9 +179,11 @@ def test_clients_of_a_shards_own_port_lose_nothing(own_server) -> None:
 
 
 def restart_during(server: Shardis, job: tuple[str, ...], *meanwhile: tuple[str, ...]) -> dict:
-    """Restart shard 0 while the background `job` is slowed down, and return the restart's status.
+    """Restart shard 0 during a background job, and return the restart's final status.
 
-    The commands in `meanwhile` run while the restart is waiting.
+    `job` is the command that starts the job, such as BGSAVE. The job is slowed down so that the
+    restart has to wait, and the commands in `meanwhile` run during that wait. The status is the
+    last entry of SHARDIS RESTARTS.
     """
     with server.client(PATIENCE_SECONDS) as client:
 

@@ -1,8 +1,8 @@
-"""Clients that send garbage, stop halfway, never read, or disconnect abruptly.
+"""Tests clients that send garbage, stop halfway, never read, or disconnect abruptly.
 
-Replies to garbage are compared with redis-server's, including whether the connection is closed.
-Each input is small enough that a server has read all of it when it finds the error. Unread bytes
-would turn the error reply into a connection reset.
+Garbage must get the same reply as from redis-server, and close the connection in the same cases.
+The inputs are kept small, so that the server has read everything by the time it finds the error. If
+it closed a socket with unread data, the client would get a TCP reset instead of the error reply.
 """
 
 from __future__ import annotations
@@ -103,7 +103,10 @@ def test_a_protocol_error_is_told_and_ends_the_connection(
 
 @pytest.mark.parametrize("data", HARMLESS.values(), ids=HARMLESS)
 def test_odd_input_is_answered_as_by_redis(data: bytes, shardis: Shardis, oracle: Oracle) -> None:
-    """The client half-closes after the input. The server answers what it can, then closes."""
+    """Unusual input gets the same replies as from Redis, whether it is sent whole or in two parts.
+
+    The client then closes its sending side, and reads until the server closes the connection.
+    """
     expected = answer(oracle, data, end=True)
     assert answer(shardis, data, end=True) == expected
     assert answer(shardis, data, cut=len(data) // 2, end=True) == expected

@@ -57,9 +57,9 @@ def lone() -> Iterator[Shardis]:
 def test_what_a_script_has_done_is_undone_when_its_worker_dies(
     lone: Shardis, declared: bool
 ) -> None:
-    """The worker is killed while a script that writes to every shard is still running.
+    """A script's writes are rolled back on every shard if its worker is killed while it runs.
 
-    `declared` says whether the script gets its keys in KEYS or in ARGV.
+    With `declared`, the script gets its keys in KEYS. Otherwise it gets them in ARGV.
     """
     keys = [key_in(shard) for shard in range(SHARDS)]
     workers = lone.worker_pids()
@@ -227,9 +227,10 @@ def end_script(server: Server) -> None:
 def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
     server_pool: ServerPool, workers: int
 ) -> None:
-    """Regression: a command that waited for the busy shard kept all other shards locked.
+    """Commands that need a shard that is stuck in a script get BUSY, and other shards keep serving.
 
-    It did so even after its client had disconnected.
+    Regression: a command that waited for the busy shard kept all other shards locked, even after
+    its client had disconnected.
     """
     options = ("--busy-reply-threshold", "1500")
     server = server_pool.get(Configuration(shards=SHARDS, workers=workers, extra=options))
@@ -283,7 +284,11 @@ def test_nobody_waits_for_a_shard_whose_script_runs_for_too_long(
 def test_a_long_script_over_several_shards_keeps_nobody_from_other_keys(
     server_pool: ServerPool,
 ) -> None:
-    """Regression: a command that waited for the script's keys kept all other keys locked."""
+    """An endless script on several shards does not block writes to keys that it does not use.
+
+    Regression: a command such as FLUSHALL kept all other keys locked while it waited for the
+    script's keys.
+    """
     options = ("--busy-reply-threshold", "1500")
     server = server_pool.get(Configuration(shards=SHARDS, extra=options))
     names = (f"{{{key_in(shard)}}}other" for shard in range(SHARDS))

@@ -108,8 +108,8 @@ def play_commands(server: Server, resp: int) -> Answers:
 def compare(ours: Answers, theirs: Answers, resp: int) -> None:
     """Assert that our replies equal those of Redis 7.2, and list all that differ.
 
-    `theirs` may come from Redis 7.0, so the 7.2 replies saved in RECORD take precedence. `resp` is
-    the protocol version.
+    `theirs` has the replies of a live Redis, which may be 7.0. Where 7.0 and 7.2 differ, the 7.2
+    reply is read from the file RECORD instead. `resp` is the protocol version.
     """
     recorded = json.loads(RECORD.read_text())[str(resp)]
     wanted = {call: recorded.get(call, answer.decode("latin-1")) for call, answer in theirs.items()}
@@ -345,7 +345,10 @@ def until_busy(server: Server) -> None:
 
 @pytest.fixture(params=[1, 3], ids=["one-shard", "three-shards"])
 def impatient(request: pytest.FixtureRequest) -> Iterator[Server]:
-    """A private server with a low busy threshold, for tests that leave an unkillable script."""
+    """A server with a `busy-reply-threshold` of 100 ms, which is killed after the test.
+
+    It is not shared, so the test may leave a script running that SCRIPT KILL cannot stop.
+    """
     options = ("--busy-reply-threshold", "100")
     server = Shardis(Configuration(shards=request.param, extra=options)).start()
     yield server
@@ -421,7 +424,10 @@ def test_a_transaction_can_ask_all_shards_for_a_script_and_a_digest(shardis: Ser
 
 
 def record() -> None:
-    """Run all test calls on Redis 7.2 and 7.0. Where they differ, save 7.2's reply to RECORD."""
+    """Record the replies in which Redis 7.2 differs from 7.0 for this module's test cases.
+
+    The replies of 7.2 are written to the JSON file at RECORD.
+    """
     newer = Oracle()
     older = Oracle()
     older.binary = "redis-server"

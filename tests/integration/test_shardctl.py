@@ -96,7 +96,10 @@ def test_slots_says_where_keys_live(shardis: Shardis) -> None:
 
 
 def test_a_wrong_password_is_refused(shardis: Shardis) -> None:
-    """The server has no password, so supplying one is an error."""
+    """shardctl fails if it is given a password for a server that has none.
+
+    Its error message must not reveal the password.
+    """
     done = shardctl(shardis, "status", "--password", "secret")
     assert done.returncode == 4
     assert "secret" not in done.stderr
@@ -111,7 +114,10 @@ def test_a_stopped_server_is_told_from_a_running_one(
 
 
 def test_a_shard_that_is_down_is_degraded_not_gone(own_server: Callable[..., Shardis]) -> None:
-    """The restarted shard stays down, because its snapshot takes 1,000 seconds to load."""
+    """`shardctl status` still lists a shard that is down, and exits with code 1.
+
+    The test kills the shard, and keeps it down by making its snapshot take 1,000 seconds to load.
+    """
     server = own_server(shards=2, extra=("--shard-loss-policy", "continue"))
     with Client(Target(port=server.port)) as client:
         client.call("MSET", *(f"{{a}}{number}" for number in range(2000)))

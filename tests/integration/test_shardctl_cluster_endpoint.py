@@ -71,9 +71,9 @@ def cluster():
 
 @pytest.fixture
 def resolve(monkeypatch):
-    """A function that takes local ports, and redirects connections to the hostname NAME to them.
+    """Return a function that makes the hostname NAME resolve to a given list of local ports.
 
-    Each DNS lookup of NAME returns 127.0.0.1 with the next port, round-robin.
+    Each DNS lookup of NAME then returns 127.0.0.1 with the next port, round-robin.
     """
     real = socket.getaddrinfo
 

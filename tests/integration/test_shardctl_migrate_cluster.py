@@ -104,9 +104,10 @@ def cluster(release: str) -> Iterator[Cluster]:
 
 @contextmanager
 def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
-    """Write to each primary of `cluster` in the background, until that primary says NOREPLICAS.
+    """Keep writing to each primary while the `with` block migrates `cluster` to `target`.
 
-    After the block, assert that `target` has exactly the writes that were acknowledged.
+    The migration ends by making the primaries refuse writes with NOREPLICAS, which stops the
+    writers. After the block, assert that `target` has exactly the writes that were acknowledged.
     """
     failed = threading.Event()
 
@@ -135,7 +136,10 @@ def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
 
 
 def once_synced(monkeypatch: pytest.MonkeyPatch, event: Callable[[], None], times: int = 1) -> None:
-    """Call `event` whenever a live migration's target has synced, but at most `times` times."""
+    """Patch live migration to call `event` after each of its first `times` syncs.
+
+    A sync ends when the target has become a replica of the source, and has nearly caught up.
+    """
     real, left = migrate_live.sync, iter(range(times))
 
     def sync(*arguments):

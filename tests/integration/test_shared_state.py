@@ -127,11 +127,11 @@ def refusals():
 
 
 def refused_blocks(server, commands, *, is_queued):
-    """Run a MULTI block for each of CALLS while writes are refused, and return the replies.
+    """Run scripts in MULTI blocks while the server refuses writes, and return the replies.
 
-    `commands` is a pair of pipelines. The first makes the server refuse writes, and the second
-    undoes that. With `is_queued`, the blocks are queued beforehand, and only EXEC is sent while
-    writes are refused.
+    Each block has one EVAL, FCALL or similar command from `CALLS`. `commands` is a pair of
+    pipelines: the first makes the server refuse writes, and the second undoes that. With
+    `is_queued`, the blocks are queued beforehand, and only EXEC is sent while writes are refused.
     """
     begin, end = commands
     with contextlib.ExitStack() as stack:

@@ -108,8 +108,8 @@ def test_every_kind_of_snapshot_succeeds_under_traffic(kind: str) -> None:
 def test_a_snapshot_has_a_prefix_of_each_pipeline(tmp_path: Path) -> None:
     """A snapshot taken under load has each client's writes up to some point, and none after it.
 
-    Waiting for locks is not enough to ensure this, because plain writes and some cross-shard writes
-    take no locks.
+    It would not be enough for the snapshot to wait until all locks are free, because plain writes
+    and some cross-shard writes take no locks.
     """
     options = "--save", "", "--auto-unite", "no"
     counters = "{a}n", "{b}n", "{c}n"
@@ -131,9 +131,9 @@ def test_a_snapshot_has_a_prefix_of_each_pipeline(tmp_path: Path) -> None:
 def test_a_read_only_transaction_is_on_one_side_of_an_aof_cut(tmp_path: Path) -> None:
     """After an AOF rewrite, a read-only transaction is in all shards' new files or in none.
 
-    Even a read-only transaction leaves a #TXN marker in the AOF of each shard that it uses. If one
-    were missing, the transaction would look incomplete. After a power failure, recovery truncates
-    an AOF at its first incomplete transaction.
+    Even a read-only transaction leaves a #TXN marker in the AOF of each shard that it uses. If only
+    some of the new files had the marker, the transaction would look incomplete. Recovery after a
+    power failure would then truncate the AOFs there, and lose the later writes.
     """
     options = "--appendonly", "yes", "--appendfsync", "no", "--auto-unite", "no"
     block = [("MULTI",), ("GET", A), ("GET", B), ("GET", C), ("EXEC",)]

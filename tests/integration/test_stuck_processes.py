@@ -32,7 +32,10 @@ def info(server: Shardis) -> str:
 
 @pytest.mark.timed
 def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -> None:
-    """Regression: INFO showed the shard as up with 0 keys, and shardctl found no server."""
+    """INFO and `shardctl status` show a shard that is frozen by SIGSTOP as stuck.
+
+    Regression: INFO showed the shard as up with 0 keys, and shardctl found no server.
+    """
     server = own_server(shards=2, workers=1)
     pid = server.shard_pids()[1]
     with stopped(pid), server.client() as client:
@@ -60,7 +63,10 @@ def test_a_stopped_shard_is_shown_as_stuck(own_server: Callable[..., Shardis]) -
 def test_nobody_waits_for_a_stopped_shard_who_does_not_need_it(
     own_server: Callable[..., Shardis],
 ) -> None:
-    """Regression: while one shard was stopped, FLUSHALL kept the other shards locked."""
+    """While one shard is suspended, commands that need only other shards still run.
+
+    Regression: a FLUSHALL that waited for the suspended shard kept the other shards locked.
+    """
     server = own_server(shards=2, workers=1)
     keys = {slot(key.encode()) * 2 // SLOTS: key for key in map(str, range(10))}
     patient = server.client(timeout=PATIENCE_SECONDS)
@@ -193,7 +199,10 @@ class Streams:
 
 
 def test_a_server_ends_though_its_clients_never_pause(own_server: Callable[..., Shardis]) -> None:
-    """Regression: workers waited for a moment with no requests in flight, and had to be killed."""
+    """SIGTERM stops the server cleanly, even while clients send requests nonstop.
+
+    Regression: the workers would not exit until no request was in flight, so they had to be killed.
+    """
     server = own_server()
     assert server.process is not None
     with Streams(server):

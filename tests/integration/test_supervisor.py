@@ -149,7 +149,7 @@ def test_a_wrong_configuration_stops_the_start(words: list[str]) -> None:
 def test_what_a_client_has_ordered_is_done_though_its_worker_dies(server: Server) -> None:
     """CONFIG SET io-workers 3 completes even if the worker that forwarded it dies.
 
-    Regression: the router stopped halfway, so the third worker was announced but not started.
+    Regression: the router stopped halfway through the change, and never started the third worker.
     """
     with socket.create_connection(("127.0.0.1", server.port), 5) as client:
         client.sendall(b"last CONFIG SET io-workers 3\n")

@@ -100,10 +100,10 @@ def write_as(how, samples):
 
 
 def write_concurrently(server, keys, meanwhile):
-    """Add samples to `keys` from several clients, calling `meanwhile` until they finish.
+    """Add samples to the time series `keys` from several clients at once.
 
-    The clients share one timestamp counter, so one client's sample may end a compaction bucket that
-    the others are still adding to.
+    Call `meanwhile` repeatedly until they finish. The clients share one timestamp counter. So one
+    client may start a new compaction bucket while the others still add to the previous one.
     """
     clock = count()
 
@@ -234,9 +234,9 @@ def test_deleting_the_open_bucket_reopens_the_previous_one(client):
 def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
     """A compaction rule puts its first sample in the right bucket, even if it is out of order.
 
-    The series has 1 at time 15 when the rule is created. It then gets 2 at time 12, and 4 at time
-    25. So the bucket at 10 sums to 3, and the one at 20 to 4. RedisTimeSeries 1.12.2 differs: it
-    merges the two, and stores only the sum 7 at time 20.
+    As (time, value), the series holds (15, 1) when the rule is created, and then gets (12, 2) and
+    (25, 4). The bucket at time 10 must sum to 3, and the bucket at time 20 to 4. RedisTimeSeries
+    1.12.2 instead merges both buckets, and stores only (20, 7).
     """
     ask(client, "TS.ADD", SOURCE, 15, 1)
     run(client, f"TS.CREATE {FAR}; TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum 10")
@@ -249,7 +249,8 @@ def test_a_wider_rule_keeps_its_destination_sorted_and_unique(client, late, expe
     """Widening a compaction rule's buckets leaves no duplicate or out-of-order timestamp.
 
     The old rule puts the sample with timestamp `late` into the bucket at 100 or 110. The wider rule
-    then writes a bucket at 100. RedisTimeSeries 1.12.2 differs: it just appends that one.
+    then writes a bucket at 100, which must replace or precede the old one. RedisTimeSeries 1.12.2
+    appends it instead.
     """
     rule = f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum"
     run(client, f"TS.ADD {FAR} 0 1; TS.ADD {SOURCE} 125 1; {rule} 10; TS.ADD {SOURCE} {late} 2")

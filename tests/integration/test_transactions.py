@@ -51,7 +51,7 @@ def ask(server: Server, *call: bytes | str | int) -> bytes:
 
 @pytest.mark.timed
 def test_a_key_of_512_megabytes_is_renamed_and_nothing_stays_held(server: Server) -> None:
-    """RENAME moves the value to another shard.
+    """RENAME can move a value of almost 512 MB to another shard.
 
     Once serialized, the value is over 512 MB, the most that a client may send as one argument.
     """
@@ -166,7 +166,10 @@ async def crowd_beside_renames(server: Server, seconds: float) -> float:
 def test_a_rename_goes_on_while_all_queues_are_full(
     seconds: float, own_server: StartServer
 ) -> None:
-    """Regression: the server deadlocked after a few hundred renames."""
+    """Cross-shard RENAMEs keep completing while other clients flood one of the shards.
+
+    Regression: the server deadlocked after a few hundred renames.
+    """
     server = own_server(shards=2, workers=1)
     assert asyncio.run(crowd_beside_renames(server, seconds)) < STUCK_SECONDS
     assert ask(server, "FLUSHALL") == OK
@@ -176,7 +179,10 @@ def test_a_rename_goes_on_while_all_queues_are_full(
 
 
 def test_a_command_may_have_more_than_a_million_keys(server: Server) -> None:
-    """Regression: with over 2^20 keys, a command ran only on the first shard."""
+    """SUNIONSTORE with over 2^20 keys reads the keys of every shard.
+
+    Regression: such a command ran only on the first shard.
+    """
     target, one, other = keys_of(2, 3)[::-1]
     missing = b"{%b}none" % one
     with server.client(timeout=60.0 * server.slowness) as client:
@@ -226,11 +232,11 @@ ROUNDS = 100
 
 
 def compare_sizes(client: RespClient, call: Callable[[list[bytes], int], Call]) -> None:
-    """Record the ratio of a command's median latency on large keys to that on small keys.
+    """Measure how much slower a two-key command is on large values than on small ones.
 
-    The caller fills the four keys of `keys_of(2, 4)`: the first two with large values, and the last
-    two with small ones. `call(pair, round_number)` builds the command. Each round runs it on both
-    pairs.
+    The ratio of the median latencies goes to `timings.record`. `call(key_pair, round_number)`
+    builds the command. The caller must first fill the four keys that `keys_of(2, 4)` returns: the
+    first pair with large values, and the second pair with small ones.
     """
     keys = keys_of(2, 4)
     times = [
@@ -349,9 +355,9 @@ def test_an_ordered_end_waits_for_transactions_under_way(own_server: StartServer
 def test_an_exec_that_is_cut_off_between_its_commands_has_not_happened(
     own_server: StartServer, victim: str
 ) -> None:
-    """The `victim` process is killed after two of the transaction's four writes.
+    """A transaction has no effect if a worker or shard is killed after two of its four writes.
 
-    A DEBUG SLEEP in the middle leaves time for that, and makes the commands run one by one.
+    A DEBUG SLEEP in the middle leaves time for the kill, and makes the commands run one by one.
     """
     server = own_server(shards=2, workers=1)
     pids = {"worker": server.worker_pids()[0], "shard": server.shard_pids()[1]}

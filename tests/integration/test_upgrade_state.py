@@ -72,9 +72,10 @@ def test_a_password_set_during_an_upgrade_aborts_it(own_server) -> None:
 
 
 def probed(server: Shardis) -> Acl:
-    """Return the ACL and settings that a new version gets by querying `server` as a client.
+    """Return the ACL state that an upgrade would recover by querying `server` as a client.
 
-    That is the fallback for an old server that does not hand over its state.
+    The new process falls back on such queries if the old server is unable to hand over its state.
+    They also recover the settings, which the returned Acl has in its config.
     """
     config = read_command_line(server.command()[3:])
     acl = Acl(config, full_table())

@@ -1,7 +1,7 @@
 """Live upgrades: a new process replaces a running server, and clients lose nothing.
 
-Both processes run the same version here. The tests check that everything the old server has is
-either shut down or handed over.
+Both processes run the same version here. The tests check that the old server releases each of its
+resources, or hands it over to the new one.
 """
 
 from __future__ import annotations

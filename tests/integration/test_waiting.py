@@ -161,10 +161,12 @@ def test_who_waits_is_listed_and_does_not_keep_a_pause_or_the_end_waiting(
 def test_a_turn_that_comes_at_the_end_of_a_transaction_that_has_none_of_its_keys(
     server_pool: ServerPool,
 ) -> None:
-    """Regression: keys were locked for a blocked client that was never woken, and stayed locked.
+    """A transaction wakes a blocked client through a chain, without using that client's keys.
 
     Client 0 blocks in BLPOP on list b and a list on another shard. Client 1 blocks in BLMOVE from a
-    to b. A transaction then pushes to a, so it must wake client 0 without touching its keys.
+    to b. A transaction then pushes to a, which must wake client 1 and then client 0.
+
+    Regression: client 0 was never woken, and the keys that were locked for it stayed locked.
     """
     server = server_pool.get(Configuration(shards=2))
     here, there = (key.decode() for key in keys_of(2, 2))

@@ -25,7 +25,10 @@ pytestmark = [
 
 
 def observe(server: Shardis) -> list[object]:
-    """Describe the server as /proc and a client see it, without its port and directory."""
+    """Return facts about the server, such as its config, command lines and signal masks.
+
+    Its port and directory are removed from them, so that two servers can be compared.
+    """
     proc = Path(f"/proc/{server.pid}")
     status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
     with server.client() as client:

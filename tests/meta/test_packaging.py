@@ -1,8 +1,8 @@
 """The wheel installs one top-level package, runs from any directory, and causes no name clashes.
 
-Most tests use a wheel of the extensions already built in this tree, which takes seconds. The slow
-tests install the dependencies afresh. One builds a wheel from the sdist, and runs it with the
-newest versions. The other runs this tree's wheel with the oldest.
+Most tests package the extensions that are already built in this tree, which takes only seconds. Two
+slow tests install the dependencies afresh. One builds a wheel from the sdist, and runs it with the
+newest dependencies. The other runs this tree's wheel with the oldest supported dependencies.
 """
 
 from __future__ import annotations
@@ -124,7 +124,10 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def environment(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """A new environment with the wheel installed, which must add only the name `shardis`."""
+    """A new Python environment with the wheel installed.
+
+    It also asserts that `shardis` is the only top-level package that the wheel installs.
+    """
     fresh = Environment(tmp_path_factory.mktemp("environment"))
     before = fresh.names()
     run(

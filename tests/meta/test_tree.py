@@ -68,7 +68,10 @@ def test_no_build_product_is_in_the_tree() -> None:
 
 
 def test_programs_compiled_when_needed_are_in_the_tree() -> None:
-    """Handwritten C files are easy to forget, since .gitignore excludes C for Cython's output."""
+    """Every C file that the benchmarks compile on demand is tracked by git.
+
+    Such files are easy to leave out, because .gitignore excludes the C files that Cython generates.
+    """
     named = {
         path.parents[-2] / "macro" / name
         for path in tracked()
@@ -97,7 +100,10 @@ def test_every_kernel_that_python_imports_has_types_for_mypy() -> None:
 
 
 def test_extensions_define_nothing_that_only_tests_use() -> None:
-    """Such classes and functions belong in tests/probes."""
+    """Extension modules define no class or function that only tests use.
+
+    Native code that only tests need belongs in tests/probes.
+    """
     texts = {path: (ROOT / path).read_text() for path in modules(".py", ".pyx")}
     uses = Counter(re.findall(r"\w+", "\n".join(texts.values())))
     definition = re.compile(r"^(?:def|class|cdef class) (\w+).*\n(?:(?: .*)?\n)*", re.MULTILINE)

@@ -57,7 +57,10 @@ def _by(selector: Selector, command: Command, args: list[bytes]) -> tuple[int, i
 
 
 def keys(command: Command, args: list[bytes]) -> list[tuple[int, int]]:
-    """Return (argument index, required READ and WRITE access) for each of a command's keys."""
+    """Return (argument index, required access) for each of a command's keys.
+
+    The access is a bit mask of READ and WRITE.
+    """
     found = []
     for at, spec in key_positions(command, args) or ():
         flags = set(spec.flags.lower().split())

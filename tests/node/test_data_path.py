@@ -1,8 +1,8 @@
 """A shardis cluster node must reply as a Redis node would.
 
-Two clusters get the same commands. In each, the node under test owns slots 0-8191 and has a replica
-of its own kind, and a Redis peer owns the rest. The keys and hash tags b, c and f belong to the
-node under test, and a and d to the peer.
+Two clusters get the same commands. The node under test and its replica run shardis in one cluster,
+and Redis in the other. That node owns slots 0-8191, and a Redis peer owns the rest. The keys and
+hash tags b, c and f belong to the node under test, and a and d to the peer.
 """
 
 from __future__ import annotations

@@ -33,10 +33,10 @@ def _keys(number: int) -> list[str]:
 
 
 class Client:
-    """One client of a Crowd. Its `number` decides which request it repeats.
+    """One of the thousands of clients in a `Crowd`. `number` decides what it keeps sending.
 
-    Eight in ten clients increment two counters atomically and write to the large collections. One
-    in ten calls BRPOP, and one in ten subscribes to a channel.
+    Eight in ten clients increment two counters atomically, and write to large collections that all
+    of them share. One in ten calls BRPOP, and one in ten subscribes to a channel.
     """
 
     def __init__(self, crowd: Crowd, number: int) -> None:
@@ -162,7 +162,11 @@ class Crowd:
 
     @contextlib.contextmanager
     def outage(self) -> Iterator[None]:
-        """Tolerate disconnects and refusals, around an operation documented to cause them."""
+        """Let clients tolerate disconnects and "unavailable" errors during the `with` block.
+
+        Use it around an operation that is documented to interrupt service. On exit, wait until
+        every client is served again.
+        """
         self.outage_end = float("inf")
         yield
         self.outage_end = time.monotonic()
@@ -192,9 +196,11 @@ class Crowd:
 
 
 def check_and_remove_writes(node: Production, counts: list[int]) -> None:
-    """Check the clients' writes, then remove them so that only the original dataset is left.
+    """Check the counters of the load-generating clients, then delete everything they wrote.
 
-    Client n increments two counters together. They must be equal, and at least `counts[n]`.
+    Each client increments two counters together, so the two must be equal. They must also be at
+    least `counts[n]`, the last value acknowledged to client n. Afterwards only the original dataset
+    is left.
     """
     keys = [_keys(number) for number in range(CLIENTS + 10)]
     members = [left for left, _, _ in keys]

@@ -1,4 +1,7 @@
-"""Mixed data of a given size. At 2 GB, five collections have a million elements each."""
+"""Loads a dataset of mixed types, whose size is SHARDIS_SOAK_MB (2 GB by default).
+
+It includes five large collections. At the default size, each has a million elements.
+"""
 
 from __future__ import annotations
 

@@ -36,7 +36,8 @@ class Production(Node):
     def digest(self) -> str:
         """Return the reply to DEBUG DIGEST.
 
-        The health check is off meanwhile, because it would report the busy shards as stuck.
+        The server's health check is turned off during the command. Otherwise it would report the
+        shards as stuck while they hash their data.
         """
         grace = self.insist("CONFIG", "GET", "health-grace-period")
         self.insist("CONFIG", "SET", "health-grace-period", 0)
@@ -47,7 +48,11 @@ class Production(Node):
 
 @contextlib.contextmanager
 def production(name: str, **settings: object) -> Iterator[Production]:
-    """Yield a server that is not started yet. DEBUG is enabled, for DEBUG DIGEST."""
+    """Yield a server with the shipped shardis.conf plus `settings`, not yet started.
+
+    DEBUG is enabled, for DEBUG DIGEST. The server is killed at the end of the block. If the block
+    fails, its log is printed under the heading `name`.
+    """
     node = Production(name, {"shards": default_shards(), "enable-debug-command": "yes", **settings})
     shutil.copy(ROOT / "configs/shardis.conf", node.directory)
     try:

@@ -1,4 +1,4 @@
-"""Bloom filters against a model of their bits, through growth, rollbacks and damaged input."""
+"""Compares Bloom filters with a model as they grow and roll back, and tests corrupt dumps."""
 
 from __future__ import annotations
 

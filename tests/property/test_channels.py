@@ -1,7 +1,7 @@
 """Compares a shard's table of pub/sub subscriptions with a model.
 
-The receiver count must be exact. Each process with matching subscribers must get a message only
-once, however many it has.
+A published message must report the exact number of receivers. It must go to each process only once,
+even if several subscribers in that process match.
 """
 
 from __future__ import annotations

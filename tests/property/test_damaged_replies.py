@@ -22,7 +22,10 @@ LOST = st.just(0) | st.integers(0, 60)  # bytes cut off the end
 
 
 class Host(Rig):
-    """A Rig with no-op callbacks for the other events that a shard's message can trigger."""
+    """A Rig (a real dispatcher with fake shards) that has two more worker callbacks, both no-ops.
+
+    A damaged message from a shard may trigger them.
+    """
 
     def claimed(self, shard: int, transaction: int) -> None:
         pass

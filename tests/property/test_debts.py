@@ -1,8 +1,8 @@
-"""Compares Debts with a model.
+"""Compares `Debts`, a worker's log of unfinished transactions, with a model.
 
-Debts is a worker's log of the transactions that crashed shards left unfinished. Each is to be
-redone, is to be discarded, or is in doubt. The worker may crash in the middle of writing any
-record.
+The log covers transactions that were in flight on a shard when it crashed. A record says to redo
+one, to discard it, or that its outcome is unknown. The test also crashes the worker in the middle
+of writing a record.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ class DebtsMachine(RuleBasedStateMachine):
 
     @rule(shard=SHARD, raw=RAW, written=st.floats(0, 0.999))
     def die(self, shard: int, raw: bytes, written: float) -> None:
-        """Simulate a worker that crashes while appending a redo record to the `Debts` log.
+        """Simulate a worker that crashes while logging commands that `shard` has yet to run.
 
-        The record holds the commands `raw` for `shard`, and only the fraction `written` of it is
-        stored. Check that reading the log ignores this partial record, then clear the log.
+        `raw` holds the commands, and only the fraction `written` of their record reaches the log.
+        Check that reading the log ignores this partial record, then clear the log.
         """
         note = msgpack.packb([shard, OWED, [1, 2, 3, raw]])
         os.write(self.debts.fileno(), note[: int(len(note) * written)])

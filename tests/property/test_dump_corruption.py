@@ -139,7 +139,10 @@ def test_old_encodings_are_understood(name: str) -> None:
 
 
 def test_a_ziplist_whose_tail_is_elsewhere_is_refused() -> None:
-    """We do not use the tail offset, but reject a wrong one because redis-server does."""
+    """RESTORE rejects a ziplist whose header has the wrong offset for the last entry.
+
+    shardis does not use that offset, but checks it because redis-server does.
+    """
     whole = ziplist(b"a", b"bc")
     ctx = fresh()
     assert restore(ctx, b"k", sealed(b"\x0a" + short(whole), 6)) is not None

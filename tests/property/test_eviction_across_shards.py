@@ -78,10 +78,10 @@ def test_a_hot_key_that_fills_its_shard_stays(policy, step_ms):
 @pytest.mark.parametrize("policy", [b"allkeys-lru", b"allkeys-random", b"volatile-ttl"])
 @pytest.mark.parametrize("seed", range(4))
 def test_each_generation_of_keys_survives_as_in_one_keyspace(policy, seed):
-    """Keys are written in six successive generations, each mostly to one shard.
+    """Eviction across several shards keeps about the same keys as eviction in a single shard.
 
-    Later generations also expire later. About the same fraction of each must survive as on a single
-    shard.
+    Keys are written in six successive groups ("generations"), each mostly to one shard. Later
+    groups also expire later. The test compares the fraction of each group that survives.
     """
     count = (2, 3, 5, 13)[seed]
     survivors = []

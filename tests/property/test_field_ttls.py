@@ -1,4 +1,7 @@
-"""Hashes with field TTLs against a model, through rollbacks, snapshots, replays and slot moves."""
+"""Compares hashes that have field TTLs with a model.
+
+The tests also cover rollbacks, snapshots, replays of logged commands and slot migrations.
+"""
 
 from __future__ import annotations
 

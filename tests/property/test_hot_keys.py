@@ -1,4 +1,4 @@
-"""Compares the hot key sketch with exact counts that decay over time at the same rate."""
+"""Compares the estimated access counts of hot keys with exact counts. Both decay over time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Compares a shard's search indexes with a brute-force read of its keys, however they change."""
+"""Checks that a shard's search indexes stay in sync with its keys under random writes.
+
+The expected contents of an index are found by reading every key directly.
+"""
 
 import gc
 import json
@@ -208,10 +211,11 @@ def test_the_parser_refuses_or_round_trips_any_arguments(seed):
 
 @pytest.fixture
 def start_counting():
-    """Yield `start`. Calling it returns a function that counts the allocated memory blocks.
+    """Yield a function that starts counting allocated memory blocks.
 
-    The count comes from sys.getallocatedblocks. With PYTHONMALLOC=malloc, as under ASAN, that is
-    always 0, so the much slower tracemalloc is used instead.
+    It returns another function, which gives the current count. That is normally
+    sys.getallocatedblocks. With PYTHONMALLOC=malloc, as under ASAN, getallocatedblocks always
+    returns 0, so the much slower tracemalloc is used instead.
     """
 
     def start():

@@ -13,10 +13,12 @@ SIZE = 1024
 
 
 class JournalMachine(RuleBasedStateMachine):
-    """Compares a Journal, a worker's log of what it is about to send, with the dict `self.open`.
+    """Compares a Journal with a model, the dict `self.open`.
 
-    The dict maps each unfinished entry's offset to (shard, position, data), oldest first. Entries
-    are sent in numbered batches. `position` is the number of the entry's batch, or 0 if unsent.
+    A Journal records the messages that a worker is about to send, so that they survive its crash.
+    The model maps the offset of each unfinished entry to (shard, position, data), oldest first.
+    Entries are sent in numbered batches. `position` is the batch number, or 0 if the entry is
+    unsent.
     """
 
     def __init__(self) -> None:

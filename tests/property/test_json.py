@@ -34,7 +34,10 @@ def assert_selects(shard, model, steps):
 
 
 def assert_matches(shard, model):
-    """Compare the document with the model as text, which covers member order and number types."""
+    """Assert that the JSON document at key "k" on `shard` equals `model`.
+
+    They are compared as text, so member order and number types must match too.
+    """
     document = find_document(shard.keyspace, 0, b"k")
     assert dumps(document.values(ROOT) if document else []) == dumps(model.top)
     if document is not None:

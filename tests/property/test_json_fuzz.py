@@ -27,7 +27,10 @@ PIECES += [b"..", b"=~", b"\\ud800", b"9" * 30, b"1e999", b"\xd8\x1c", b"\xd8\x5
 
 
 def payload(version, data):
-    """Return a DUMP payload for a JSON module value that consists of the string `data`."""
+    """Return a DUMP payload for a JSON module value that consists of the string `data`.
+
+    `version` is the JSON module's encoding version.
+    """
     value = b"\x07\x81" + struct.pack(">Q", MODULE_ID | version)
     value += b"\x05\x80" + struct.pack(">I", len(data)) + data + b"\0"
     return sealed(value + struct.pack("<H", 11))
@@ -58,9 +61,10 @@ def stored(shard):
 
 
 def call_compiled(shard, name, key, *args):
-    """Run an equivalent of the JSON command `name` that avoids the fast path for simple paths.
+    """Run the JSON command `name` in a form that forces its path through the path compiler.
 
-    For example, JSON.SET is sent as JSON.MSET.
+    Simple paths would otherwise take a shortcut. For example, JSON.SET is sent as JSON.MSET, which
+    has no such shortcut.
     """
     if name == b"JSON.GET":
         return shard.call(name, key, "NOESCAPE", *args)

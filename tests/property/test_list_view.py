@@ -1,6 +1,7 @@
-"""Compares list commands and ListView with a Python list, in both encodings and across conversions.
+"""Compares list commands and ListView with a Python list, for both listpacks and quicklists.
 
-The limits allow only a few elements per node, and change during the test, as with CONFIG SET.
+list-max-listpack-size is usually tiny, so that lists often convert between the two encodings. It
+also changes during the test, as with CONFIG SET.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The Lua decoders agree with Python's on valid input, and survive corrupt input."""
+"""Tests decoding with Lua's cjson, cmsgpack and struct libraries.
+
+They must agree with Python's libraries on valid input, and must not crash on corrupt input.
+"""
 
 from __future__ import annotations
 

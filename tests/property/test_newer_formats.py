@@ -88,7 +88,11 @@ def test_damaged_payloads(version: int, rounds: int) -> None:
 @ROUNDS
 @pytest.mark.parametrize("version", SIGNATURES)
 def test_a_file_that_loads_can_also_be_skipped(version: int, rounds: int) -> None:
-    """Each shard skips the keys of the others, so skipping must end at the same byte as loading."""
+    """Skipping an RDB file's keys ends at the same byte as loading them.
+
+    This matters because shards that load the same file each skip the keys that they do not own. The
+    test uses randomly damaged files that still load.
+    """
     draw, keyspace, accepted = Random(version), fresh().keyspace, 0
     seeds = [*map(record, bodies(version)), KEY_METADATA + b"\x00\x01k\x01v"]
     for _ in range(rounds):

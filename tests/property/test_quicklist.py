@@ -1,7 +1,8 @@
 """Compares a quicklist with a Python list.
 
-Nodes hold two or three elements, an element of a few bytes already gets a plain node, and elements
-compress well. A few elements thus suffice to split, merge, compress and decompress nodes.
+Nodes are tiny and the elements compress well, so even a short list splits, merges, compresses and
+decompresses nodes. The size threshold for plain nodes, which hold one large element, is often
+lowered to a few bytes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Compares a keyspace with a model while the key group rules change and keys are being written."""
+"""Compares a keyspace with a model while `key-group` rules change and keys are being written.
+
+Such a rule keeps keys with a common prefix in one slot, so changing it moves keys between slots.
+"""
 
 from __future__ import annotations
 

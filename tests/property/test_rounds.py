@@ -110,9 +110,10 @@ class Killed(Exception):
 
 
 def interrupted_rig(padding=b""):
-    """Return a two-shard Rig whose worker 0 died after sending to shard 0, but not to shard 1.
+    """Return a Rig (two workers and two shards) in which worker 0 died while sending writes.
 
-    `padding` is encoded commands to put before the test's own, to make the send larger.
+    The worker had one RPUSH for each shard, but sent only the one for shard 0. `padding` is extra
+    encoded commands to send before the RPUSHes.
     """
     rig = Rig(2)
 

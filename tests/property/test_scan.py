@@ -1,7 +1,7 @@
-"""SCAN returns every key that exists from its first call to its last at least once.
+"""If a key exists throughout a SCAN iteration, SCAN returns it at least once.
 
-Enough keys are added and removed between the calls to make tables grow and shrink. The thresholds
-are tiny, so that tables are nearly always in the middle of a resize while they are scanned.
+Enough keys are added and removed between the calls to make the hash tables grow and shrink. The
+tables are tuned to resize in small steps, so that they are often scanned in the middle of a resize.
 """
 
 from __future__ import annotations

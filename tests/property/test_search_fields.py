@@ -28,10 +28,11 @@ def create(kind, name, **options):
 
 
 def churn(index, rng, make_values):
-    """Add and remove random documents in `index`, pausing at times for the caller to check it.
+    """Randomly add and remove documents in `index`, and yield at times for the caller's checks.
 
-    Each pause yields (model, a random set of document IDs). The model maps each indexed ID to its
-    list of `make_values()` results. Finally remove all documents, and check that this frees memory.
+    Each item is (model, a random set of document IDs). The model maps each indexed ID to a list of
+    that document's values, which come from `make_values()`. At the end, all documents are removed,
+    which must free memory.
     """
     model = {}
     for chance in (0.9, 0.9, 0.5, 0.1, 0.8):

@@ -80,10 +80,10 @@ def test_postings_and_stems_match_the_model(seed):
 
 @pytest.fixture(params=[False, True], ids=["plain", "suffix trie"])
 def thinned(request):
-    """Return a TEXT field's index with most words deleted, and its remaining words, sorted.
+    """Return (index, words): a TEXT field's index after most words were deleted from it.
 
-    The deletions free term IDs, and merge pages of the sorted term list. The returned words exclude
-    the empty word.
+    `words` is the sorted list of the remaining words, without the empty string. The deletions make
+    the index free term IDs and merge pages of its sorted term list.
     """
     rng, vocabulary = random.Random(0), create(suffix_trie=request.param)
     words = [random_word(rng) for _ in range(1500)]

@@ -1,9 +1,9 @@
 """Compares sessions with a model: clients get all replies, complete and in command order.
 
-The test plays the shards (tests/support/rig.py). They answer runs, which are consecutive commands
-of one client, in any order and in any pieces. Some pieces use the bulk link for large values, and
-arrive before or after the message that announces them. Clients also send in pieces, and leave at
-any time.
+The shards are fakes that the test controls (tests/support/rig.py). They answer batches of commands
+in any order, and split their replies at any point. Large replies use a separate link, so they may
+arrive before or after the message that announces them. Clients split their requests at any point
+too, and may disconnect at any time.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ CUTS = st.floats(0, 1)
 class Answer:
     """The expected reply to a command.
 
-    Consecutive commands that go to a shard together (a run) keep all their replies in the first
-    command's Answer.
+    If several consecutive commands go to a shard together, the first one's Answer holds the replies
+    to all of them.
     """
 
     pieces: list[bytes | None] = field(default_factory=list)  # None: still in flight
@@ -139,10 +139,11 @@ class SessionMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.runs)
     @rule(which=st.integers(0, 50), cut=CUTS, is_large=st.booleans(), early=st.booleans())
     def answer(self, which: int, cut: float, is_large: bool, early: bool) -> None:
-        """Have a shard send the fraction `cut` of the remaining reply to pending request `which`.
+        """Have a shard send the next piece of its reply to a pending request, chosen by `which`.
 
-        With `is_large`, the data goes over the separate link for large values, and the main link
-        only announces it. With `early` as well, the data arrives before that announcement.
+        `cut` is the fraction of the remaining bytes to send. With `is_large`, the shard sends only
+        a header on its main connection, and the data on a second connection for large values. If
+        `early` is also true, the data arrives before the header.
         """
         shard, run, answer = self.runs[which % len(self.runs)]
         size = round(len(answer.rest) * cut)

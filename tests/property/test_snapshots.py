@@ -187,7 +187,10 @@ def test_a_long_string_is_written_in_pieces_as_it_was(change: list[str], steps: 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_long_string_may_change_anywhere_while_it_is_written(seed: int) -> None:
-    """Two snapshots read the string at once, while it is changed, copied or deleted."""
+    """A snapshot saves a long string as it was when the snapshot began.
+
+    Two snapshots run at once, while random commands change, copy or delete the string.
+    """
     draw = Random(seed)
     shard = Shard()
     length = 1_000_000
@@ -261,8 +264,9 @@ def test_a_change_of_a_long_string_copies_what_it_changes(change: list[Any]) -> 
 def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) -> None:
     """Changing a large collection during a snapshot does not force all of it to be saved at once.
 
-    Regression: copy-on-write data counted towards `pending_bytes_max` until the whole collection
-    was saved. Once over that limit, a single command had to save all the rest.
+    `pending_bytes_max` limits the data that waits in memory to be written. Regression:
+    copy-on-write data counted towards that limit until the whole collection was saved. Once the
+    limit was exceeded, a single command had to save the rest of the collection.
     """
     shard, draw = Shard(), Random(1)
     count = 15_000
@@ -296,9 +300,10 @@ def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) ->
 @pytest.mark.parametrize("is_undone", [False, True])
 @pytest.mark.parametrize("steps", [0, 2, 6])
 def test_a_database_that_is_emptied_is_written_later(steps: int, is_undone: bool) -> None:
-    """Regression: FLUSHALL ASYNC blocked for seconds while a snapshot was in progress.
+    """FLUSHALL does not wait for a snapshot in progress, which still gets all the old keys.
 
-    It first wrote all remaining keys to the snapshot. With `is_undone`, the flush is rolled back.
+    Regression: FLUSHALL ASYNC blocked for seconds while it wrote the remaining keys to the
+    snapshot. With `is_undone`, the flush is rolled back.
     """
     shard = Shard()
     for database in range(3):

@@ -1,8 +1,9 @@
 """Tests the timeline, which makes all shards use the same current time for a given request.
 
-Each request has a position in a global order. A "pin" fixes the time for all positions up to its
-own that have none yet (see docs/decisions/one-clock.md). The tests compare the timeline with a
-plain list, and use it from concurrent processes.
+Each request has a position in a global order. Pinning position N assigns the current time to every
+position up to N that has no time yet (see docs/decisions/one-clock.md).
+
+The tests compare the timeline with a plain list, and use it from concurrent processes.
 """
 
 import bisect

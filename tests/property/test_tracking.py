@@ -42,10 +42,10 @@ class TrackingMachine(RuleBasedStateMachine):
         self.prefixes: dict[int, set[bytes]] = {}
 
     def told(self) -> dict[int, list[Entry]]:
-        """Remove and return the pending invalidations, grouped by where they are to be sent.
+        """Remove and return the shard's pending invalidations, as {link: invalidations}.
 
-        The destinations (LINKS) are two workers and the shard's own client port. Disconnected
-        clients are left out, as a worker would leave them out.
+        A link leads to one of two workers, or to the clients that connect directly to the shard.
+        Disconnected clients are left out, as a worker would leave them out.
         """
         told: dict[int, list[Entry]] = {link: [] for link in LINKS}
         for link in LINKS:
@@ -58,11 +58,10 @@ class TrackingMachine(RuleBasedStateMachine):
         return [client for client in clients if client not in self.gone]
 
     def expected(self, key: bytes, by: int, cause: int) -> dict[int, list[Entry]]:
-        """Return the invalidations that the shard should send on each link when `key` changes.
+        """Return the invalidations expected when `key` changes, in the same form as `told`.
 
-        A link leads to a worker, or to the clients of the shard's own port. `by` is the ID of the
-        client whose command was running. `cause` is the same ID if that command changed the key, or
-        0 if the key expired.
+        `by` is the ID of the client whose command was running. `cause` is the client ID that BCAST
+        invalidations carry: `by` for a write, or 0 if the key expired.
         """
         readers = [client for client in self.read.pop(key, []) if client not in self.gone]
         found: dict[int, list[Entry]] = {}

@@ -1,8 +1,9 @@
 """Compares the hash table behind large hashes and sets with a Python dict.
 
-Buckets are split above two members and merged below one, so that a few members trigger what
-otherwise takes thousands. `inline_max` is so low that values keep moving between inline and
-separate storage. Every invariant, including the memory accounting, is checked after every step.
+The load factor limits are lowered, so that a few members are enough to split and merge buckets. The
+size limit for storing a value inline (`inline_max`) is lowered too, so that values keep moving
+between inline and separate storage. Every invariant, including the memory accounting, is checked
+after every step.
 """
 
 from __future__ import annotations

@@ -132,9 +132,10 @@ def test_ids_that_fall_towards_a_full_node_share_nodes() -> None:
 
 
 def test_a_queue_of_ids_keeps_its_memory_bounded() -> None:
-    """IDs are added at one end and removed at the other, like a stream's pending entries.
+    """An ID tree that is used as a queue needs memory only in proportion to its current size.
 
-    One in 50 is left in the tree until the end of the test.
+    IDs are added at one end and removed at the other, like a stream's pending entries. One in 50 is
+    left in the tree until the end of the test.
     """
     tree = IdTreeProbe()
     late = []

@@ -1,9 +1,9 @@
 """Compares the tree behind large sorted sets with a sorted Python list.
 
-There are few scores, so that many members share one. Some members are long or empty. The members'
-hash table grows as soon as its buckets average more than two members. In most runs, a tree node
-holds only four to eight entries, so that nodes split and merge on several levels. Every invariant
-is checked after every step.
+The test data provokes edge cases: many members share a score, and some are long or empty. The hash
+table of members is set to resize early. Most runs limit a tree node to between four and eight
+entries, so that nodes split and merge on several levels. Every invariant is checked after every
+step.
 """
 
 from __future__ import annotations
@@ -246,7 +246,7 @@ def test_scores_in_order_leave_full_pages(step: int) -> None:
 
 
 def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
-    """Regression: when scores were inserted in descending order, each got a page of its own.
+    """Regression: scores inserted in descending order each got a B-tree page of their own.
 
     Loading a snapshot can insert them in that order, if the sorted set was modified during the
     save.
@@ -261,7 +261,10 @@ def test_scores_that_fall_towards_a_full_page_share_pages() -> None:
 
 
 def test_removals_give_memory_back() -> None:
-    """Only every 50th of 20,000 members is left, so the tree's pages must have been merged."""
+    """A sorted set's memory use shrinks when 49 of every 50 members are removed.
+
+    The remaining members are spread evenly, so the tree has to merge its pages to free memory.
+    """
     zset = ZsetProbe()
     for n in range(20_000):
         zset.set(b"%d" % n, float(n))

@@ -1,4 +1,4 @@
-"""Every write to a large value can be rolled back, at a cost that does not depend on its size."""
+"""Writes to a large value can be rolled back without copying the whole value."""
 
 from __future__ import annotations
 

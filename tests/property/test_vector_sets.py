@@ -369,7 +369,7 @@ def test_bad_input_changes_nothing(shard, command, error):
 
 @pytest.fixture(scope="module")
 def large():
-    """A shard with two large vector sets, and the bytes of its RDB file.
+    """A pair: a shard that holds two large vector sets, and that shard's RDB file as bytes.
 
     The sets are large enough that the incremental RDB loader pauses partway through them.
     """

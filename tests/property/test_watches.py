@@ -1,4 +1,4 @@
-"""Compares WATCH with a model: a change to a key aborts the EXEC of its watchers, and no other."""
+"""Compares WATCH with a model: changing a key aborts EXEC only for the clients that watch it."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ START_MS = 1_000_000
 class WatchMachine(RuleBasedStateMachine):
     """Models the keys of two databases, and the clients that watch them.
 
-    `keys` maps each database's keys to their expiry time or None. `watched` records whether each
-    key had already expired when its client began to watch it.
+    `keys[database][key]` is the key's expiry time, or None if it has no TTL.
+    `watched[client][database, key]` is True if the key had already expired when the client watched
+    it.
     """
 
     def __init__(self) -> None:
@@ -44,7 +45,11 @@ class WatchMachine(RuleBasedStateMachine):
                 self.dirty.add(client)
 
     def forget_expiry(self, database: int, key: bytes) -> None:
-        """Remove an expired key. Only clients that watched it before it expired see a change."""
+        """Remove an expired key. Clients that watched it before it expired become dirty.
+
+        A dirty client's EXEC must abort. Clients that watched the key after it expired are not
+        affected.
+        """
         for client, watched in self.watched.items():
             if watched.get((database, key)):
                 watched[database, key] = False

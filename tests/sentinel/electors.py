@@ -42,10 +42,11 @@ class Node:
         self.restart(0, 0)
 
     def restart(self, kept, voted):
-        """Restart with only the first `kept` writes, or with an empty disk if `kept` is None.
+        """Simulate a restart after which the node has only its first `kept` writes.
 
-        An empty disk has also lost the stored election epochs. `voted` is the highest epoch in
-        which the sentinels have voted. The restarted node refuses elections with a lower epoch.
+        `kept=None` simulates a wiped disk, which also loses the stored election epochs. After the
+        restart, the node refuses elections older than `voted`, the latest epoch in which the
+        sentinels have voted.
         """
         self.stored_epoch = max(self.stored_epoch, self.ballot().epoch) if self.log else NONE
         if kept is None:
@@ -96,8 +97,8 @@ class Node:
     def receive(self, count=1):
         """As a replica, apply and acknowledge up to `count` more of the primary's writes.
 
-        The model then treats all of this replica's writes as acknowledged to clients, provided that
-        the replica has everything that the primary had when it was elected.
+        All writes that this replica has then count as acknowledged to clients. The exception is a
+        replica that is still catching up on writes from before the primary's election.
         """
         if self.is_linked:
             self.log = self.source.log[: len(self.log) + count]

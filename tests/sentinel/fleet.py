@@ -81,7 +81,11 @@ class Fleet(contextlib.ExitStack):
         return process
 
     def ready(self) -> None:
-        """Wait until every running process answers, and shorten the sentinels' timers."""
+        """Wait until every running process answers, and make the sentinels poll more often.
+
+        SENTINEL DEBUG shortens their INFO, hello and TILT periods, among others, to speed up the
+        tests.
+        """
         for one in self.processes:
             line = f"SENTINEL DEBUG {FAST_TIMERS}" if one.is_sentinel else "PING"
             self.until(lambda one=one, line=line: one.ended or one.ask(line) in ("PONG", "OK"))

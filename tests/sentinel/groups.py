@@ -21,7 +21,7 @@ class Group:
 
     `addresses` has the (host, port) of each server, then of the sentinel. `lines` has each server's
     extra config lines. `first` is an already running server to use as the first member. `sentinel`
-    is the sentinel's kind, "ours" or "theirs".
+    is "ours" for a shardis sentinel, or "theirs" for a Redis sentinel.
     """
 
     def __init__(
@@ -61,10 +61,10 @@ class Group:
         return next(one for one in self.servers if one.port == self.sentinel.primary_port())
 
     def write(self, line, replicas=None):
-        """Run the write command `line` on the primary, and wait until the servers have it.
+        """Run the write command `line` on the primary, and wait until it has been replicated.
 
-        A server has it once the replication position that it has stored covers the write. Only the
-        servers in `replicas` are awaited, or by default all of them.
+        It waits until each server's `member_position` in INFO shows the write as confirmed. If
+        `replicas` is given, it waits only for those servers.
         """
         primary = next(one for one in self.servers if one.port == self.sentinel.primary_port())
         before = int(info(primary)["master_repl_offset"])

@@ -1,8 +1,8 @@
-"""Simulated `sentinel-group` servers, monitored by the real Sentinel logic.
+"""Simulated servers that use the `sentinel-group` directive, monitored by the real Sentinel code.
 
-A server holds a list of writes and supports FAILOVER. At startup it chooses its role with the real
-server's decision functions. A primary acknowledges one write every TICK_MS, but none while it has
-no replica.
+A server's data is a list of writes, and it supports FAILOVER. At startup it decides whether to be
+primary or replica, using the same code as a real server. A primary acknowledges one write every
+TICK_MS, but only while it has a replica.
 """
 
 from __future__ import annotations
@@ -57,10 +57,11 @@ class Member(Redis):
 
     @property
     def position(self):
-        """This member's replication position, or None if its disk was lost.
+        """How recent this server's data is, as a `Position`, or None if its disk was lost.
 
-        The time of the last write stands in for the replication offset. The election epoch is
-        always 1: real epochs never overlap in time, so the times alone order positions correctly.
+        The time of the last write stands in for the replication offset. The election epoch is fixed
+        at 1. It is not needed for comparisons, because a write from a later epoch always has a
+        later time.
         """
         at = self.data[-1][0] if self.data else 0
         return Position(1, at, at, "id") if self.has_volume else None
@@ -222,9 +223,10 @@ class Deployment(World):
         self.run(1000)
 
     def recover(self):
-        """End all faults, wait for a working primary, and return the acknowledged writes it lacks.
+        """End all faults, wait for a working primary, and return the set of lost writes.
 
-        Assert that it has every write that both replicas confirmed (WAIT 2).
+        A write is lost if it was acknowledged, but this primary does not have it. Fail if a lost
+        write had been confirmed by both replicas (WAIT 2).
         """
         self.cuts.clear()
         for host in self.hosts.values():

@@ -1,4 +1,7 @@
-"""Each election rule of min-sync-replicas is needed, and together they lose no write."""
+"""Tests the rules for electing a primary when min-sync-replicas is on.
+
+With all the rules, no write is lost. Without any single one of them, a write can be lost.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A replica that is empty and has never synced is not promoted: it would empty the old primary."""
+"""A replica that is empty and has never synced is not promoted.
+
+Otherwise the old primary would sync from it, and lose all its data.
+"""
 
 from __future__ import annotations
 

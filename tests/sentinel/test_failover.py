@@ -1,4 +1,4 @@
-"""Real sentinel processes fail over real Redis servers."""
+"""Tests failover with real processes: our sentinels and Redis's, monitoring Redis servers."""
 
 from __future__ import annotations
 

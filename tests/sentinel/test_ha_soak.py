@@ -39,7 +39,10 @@ DROP_TABLE = 9
 
 @pytest.fixture(autouse=True)
 def namespace(packages):  # noqa: F811 (npm needs the network)
-    """Move this thread, and all that it starts, to a network of their own."""
+    """Run each test in its own network namespace, with a dead-end route for dropping packets.
+
+    The namespace applies to this thread, and to the threads and processes that it starts.
+    """
     with private_network():
         ip("rule add priority 100 lookup local")
         ip("rule delete priority 0")

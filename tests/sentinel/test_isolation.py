@@ -1,6 +1,7 @@
-"""Tests when a server that is cut off from its group closes its `primary-port`.
+"""Tests the conditions under which a server closes its `primary-port` after losing its peers.
 
-That port connects clients to the current primary. test_primary_port.py covers the effect on them.
+That port forwards clients to the current primary. test_primary_port.py tests what those clients
+see.
 """
 
 from __future__ import annotations
@@ -19,10 +20,11 @@ CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-repl
 
 
 class Server(SimpleNamespace):
-    """A fake server for IsolationMonitor, which closes `primary-port` on an isolated server.
+    """A fake server for testing IsolationMonitor.
 
-    It supplies both the server's replication status and the answers of sentinels and other servers.
-    By default, it is a replica whose primary died at time 0.
+    The monitor closes `primary-port` while a server is cut off from its Sentinel group. This fake
+    supplies the server's replication status, and the answers of the sentinels and other servers. By
+    default, it is a replica whose primary died at time 0.
     """
 
     primary = named = OTHER

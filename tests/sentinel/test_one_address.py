@@ -1,4 +1,7 @@
-"""Unmodified redis-py, connected to the load balancer of `shardctl demo ha`."""
+"""Tests failovers as seen by a plain redis-py client behind a load balancer.
+
+The servers, sentinels and load balancer are those of `shardctl demo ha`.
+"""
 
 from __future__ import annotations
 
@@ -34,9 +37,10 @@ def connect(port):
 
 @contextlib.contextmanager
 def writing(port, key):
-    """Keep adding members to the set `key`, and yield the set of acknowledged members.
+    """Keep adding members to the Redis set `key` in the background, until the block ends.
 
-    There are three clients, so that the load balancer initially gives each server one.
+    Yield a Python set that collects the acknowledged members. Three clients write, so that the load
+    balancer initially sends one client to each of the three servers.
     """
     acknowledged, stop = set(), threading.Event()
 

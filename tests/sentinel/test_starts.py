@@ -1,6 +1,6 @@
-"""Tests that a Sentinel group of real servers restarts with the newest data that any has.
+"""After a restart, a Sentinel group keeps the newest data that any of its servers has.
 
-This must hold even if the primary's own files were lost or rolled back.
+This must hold even if the primary's own files were lost or rolled back. The tests run real servers.
 """
 
 from __future__ import annotations

@@ -26,9 +26,10 @@ def fleet():
 
 
 def await_active(group):
-    """Wait until all three servers have all their data and replicate synchronously.
+    """Wait until all three servers replicate synchronously, and return them, primary first.
 
-    The sentinel must have seen this too. Return the servers, primary first.
+    The sentinel must have seen this too. Each server must also report that it still has every write
+    that it has acknowledged.
     """
 
     def is_whole():
@@ -184,8 +185,8 @@ def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
 def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fleet):
     """The primary keeps accepting writes while its old replicas are upgraded one by one.
 
-    Redis plays the shardis 0.3.0 replicas. Like that version, it sends no `REPLCONF capa sync`, and
-    has no `member_id` in INFO.
+    Redis servers stand in for replicas that run shardis 0.3.0. Like that version, Redis sends no
+    `REPLCONF capa sync`, and has no `member_id` in INFO.
     """
     first = free_ports(4)
     ports = range(first, first + 3)

@@ -101,7 +101,8 @@ class _Check:
     def _look_inside(self, number: int, transaction: Transaction) -> None:
         """Check that a transaction's reads agree with its own earlier appends and reads.
 
-        Record its first read of each key in `self.reads`, without its own appends.
+        Also record its first read of each key in `self.reads`, as (`number`, values). The values
+        exclude those that the transaction appended itself.
         """
         own: dict[str, list[int]] = defaultdict(list)
         known: dict[str, tuple[int, ...]] = {}
@@ -162,9 +163,10 @@ class _Check:
     def _find_lost(self) -> set[tuple[str, int]]:
         """Return the (key, value) of each append that took effect but appears in no read.
 
-        Reports an anomaly if a later read should have seen it. Also updates the end times in
-        `self.end`: a transaction with an unknown outcome ends no later than the first read that saw
-        its writes.
+        Report an anomaly if a later read should have seen the append.
+
+        As a side effect, this updates `self.end` for transactions whose outcome is unknown. Such a
+        transaction must have ended by the time that a read returned one of its writes.
         """
         seen: set[tuple[str, int]] = set()
         observed: set[int] = set()

@@ -7,8 +7,9 @@ The commands of one `yield` are sent in one write, and their replies are returne
 sleeps by yielding `Wait`. If its connection closes, ConnectionLost is raised at the `yield`, and
 its next commands use a new connection.
 
-The requests of different clients overlap at the server as if they came from separate programs. Yet
-all clients share one clock, which they read before sending and after the last reply has arrived.
+The requests of different clients overlap at the server as if they came from separate programs. Each
+client notes the time before and after a `yield`. All use the same clock, so these times can be
+compared across clients.
 """
 
 from __future__ import annotations

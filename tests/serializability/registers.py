@@ -1,12 +1,14 @@
 """Check whether a register's reads and writes are linearizable. Written values must be unique.
 
-This follows Gibbons and Korach ("Testing shared memories", 1997). A value's write and the reads
-that returned it must be adjacent in the serial order. Take the earliest end and the latest start of
-these operations. If that end comes first, the register must hold the value for the whole interval
-between them, a *forward* zone. Otherwise the operations can all take effect at one instant in that
-interval, a *backward* zone. The register is linearizable if and only if no value is read before it
-is written, no two forward zones overlap, and no backward zone lies within a forward one.
-O(n log n).
+This follows Gibbons and Korach ("Testing shared memories", 1997), and takes O(n log n). Each write
+is grouped with the reads that returned its value. The group's *zone* is the time interval between
+the earliest end and the latest start of its operations. There are two kinds:
+
+- *Forward*: the earliest end comes first. The register must hold the value throughout the zone.
+- *Backward*: all the operations overlap. They can all take effect at one instant in the zone.
+
+The register is linearizable if and only if no value is read before it is written, no two forward
+zones overlap, and no backward zone lies within a forward one.
 
 A register may consist of several keys that are always written together.
 """

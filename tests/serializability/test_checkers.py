@@ -86,7 +86,7 @@ def test_g1c_is_found() -> None:
 
 
 def test_a_lost_update_is_found() -> None:
-    """Two transactions read the same version of x, and both append to it."""
+    """The checker reports a lost update if two transactions read the same x, then append."""
     found = kinds(
         at_once(Read("x", ()), Append("x", 1)),
         at_once(Read("x", ()), Append("x", 2)),
@@ -202,7 +202,11 @@ def some_order_explains(history: Sequence[Transaction]) -> bool:
 
 @st.composite
 def small_histories(draw: st.DrawFn) -> list[Transaction]:
-    """Generate a short serial history, in which some reads are stale and some times are shifted."""
+    """Generate a short history of transactions, which may or may not be serializable.
+
+    The transactions run one after another. But a read may miss the latest append, and the recorded
+    start and end times are randomly shifted.
+    """
     state: dict[str, list[int]] = {"x": [], "y": []}
     history = []
     for number in range(draw(st.integers(2, 5))):
@@ -304,7 +308,10 @@ def test_one_stale_read_among_thousands_is_found(seed: int) -> None:
 
 
 def test_two_appends_that_changed_places_are_found() -> None:
-    """Two elements of one list are swapped in every read that is long enough to contain both."""
+    """The checker reports an anomaly if two elements of a list are swapped.
+
+    They are swapped in every read that is long enough to contain both.
+    """
     history = serial_history(2_000, 5)
     one, other = "k3", 50
 

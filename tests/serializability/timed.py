@@ -1,9 +1,9 @@
 """A strict serializability checker for histories in which keys have TTLs.
 
 It searches for a serial order that explains every reply, keeps each client's requests in sequence
-and respects real time. Each request is also assigned an instant between its start and its end,
-which decides what has expired. Time must not run backwards between two requests that use the same
-key.
+and respects real time. It also picks a clock reading for each request, between the request's start
+and end. That reading decides which keys the request sees as expired. For requests that use the same
+key, the readings must not decrease.
 """
 
 from __future__ import annotations
@@ -108,12 +108,13 @@ class Keys:
 def outcomes(request, entries, times, watched):
     """Yield each model state that could result from `request` and is consistent with its replies.
 
-    A state is a tuple like the last three arguments. `entries` has each key's value and expiry
-    time. `times` has the time at which each key was last used. `watched` has the entries that the
-    client saw when it sent WATCH.
+    A state is a tuple (entries, times, watched), and the arguments give the state before the
+    request. `entries` maps each key to its value and expiry time. `times` maps each key to when it
+    was last used. `watched` has the entries that the client's watched keys had at the time of
+    WATCH.
 
-    The request may have run in any millisecond between its start and its end, so each one is tried.
-    If several lead to the same entries, only the earliest is yielded.
+    The request may have run in any millisecond between its start and its end, so each is tried. If
+    several milliseconds give the same `entries`, only the state for the earliest is yielded.
     """
     if request.replies is None:
         yield entries, times.items(), ()
@@ -134,10 +135,11 @@ def outcomes(request, entries, times, watched):
 
 
 def unexplained(clients: list[list[Request]]) -> list[Request]:
-    """Return [] if some serial order explains all replies, or else the requests that do not fit.
+    """Search for a serial order of the requests that explains all replies. Return [] if found.
 
-    `clients` has each client's requests in sequence. On failure, the longest valid partial order is
-    taken, and the result holds each client's first request that is not in it.
+    `clients` has each client's requests in the order sent. If there is no such order, return the
+    requests at which the search got stuck: each client's next request in the attempt that got
+    furthest.
     """
     furthest = start = (0,) * len(clients)
     failed = {}  # state -> the key times already tried with it; later times cannot do better

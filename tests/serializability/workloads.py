@@ -64,7 +64,7 @@ class Workload:
         self.prepare()
 
     def prepare(self) -> None:
-        """Initialize the subclass's own state."""
+        """A hook for subclasses to set up their attributes. It runs at the end of `__init__`."""
 
     def setup(self) -> Client:
         """Yield the pipelines that create the initial data, before any client starts."""
@@ -120,7 +120,8 @@ class Workload:
     def results(self, replies: Sequence[bytes]) -> list[Node] | None:
         """Return the elements of EXEC's reply, given all replies from MULTI to EXEC.
 
-        Returns None if EXEC was aborted, or after reporting unexpected replies.
+        Return None if EXEC replied nil. If any reply is unexpected, record a problem and return
+        None.
         """
         if replies[0] != OK or any(reply != QUEUED for reply in replies[1:-1]):
             self.say(f"unexpected replies {replies}")
@@ -210,10 +211,10 @@ class Appends(Workload):
         return in_multi(calls) if self.transactions else calls
 
     def answers(self, replies: Sequence[bytes]) -> list[Node] | None:
-        """Parse the raw replies to one request into one reply per operation.
+        """Return the parsed result of each RPUSH or LRANGE in one transaction or pipeline.
 
-        Return None if the request was a transaction whose EXEC was aborted or got unexpected
-        replies.
+        `replies` are all its raw replies, including any to MULTI and EXEC. Return None if the
+        transaction was aborted or got an unexpected reply.
         """
         return self.results(replies) if self.transactions else list(map(parse, replies))
 
@@ -238,7 +239,10 @@ class Appends(Workload):
 
 
 class Pipelines(Appends):
-    """Several transactions pipelined in one write, which must take effect in that order."""
+    """A workload whose clients pipeline several transactions at a time.
+
+    The transactions of a pipeline must take effect in the order in which they were sent.
+    """
 
     def client(self, number: int, draw: random.Random) -> Client:
         while self.under_way():
@@ -267,8 +271,9 @@ class Pipelines(Appends):
 class Scripts(Appends):
     """A workload that appends to lists and reads them, mostly in EVAL and sometimes in MULTI.
 
-    A script declares all, some or none of its keys. The server remembers which keys each script has
-    needed, so the script's text is varied to make some calls new to the server.
+    A script declares all, some or none of its keys. The server learns from earlier calls which keys
+    a script needs. The workload uses many variants of the script's text, so that some calls run a
+    script that the server has not seen yet.
     """
 
     texts = 200
@@ -352,10 +357,10 @@ class CompareAndSet(Appends):
             self.done += 1
 
     def _read_only(self, number: int, start: float, end: float, reads: Sequence[Operation]) -> None:
-        """Record each of client `number`'s `reads` as a transaction of its own.
+        """Record each of `reads` as a separate transaction of client `number`.
 
-        This is for reads whose EXEC was aborted or never sent, since they need not be atomic
-        together.
+        Reads after a WATCH are atomic as a group only if the EXEC succeeds. Use this method if the
+        EXEC was aborted or never sent.
         """
         self.history += [Transaction(number, start, end, (read,)) for read in reads]
 
@@ -364,7 +369,10 @@ class CompareAndSet(Appends):
 
 
 class Registers(Workload):
-    """All keys are always written together, so a read of any subset must return a single value."""
+    """A workload in which each write sets all keys to one new value.
+
+    A read of several keys must therefore find the same value in all of them.
+    """
 
     keys_count = 10
 
@@ -535,7 +543,10 @@ class Transfers(Workload):
 
 
 class Rings(Workload):
-    """Elements move between lists and between sets, and each must always be in exactly one."""
+    """A workload that moves elements among five lists, and among five sets.
+
+    Each element must always be in exactly one list and exactly one set.
+    """
 
     places = 5
     elements = 20

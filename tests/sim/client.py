@@ -48,11 +48,11 @@ class Client:
             self.check()
 
     def close_session(self, session: Any) -> None:
-        """Handle a disconnect by the server, and fail the run unless a shard crash justifies it.
+        """Handle a disconnect by the server, and fail the run unless a shard crash explains it.
 
-        A disconnect is justified if the crash may have lost one of the client's writes or large
-        replies. It is also justified if a shard died while committing a transaction that batched
-        this client's request with others.
+        A crash explains it in two cases:
+        - The client was waiting for a write or a large reply, which the crash may have lost.
+        - The client's request was in a batch of transactions, and a shard died during its commit.
         """
         session.closed_by_driver()
         self.world.note(f"{self.name} is disconnected")
@@ -123,7 +123,10 @@ class Client:
             self.gone()
 
     def check(self) -> None:
-        """Consume the complete replies received so far. Fail the run if the model rules one out."""
+        """Consume the complete replies received so far, and fail the run on an unexpected one.
+
+        `self.model` tracks this client's keys, and lists the valid replies to each request.
+        """
         while self.received:
             if not self.waiting or self.waiting[0].sent_us is None:
                 self.world.fail(f"{self.name} got {bytes(self.received[:80])!r} unasked")

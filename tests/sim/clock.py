@@ -45,9 +45,10 @@ class Clock:
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """An event loop that never waits, and runs its ready callbacks only in `run_ready`.
+    """An event loop on a simulated clock, which runs callbacks only when `run_ready` is called.
 
-    It calls `wake` when a timer fires. The owner must then arrange a call of `run_ready`.
+    When a timer is due, the loop queues its callback and calls `wake()`. That function must arrange
+    for `run_ready` to be called.
     """
 
     is_simulated = True  # disk jobs run without a thread

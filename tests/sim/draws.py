@@ -1,4 +1,4 @@
-"""The simulation's RNG. Its most frequent draws skip the argument handling of `random.Random`."""
+"""The simulation's RNG: `random.Random` with faster `randrange` and `sample` methods."""
 
 from __future__ import annotations
 

@@ -118,10 +118,10 @@ class MisplacingNetwork(Network):
 
 
 class HauntedNetwork(Network):
-    """When a shard crashes, delivers its in-flight requests to the restarted shard.
+    """A faulty network that delivers requests meant for a crashed shard after it restarts.
 
-    A shard recognizes stale requests by their epoch, which changes with each restart. If `forging`
-    is set, the stale requests get the new epoch, so the shard takes them for fresh ones.
+    Each request carries the shard's epoch, a number that changes with each restart, so the shard
+    can recognize stale requests. If `forging` is set, they get the new epoch and look fresh.
     """
 
     forging = False

@@ -1,9 +1,11 @@
 """A model of one client's keys, which computes the replies that the client may receive.
 
-A key's value is usually known exactly. It has several possible values after a lost connection,
-because each unanswered write may or may not have run. It also has several when a shard crashes and
-loses its data, because a command may have run before or after the crash. A `Possible` is one
-candidate value, paired with how many times the key's shard had crashed when it had that value.
+A key's value is usually known exactly. After a lost connection, several values are possible,
+because each unanswered write may or may not have run. The same holds after a shard crashes and
+loses its data, because a command may have run before or after the crash.
+
+Each candidate is a `Possible`, a pair (value, n): the key may have had that value after its shard's
+nth crash.
 """
 
 from __future__ import annotations
@@ -63,8 +65,8 @@ class Model:
     def now(self, key: Key, sent_us: int) -> list[Possible]:
         """Return the states in which a command sent at `sent_us` may find `key`.
 
-        Each is (value, crashes), where `crashes` is how often the key's shard has crashed when the
-        command runs. A crash loses the value, which is then None.
+        A state is (value, crashes). `crashes` counts the crashes of the key's shard before the
+        command runs. A crash erases the key, which makes the value None.
         """
         deaths = self.deaths(key[1])
         least = sum(1 for death in deaths if death <= sent_us)

@@ -95,7 +95,10 @@ class ModelReplica(asyncio.Protocol):
 
 
 class ModelPrimary(asyncio.Protocol):
-    """A fake primary that listens on PORT and accepts every partial resync."""
+    """A fake primary that accepts every partial resync.
+
+    It listens on the simulated network of `server`, at the port given by the constant `PORT`.
+    """
 
     def __init__(self, server: Server) -> None:
         server.listeners[PORT] = server.loop, lambda: self

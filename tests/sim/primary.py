@@ -48,7 +48,10 @@ class Script(Sharer):
         return self.pipelines.pop(0)
 
     def flush_session(self, session: Any) -> None:
-        """Pass the session's complete replies to `heard`, and buffer a partial one for later."""
+        """Take the output of `session`, and pass each complete reply to the `heard` callback.
+
+        A partial reply is buffered until the rest arrives.
+        """
         splitter = self.splitters.setdefault(session, ReplySplitter())
         splitter.feed(session.take_output())
         whole = b"".join(iter(splitter.take, None))
@@ -79,10 +82,10 @@ class Primary(MovingWorld):
         self.full_sync()
 
     def topology(self) -> Topology:
-        """Return the topology, with the replicator listed as an extra worker.
+        """Return the topology, with the replicator (the replication process) as an extra worker.
 
-        Its presence makes cross-shard writes take extra locks. These are needed to merge the
-        shards' writes into one replication stream.
+        When a replicator is listed, cross-shard writes take extra locks. Those locks are needed to
+        merge the shards' writes into one replication stream.
         """
         topology = super().topology()
         topology.workers.append((REPLICATOR, 1))
@@ -139,9 +142,10 @@ class Primary(MovingWorld):
             assert unflushed or self.merger.merged >= self.rounds.latest() or self.clock.step()
 
     def run_until(self, condition: Callable[[], object] = bool) -> None:
-        """Run the simulation until no event is left, or until `condition` holds if it is given.
+        """Run the simulation until `condition()` is true or no event is left.
 
-        At random times, merge the shards' replication streams and apply the result to the replica.
+        The default condition is never true. Between events, the shards' replication records are
+        occasionally merged and applied to the replica.
         """
         while not condition() and self.clock.step():
             if self.random.random() < MERGE_CHANCE:
@@ -166,7 +170,10 @@ class Primary(MovingWorld):
         self.run_until()
 
     def finish(self) -> None:
-        """Run to the end, then check that the replica has the same keys, including expired ones."""
+        """Run the simulation until it is idle, then check that the replica matches the primary.
+
+        The comparison includes keys that have expired but are still stored.
+        """
         self.run_until()
         live(self, self.scripts)
         assert all(job.state == "done" for job in self.jobs)

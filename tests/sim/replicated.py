@@ -1,6 +1,7 @@
 """A simulated server that runs the real code for replication, role changes, FAILOVER and WAIT.
 
-It uses no files: a dict of the counters in database 0 stands in for a snapshot or an AOF.
+It uses no files. Its dataset is just integer keys in database 0, so a {key: value} dict stands in
+for a snapshot or an AOF.
 """
 
 from __future__ import annotations
@@ -294,8 +295,8 @@ class Server(World):
     async def _snapshot(self, *, on_cut: Any, record: bool, **_: Any) -> AsyncIterator[Rdb]:
         """Yield a JSON snapshot for a full sync. No write may be in flight when it starts.
 
-        `on_cut` is called at the moment that the snapshot captures. If `record` is true, the
-        replication stream is started first, unless it is already running.
+        `on_cut` is awaited just before the data is captured. If `record` is true, the replication
+        stream is started first, unless it is already running.
         """
         await self.replicator.stream._at_cut(on_cut, record)
         data = json.dumps(self.data).encode()

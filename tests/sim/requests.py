@@ -1,6 +1,6 @@
 """Generates random commands for a simulated client.
 
-Each command comes with a model of its exact effect.
+Each command comes with a function that predicts its reply and the new values of its keys.
 """
 
 from __future__ import annotations

@@ -276,7 +276,10 @@ class MovingWorld(World):
         self.announce()
 
     def announce(self) -> None:
-        """Send the topology to all processes, in order with their other control messages."""
+        """Send a new version of the topology to all workers and shards.
+
+        Each process receives it after the control messages that were already sent to that process.
+        """
         self.version += 1
         topology = self.topology()
         for worker in self.workers:

@@ -28,11 +28,12 @@ def keys_of_all_shards(count: int) -> list[bytes]:
 
 
 class Sharer:
-    """A client that sends `quota` commands in pipelines, and reconnects when it is disconnected.
+    """A simulated client that sends random-length pipelines, and reconnects if disconnected.
 
-    `number` is its client ID. `choose` returns the next command, and `heard` is called with each
-    command and its raw reply. There is no socket: the server-side session calls this object's
-    `flush_session` when it has output.
+    It stops after `self.quota` commands. It gets each command from `choose()`, and passes each raw
+    reply to `heard(command, reply)`. `number` is its client ID.
+
+    There is no socket: the server-side session calls `flush_session` when it has output.
     """
 
     def __init__(
@@ -119,9 +120,10 @@ def calm_world(seed: int, options: Options) -> World:
 
 
 def trouble(world: World, options: Options, sharers: Sequence[Sharer]) -> None:
-    """Schedule the faults in `options` at random times within the next `options.span_us`.
+    """Schedule faults at random times within the next `options.span_us` microseconds.
 
-    The clients that hang up are chosen from `sharers`.
+    `options` says how many there are of each kind: worker crashes, shard crashes, process stalls
+    and client disconnects. The clients to disconnect are picked from `sharers`.
     """
     chance = world.random
     for count, event in (

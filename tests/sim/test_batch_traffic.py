@@ -1,8 +1,8 @@
-"""Batched cross-shard requests send little data between shards, yet act as on one shard.
+"""Tests that batches send little data between shards, and give the same results as one shard.
 
-A batch runs the requests of several clients as one transaction. A value that they copy back and
-forth is sent at most once. For a union such as PFMERGE or BITOP OR, each shard sends one combined
-value instead of all its source keys.
+A batch runs the cross-shard requests of several clients as one transaction. Even if the requests
+copy a value between shards many times, it is sent at most once. For a union such as PFMERGE or
+BITOP OR, each shard sends one combined value instead of all its source keys.
 """
 
 from random import Random
@@ -36,10 +36,10 @@ class Pair:
         return direct(self.world, *args), parse(self.reference.run(*args)).value
 
     def check(self, calls, keys, form="exec"):
-        """Run `calls` on the server and on the reference shard, and compare the results.
+        """Assert that `calls` give the same results on the sharded server as on a single shard.
 
-        This covers the replies, the keyspace hits and misses, and the values of `keys`. `form` says
-        how the calls are sent to the server: "pipeline", "exec" or "script".
+        The results are the replies, the keyspace hits and misses, and the values of `keys`. `form`
+        says how the calls are sent to the sharded server: "pipeline", "exec" or "script".
         """
         ours, theirs = [one.keyspace for one in self.world.shards], self.reference.runner.keyspace
         for keyspace in (*ours, theirs):

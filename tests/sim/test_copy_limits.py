@@ -1,7 +1,8 @@
 """Tests how much data cross-shard scripts and commands copy between shards.
 
-One shard runs them speculatively, on copies of the other shards' keys. A value that is not read
-must not be copied. If a script keeps needing more keys, speculation must stop after a few copies.
+Such a request is first tried on one shard, with copies of the keys that other shards own. A value
+that the request does not read must not be copied. If a script keeps needing more keys, the server
+must give up this approach after copying a few of them.
 """
 
 import pytest

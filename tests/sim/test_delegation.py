@@ -1,7 +1,8 @@
-"""Tests delegation, a shortcut for clients that are blocked on keys of several shards.
+"""Tests delegation, a shortcut for blocking commands whose keys are on several shards.
 
-With delegation, the shard that receives an element completes the blocked command itself. Without
-it, the shard only reserves the keys, and the client's worker completes the command under locks.
+With delegation, the shard that receives a pushed element completes the blocked command itself.
+Without it, the shard only sets the key aside for the blocked client. The I/O worker that serves the
+client must then lock the keys and complete the command.
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ SETTLE_US = 200_000  # ten times the longest network delay; `stop` lasts over tw
 def volatile_world(seed, options=CALM):
     """Return a simulated server in which a shard can complete a blocked BRPOPLPUSH itself.
 
-    The worker delegates the command to the shard only if the AOF and keyspace events are off, and
-    it has run such a command before. This turns both off and warms up each worker.
+    A worker delegates the command to a shard only if the AOF and keyspace events are off, so both
+    are turned off here. The worker must also have run such a command before, so each worker gets a
+    warm-up.
     """
     world = calm_world(seed, replace(options, logged=False, may_order_events=False))
     for worker in range(len(world.workers)):
@@ -41,7 +43,8 @@ def volatile_world(seed, options=CALM):
 def count_reservations(world):
     """Return a list that grows each time a shard reserves keys for a blocked client.
 
-    Each entry means that the client's worker, not the shard alone, had to complete the command.
+    A shard does this when it cannot complete the blocked command alone, and needs the client's
+    worker to finish it.
     """
     reservations = []
     for worker in world.workers:

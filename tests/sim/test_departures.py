@@ -1,4 +1,7 @@
-"""Nothing is popped for a disconnected client, even before its worker has notified the shards."""
+"""A client that disconnects while blocked in a command such as BLPOP consumes no element.
+
+This holds even if the element is pushed before the shards have learned of the disconnect.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A script that is rerun leaves the Lua state and the server log as if it had run once."""
+"""A script that is rerun leaves the Lua state and the server log as if it had run once.
+
+The server may discard a run and start again, for example when the script uses an undeclared key.
+"""
 
 import logging
 

@@ -1,7 +1,7 @@
-"""Conflicting cross-shard EXECs each take effect exactly once, and none fails without a reason.
+"""Conflicting cross-shard EXECs each take effect exactly once, and never fail spuriously.
 
-Several workers request the same locks, so some requests are refused and retried. SORT BY discovers
-its keys only while it runs, so the whole EXEC is rolled back and retried.
+The tests cause two kinds of retry. A lock request is retried if it conflicts with another worker's.
+A whole EXEC is rolled back and retried if a SORT BY in it turns out to need more keys.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ KEYS = keys_of_all_shards(4)
 
 
 class Chains(Sharer):
-    """A client whose pipelines are whole transactions. The test sets `chain` to generate them."""
+    """A client whose pipelines consist of whole transactions.
+
+    The test must set `chain` to a function that returns the commands of the next pipeline.
+    """
 
     chain: Callable[[], list[Call]]
 
@@ -112,7 +115,10 @@ def test_one_that_finds_out_what_it_needs_happens_once(options: Options) -> None
 
 
 def test_watches_end_with_the_exec_and_not_with_locks_that_were_refused() -> None:
-    """Regression: an EXEC that had to retry its locks lost its watches, and replied nil."""
+    """An EXEC that must retry locking its keys succeeds if no watched key has changed.
+
+    Regression: the failed attempt to lock also cleared the WATCH state, so the retry replied nil.
+    """
     nulls = 0
 
     def heard(call: Call, reply: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Cross-shard commands on keys that have expired, or expire while the command waits for a shard."""
+"""Tests cross-shard commands whose keys have already expired, or expire midway through."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Primary]:
 
 
 def run_late(world: Primary, call: Call) -> bytes:
-    """Give key A a short TTL, run `call` so that A expires midway, and return the reply.
+    """Run the cross-shard command `call` so that key A expires during it. Return the reply.
 
-    The delay comes from suspending shard 1, which owns key B.
+    Key A gets a TTL of 50 ms, and the shard that owns key B is suspended for 80 ms.
     """
     world.call(("PEXPIRE", A, 50))
     world.shards[1].stop(world.clock.now_us + 80_000)
@@ -113,10 +113,10 @@ def test_replicas_do_not_sort_by_what_has_expired(world: Primary, tag: bytes, fi
 def test_a_target_of_the_wrong_type_expires_between_its_lock_and_its_read(
     world: Primary, fill: str, move: Call, count: str
 ) -> None:
-    """A move from key A to key B, which expires midway, either completes or leaves A unchanged.
+    """A move from key A to key B either completes or leaves A unchanged, if B expires midway.
 
-    B has the wrong type until it expires. Its shard is the last to grant its lock and report its
-    clock, and then stalls until B has expired.
+    B has the wrong type until it expires. The test makes B's shard grant its lock last, and then
+    stall until B has expired.
     """
     world.call((fill, A, "x"), ("SET", B, "wrong", "PX", 50))
     shard = world.shards[1]

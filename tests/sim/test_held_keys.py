@@ -64,7 +64,7 @@ def test_a_shard_that_dies_leaves_nothing_held_in_the_others() -> None:
         lists = Lists(world)
 
         def heard(call: Call, reply: bytes) -> None:
-            """Accept any reply: a crashed shard loses its lists, so replies cannot be predicted."""
+            """Accept any reply, since shard crashes lose data and make replies unpredictable."""
 
         sharers = [
             Sharer(world, world.random.choice(world.workers), number, lists.choose, heard)

@@ -41,7 +41,10 @@ def run(world, clients, quota, calls_of):
 
 @pytest.mark.parametrize(("seed", "stall_seconds"), [(1, 0.05), (2, 0.005), (3, 1000)])
 def test_a_job_queue_does_not_collapse(attempts, monkeypatch, seed, stall_seconds):
-    """Long lock waits and conflicts on undeclared keys must not cause a storm of retries."""
+    """The scripts of a busy job queue keep running in batches, without a storm of retries.
+
+    This must hold despite long lock waits, and conflicts on keys that the scripts do not declare.
+    """
     monkeypatch.setattr("router.worker.batching.batcher.STALL_SECONDS", stall_seconds)
     clients, quota = 256, 8
     world = calm_world(seed, replace(CALM, workers=18))

@@ -40,9 +40,9 @@ class Torn(AssertionError):
 
 
 class Row:
-    """A workload that always writes or deletes its keys together, and checks that reads agree.
+    """A workload that writes or deletes all its keys at once, and checks that no read sees a mix.
 
-    The keys are spread over all shards. With `large`, some of the values are LARGE bytes long.
+    The keys are spread over all shards. With `large`, some of the values are padded to 40 KB.
     """
 
     def __init__(self, world: World, large: bool = False) -> None:
@@ -87,9 +87,9 @@ class Row:
                 raise Torn(f"{call[0]} finds {count} of {KEYS} keys")
 
     def heard_transaction(self, call: Call, reply: bytes) -> None:
-        """Check the reply to a command of a MULTI block.
+        """Check the reply to a command of a MULTI block. Subclasses that send MULTI override this.
 
-        This class sends no such blocks, so it always fails. Subclasses that do must override it.
+        The base class never sends MULTI, so its version raises AssertionError.
         """
         raise AssertionError(call)
 
@@ -102,9 +102,9 @@ class Row:
 
 
 class Whole(Row):
-    """Extends Row, which writes and deletes all its keys together, with whole-keyspace commands.
+    """A `Row` workload that also sends DBSIZE, KEYS, FLUSHDB and FLUSHALL.
 
-    These are DBSIZE, KEYS, FLUSHDB and FLUSHALL.
+    `Row` writes or deletes all its keys at once, so DBSIZE and KEYS must find all of them or none.
     """
 
     def choose(self) -> Call:
@@ -125,9 +125,9 @@ class Whole(Row):
 
 
 class Queues(Row):
-    """A workload of MULTI blocks on keys that only ever change together.
+    """A workload of MULTI blocks that write or delete all of its keys at once, or read them all.
 
-    Most blocks have a separate command for each key.
+    Most blocks use one single-key command per key, so only the transaction makes them atomic.
     """
 
     first = 0  # index of the first reply in EXEC's array that is checked
@@ -442,7 +442,11 @@ def test_nor_of_one_that_runs_step_by_step(options: Options) -> None:
 @pytest.mark.parametrize("kind", [Row, Whole, Swapped, Queues, Steps, Counted])
 @pytest.mark.parametrize("first", range(0, 1000, 50))
 def test_a_thousand_seeds(kind: type[Row], first: int) -> None:
-    """Each case runs 50 seeds from `first`, so that parallel test processes share the work."""
+    """No client sees a half-applied cross-shard command, over 1,000 simulation seeds.
+
+    `kind` is the workload. Each case runs 50 seeds, starting at `first`, so that parallel test
+    processes can share the work.
+    """
     for seed in range(first, first + 50):
         for options in (DEADLY, NARROW, STOPPING, MORTAL, replace(MORTAL, workers=1)):
             try:

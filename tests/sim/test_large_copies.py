@@ -113,8 +113,8 @@ def test_replay_drops_a_copy_that_was_never_committed():
 def keys_left_in_redis(aof):
     """Return how many keys Redis would load from `aof`, including leftover staging keys.
 
-    A staging key holds a large value while it arrives from another shard. Only shardis drops it on
-    load.
+    A staging key is a temporary key that collects a large value sent by another shard. When loading
+    an AOF, shardis drops such keys, but Redis would keep them.
     """
     aof.text = aof.text.replace(STAGING_PREFIX, b"x" * len(STAGING_PREFIX))
     return aof.replayed().keyspace.size(0)

@@ -1,6 +1,7 @@
 """Tests requests that set a TTL, but are delayed by a busy shard or a lock.
 
-Keys that expire together must still appear to do so, and reported times must agree with TTLs.
+If two keys have the same expiry time, no reader may see only one of them expired. Times in replies,
+such as that of TIME, must be consistent with the TTLs that were set.
 """
 
 from __future__ import annotations
@@ -59,9 +60,9 @@ def block(*calls):
 def behind_a_pin(world, calls):  # noqa: F811
     """Send `calls` to a shard that is stalled for three seconds. Return the decoded replies.
 
-    Just after them, another client sends a cross-shard MGET, which fixes ("pins") its own time. So
-    `calls` run three seconds late, but use that earlier time to decide which keys have expired (see
-    docs/decisions/one-clock.md).
+    Another client sends a cross-shard MGET just after `calls`. That MGET is "pinned": it checks
+    expiry as of when it was sent. `calls` come before it, so they must use that time too, although
+    they run three seconds later (see docs/decisions/one-clock.md).
     """
     client, _ = behind_a_busy_shard(world, [*calls, ("GET", C)], ("MGET", B, C))
     return [parse(reply).value for reply in replies(client.replies)][:-1]
@@ -76,9 +77,10 @@ def test_a_delayed_exec_reports_times_that_agree_with_its_ttls(world):  # noqa: 
 
 
 def test_a_key_whose_deadline_passed_during_the_wait_has_a_millisecond_left(world):  # noqa: F811
-    """PTTL and HPTTL report 1 ms, not 0, if the key's deadline passed while they were delayed.
+    """PTTL and HPTTL report 1 ms, not 0, if the TTL runs out while they wait to be run.
 
-    A client that passed a TTL of 0 on to RESTORE would create a key that never expires.
+    A reply of 0 would be dangerous: a client that passed it on to RESTORE would create a key that
+    never expires.
     """
     field = "FIELDS", 1, "f"
     together(world, ("HSETEX", A, "PX", 500, *field, 1), ("PEXPIRE", A, 500))
@@ -113,10 +115,11 @@ LAG_MS_MAX = 20
 
 
 class History:
-    """A random workload on pairs of keys that expire together, while shards stall.
+    """One randomized test run, in which clients use expiring keys while shards stall.
 
-    Clients read the pairs, extend the TTL of a pair's first key, and create leases: new keys with a
-    TTL.
+    The keys come in pairs that start with the same TTL. Clients read the pairs, and extend the TTL
+    of the first key of a pair. They also create new keys with a TTL ("leases"), whose expiry times
+    are checked at the end.
     """
 
     def __init__(self, seed):

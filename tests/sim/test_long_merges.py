@@ -15,7 +15,8 @@ SCRIPT = ("EVAL", "return redis.call('SET', 'rows', #redis.call(unpack(ARGV)))",
 class Merges:
     """A simulated server with a search index, for testing how a worker merges shards' replies.
 
-    After `make_long`, each merge pauses for other clients at every opportunity.
+    A worker merges large replies in time slices, and serves other clients in between. Call
+    `make_long` to have it treat every reply as large, and pause as often as it can.
     """
 
     def __init__(self, monkeypatch):

@@ -1,4 +1,4 @@
-"""As in Redis, a BLMOVE that a push wakes takes effect before the commands after that push.
+"""When a push wakes a blocked BLMOVE, the move happens before any later command, as in Redis.
 
 For example, while `BLMOVE a b ...` is blocked, the pipeline `RPUSH a x`, `LLEN b` finds x in b.
 """
@@ -120,9 +120,10 @@ def commands_sent(worker):
 
 
 def cost_of_reads(world, count):
-    """Pipeline `count` LLENs of list B, the BLMOVE's destination.
+    """Pipeline `count` LLENs of list B, and return how many commands the shards were sent.
 
-    Return how many commands the worker sent to shards to answer them.
+    In these tests, B is the destination of a BLMOVE. While the BLMOVE is blocked, the worker sends
+    an extra command.
     """
     before = commands_sent(world.workers[1])
     Connection(world, 9, worker=1).send(*[("LLEN", B)] * count)
@@ -168,10 +169,11 @@ def test_the_target_stays_readable_while_the_source_shard_is_stuck():
 
 
 def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
-    """A push goes to the BLMOVE that was already blocked, not to one that is just arriving.
+    """A pushed element goes to the BLMOVE that was already blocked, not to a new one.
 
-    Both have the same source and target lists. The new BLMOVE must not join a batch (a transaction
-    shared by several clients), where it would lock the target while waiting for the source.
+    Both BLMOVEs have the same source and target lists. The new one must not be batched with other
+    clients' requests. The batch would lock the target while waiting for the source, and so hold up
+    the first BLMOVE.
     """
 
     def run(seed):
@@ -203,9 +205,10 @@ def test_moves_from_another_source_stay_batched_beside_a_blocked_one():
 
 @pytest.mark.parametrize("more", [[], [("LLEN", A)]], ids=["push", "push and read"])
 def test_a_new_move_does_not_overtake_the_later_ones_of_a_line(more):
-    """Three blocked BLMOVEs get the three pushed elements, and a newer BLMOVE gets none.
+    """If three BLMOVEs are blocked and three elements are pushed, a newer BLMOVE gets none.
 
-    It must queue behind all three, even while the first is writing to their common target list.
+    The newer one must queue behind all three, even while the first is writing to the target list
+    that they share.
     """
 
     def run(seed):

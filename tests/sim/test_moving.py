@@ -80,9 +80,9 @@ def test_few_slots_move_at_once_unless_a_shard_is_known_to_be_small(
 def test_writes_wait_on_while_something_takes_too_long(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Writes to migrating slots stay paused while a cutover that timed out is retried.
+    """Writes to migrating slots stay paused if the change of owner times out and is retried.
 
-    Regression: they resumed during the retry, and changed keys that had just been copied.
+    Regression: writes resumed during the retry, and changed keys that had just been copied.
     """
     copy_rest = copier.Copier.copy_rest
     monkeypatch.setattr(cutover, "PAUSE_BYTES_MAX", -1)
@@ -109,10 +109,10 @@ def test_writes_wait_on_while_something_takes_too_long(
 
 
 class Busy(MovingWorld):
-    """A slot migration simulation with two 3-second stalls while the slots are paused.
+    """A simulated slot migration in which a process is slow to get a control message.
 
-    Each stall delays a control message of the type `operation`. `pauses_us` collects how long the
-    slots stayed paused each time.
+    `operation` is the message's "op" field. The first two such messages that are sent while the
+    slots are paused arrive 3 seconds late. `pauses_us` collects the length of each pause.
     """
 
     def __init__(self, seed: int, directory: Path, operation: str) -> None:
@@ -208,10 +208,10 @@ class Flusher(Sharer):
 def test_keys_that_have_gone_are_deleted_though_a_flushall_is_undone(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """Regression: a shard kept keys that had migrated away.
+    """A shard deletes the keys that have migrated away, even if a FLUSHALL is rolled back.
 
-    It stopped deleting them when an uncommitted FLUSHALL emptied its database, and the rollback
-    then restored them.
+    Regression: a FLUSHALL in a transaction emptied the database, so the shard considered its
+    cleanup done. The transaction's rollback then restored the keys.
     """
     monkeypatch.setattr(moving, "STEP_SECONDS", 0)
     monkeypatch.setattr(moving, "KEYS_AT_ONCE", 1)

@@ -41,10 +41,10 @@ def as_script(calls):
 
 
 class Appender(Sharer):
-    """Pipelines list appends and reads, and records them in the shared `history`.
+    """A client that sends pipelines of RPUSH and LRANGE, and records them in `history`.
 
-    `values` yields the values to append. `multi` is the share of requests that are two-key
-    transactions.
+    All clients share `history`. `values` yields the values to push. `multi` is the fraction of
+    requests that are two-key transactions.
     """
 
     scripted = 0.0  # the share of multi-key transactions that are scripts
@@ -154,9 +154,9 @@ def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, la
 def test_a_shard_that_takes_a_position_does_not_move_a_waiting_script_behind_later_writes():
     """A waiting script must not see later writes, even if a shard calls `take_position`.
 
-    Normally, workers give each write its position in the global order of writes. A shard takes a
-    position itself for writes that no worker has ordered: in recovery from a worker crash, in slot
-    migration, and for clients of the shard's own port.
+    Writes have a global order, which the workers normally assign. A shard calls `take_position` to
+    place its own next write at the end of that order. It does so when recovering from a worker
+    crash, during slot migration, and for clients of its own port.
     """
     world = calm_world(1, CALM)
     script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1] .. ARGV[2])}"

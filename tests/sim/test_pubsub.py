@@ -64,9 +64,10 @@ class Papers:
         return ("PUBLISH", self.world.random.choice(CHANNELS), self.number)
 
     def mix(self) -> Call:
-        """Return a SET, PUBLISH or SPUBLISH, so that messages travel through all shards.
+        """Return a random SET, PUBLISH or SPUBLISH, to spread traffic over all shards.
 
-        Each message's payload is an odd number, which tells subscribers not to check its order.
+        Messages sent this way may arrive out of order. They carry odd numbers, because subscribers
+        check the order of even numbers only.
         """
         chance = self.world.random
         self.number += 2

@@ -1,7 +1,7 @@
-"""Changes the key groups of a busy server while one shard owns all slots.
+"""Tests that clients notice nothing when the key groups of a busy server change.
 
-The slots are then spread over the shards again. A key group is a rule that keeps keys with a common
-prefix in one slot.
+A key group is a rule that keeps keys with a common prefix in one slot. The rules are changed while
+one shard owns all slots. The slots are then spread over the shards again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Readers and chained replicas of a replica always see a prefix of the replication stream."""
+"""A replica exposes the primary's writes only in order, and only as whole transactions.
+
+This holds both for the clients that read from it, and for its own replicas.
+"""
 
 from __future__ import annotations
 

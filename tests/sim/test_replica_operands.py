@@ -47,7 +47,7 @@ COMMANDS = [
 
 @pytest.fixture
 def copied(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    """A list that records each large key that a shard serializes."""
+    """Return a list that collects the name of each key whose large value a shard serializes."""
     keys: list[bytes] = []
 
     def watching(copy):

@@ -18,7 +18,7 @@ LONGER_US = int(UNUSED_SECONDS + 2) * 1_000_000
 
 @pytest.fixture
 def idle(tmp_path: Path) -> Iterator[Server]:
-    """A primary whose replicator process has been idle long enough for the router to end it."""
+    """A primary whose replication process has been idle long enough to be shut down."""
     with Server(1, tmp_path) as server:
         server.supervisor.end_replicator = AsyncMock()
         server.sleep(LONGER_US)

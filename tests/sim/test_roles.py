@@ -147,10 +147,10 @@ def test_a_promotion_inside_exec_drops_the_stream_that_arrives_during_the_block(
 def test_a_save_goes_without_a_position_if_a_round_waits_for_the_held_shards(
     following: tuple[Server, ModelPrimary],
 ) -> None:
-    """A replica's save gets no replication offset while a replicated write is still pending.
+    """If a replica is still applying a write, its snapshot omits the replication offset.
 
-    Regression: the save waited for such writes, which waited for the shards that the save had
-    paused, so they deadlocked.
+    Regression: the save paused the shards, and then waited for the write to finish. The write
+    needed those shards, so the two deadlocked.
     """
     server, primary = following
     server.shards[0].stop(server.clock.now_us + 10 * SECOND_US)
@@ -233,7 +233,7 @@ def test_a_wait_fails_if_the_history_ends_while_it_drains_the_rings(
 
 
 def test_a_flush_waits_for_every_replica(server: Server, replica: ModelReplica) -> None:
-    """`orders.Flush`, which waits for replicas to catch up, succeeds only once all have.
+    """The `orders.Flush` request succeeds only once every replica has acknowledged all writes.
 
     A lagging replica counts too, because the sentinels may promote it.
     """

@@ -1,7 +1,7 @@
-"""Tests where a MULTI block that contains scripts runs.
+"""Tests which process runs a MULTI block that contains scripts.
 
-It runs on the shard that owns its keys. If a script accesses another shard's key, the block goes
-back to the worker, which runs it across shards.
+The shard that owns the block's keys runs it. If a script then accesses another shard's key, the
+block goes back to the worker, which runs it across shards.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Tests two decisions that affect the cost of a cross-shard script.
 
-- Whether the script runs in a batch, on copies of its keys, or makes round trips to their shards.
-- Whether its first commands must run again because time passed while it waited for locks.
+- Whether to copy the script's keys to one shard, or to make a round trip for each of its commands.
+- Whether to repeat the script's first commands after a wait for locks. That is needed only if the
+  wait was long, or if their results depend on the current time.
 """
 
 import pytest

@@ -1,4 +1,4 @@
-"""Pipelines of single-shard scripts that alternate between shards."""
+"""Tests how a worker runs a pipeline of scripts that each use one shard, but not the same one."""
 
 from __future__ import annotations
 

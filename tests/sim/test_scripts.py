@@ -1,9 +1,11 @@
 """Cross-shard scripts take effect completely or not at all, even when workers and shards crash.
 
 The scripts move elements between lists on all shards, read their own writes, and sometimes fail.
-Some use undeclared keys. Most are batched: they share one transaction with other clients' scripts,
-and may be run again before it commits (see router/worker/batching). The others cannot be batched,
-and run in the worker.
+Some use undeclared keys.
+
+The server batches most of these scripts into one transaction with other clients' scripts, and may
+rerun them before it commits (see router/worker/batching). Scripts that cannot be batched run in the
+worker.
 """
 
 from __future__ import annotations
@@ -264,7 +266,10 @@ def test_a_pipeline_has_its_order_whatever_its_scripts_need(workers: int, narrow
 
 
 class Alternating(Ordered):
-    """A workload of scripts on one client's own keys. Most touch one randomly chosen shard."""
+    """A workload of scripts that increment keys which no other client uses.
+
+    Most scripts touch a single random key, so consecutive scripts often run on different shards.
+    """
 
     def choose(self) -> Call:
         chance = self.random

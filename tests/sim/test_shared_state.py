@@ -133,10 +133,11 @@ return redis.call('RPUSH', ARGV[1] .. time, time)"""
 
 @pytest.mark.parametrize("where", ["shard", "worker"])
 def test_times_increase_on_undeclared_keys_that_differ_in_every_attempt(world, monkeypatch, where):
-    """The script builds a key name from the result of TIME, so each retry needs a new key.
+    """A script never pushes a stale TIME to a list, even if each retry uses a different key.
 
-    Whenever the script reads TIME, a rival request pushes a timestamp to that key before the script
-    can.
+    The script builds the list's name from the result of TIME. In each of four attempts, a rival
+    request pushes a later timestamp to that list first. The script must then retry with a new time,
+    and leave that list unchanged.
     """
     prefix, keys, executor = b"{%b}" % C, [], world.shards[2].executor
     call = "EVAL", UNBATCHABLE + STAMP_NAMED_BY_TIME, 1, B, prefix
@@ -271,9 +272,10 @@ LATE_WRITES = {
 
 @pytest.mark.parametrize("write", LATE_WRITES)
 def test_a_read_behind_a_delayed_write_sees_one_instant(world, write):
-    """Keys A and C expire at the same time, while a write to A waits for a stalled shard.
+    """An MGET that follows a delayed write uses one current time for both of its keys.
 
-    The write then finds A expired. An MGET that sees the write's result must find C expired too.
+    Keys A and C expire together, while a write to A waits for a stalled shard. The write then finds
+    A expired. If the MGET sees the write's result, it must find C expired too.
     """
     together(world, ("MSETEX", 2, A, 1, C, 1, "PX", 500))
     _, reader = behind_a_busy_shard(world, LATE_WRITES[write], ("MGET", A, C))

@@ -53,7 +53,7 @@ def test_every_client_gets_what_the_model_says_for_long(options: Options) -> Non
 
 
 def test_the_runs_reach_what_they_are_for() -> None:
-    """Check that the runs really include crashes, disconnects, LOADING errors and large values."""
+    """Random simulations really produce crashes, disconnects, LOADING errors and large values."""
     missing = {"dies", "lives again", "is disconnected", "hangs up", "-LOADING", "...", "+OK"}
     for seed in range(20):
         trace = "\n".join(World(seed, ROUGH).run().trace)

@@ -1,6 +1,7 @@
-"""A cross-shard PFCOUNT takes no locks, and still behaves as it does on one shard.
+"""Tests that a cross-shard PFCOUNT behaves as it does on one shard.
 
-It does take locks when the worker batches it into one transaction with other clients' requests.
+Normally it takes no locks. The exception is when the worker batches it with other clients' requests
+into one transaction.
 """
 
 from random import Random

@@ -1,11 +1,11 @@
 """Transactions take effect completely or not at all, even if workers crash between their steps.
 
-All elements are pushed and acknowledged first, and then clients only move them. However many
-workers crash, each element must end up in exactly one place. If shards crash too, an element may be
-lost but never duplicated. Processes are also suspended, and clients hang up.
+The tests fill lists and sets on all shards, and then clients move elements between them. However
+many workers crash, each element must end up in exactly one place. If shards crash too, an element
+may be lost but never duplicated. Some runs also suspend processes and disconnect clients.
 
-The limits are so low that every queue fills up at times. Regression: a full queue, or a value over
-the size limit for client arguments, kept keys locked forever.
+Some runs lower the server's limits so far that its internal queues fill up. Regression: keys stayed
+locked forever if a queue was full, or if a value exceeded the size limit for client arguments.
 """
 
 from __future__ import annotations

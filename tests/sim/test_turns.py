@@ -1,7 +1,8 @@
-"""Clients blocked on keys of several shards are not woken needlessly, and delay few others.
+"""Tests how clients that are blocked on keys of several shards are woken.
 
-To wake such a client, a shard reserves the ready key for it and notifies its worker. This is called
-a "turn". The tests count turns, because each one costs a cross-shard transaction.
+They must not be woken needlessly, or hold up other clients. When a key becomes ready, its shard
+reserves it for one such client and notifies that client's worker. This wake-up is called a "turn".
+The tests count turns, because each one costs a cross-shard transaction.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ LATER_US = 30_000  # by this time, all clients have blocked
 
 
 class Line:
-    """A simulated server whose clients send one call at a time.
+    """A simulated server for testing how blocked clients are woken. Its clients do not pipeline.
 
-    `heard` records every reply, and `turns` counts how often a blocked client was woken.
+    `heard` lists (time, command, reply) for every reply. `turns` counts how often a blocked client
+    was woken.
     """
 
     def __init__(self, workers: int) -> None:
@@ -55,7 +57,8 @@ class Line:
     def live(self, waiting: list[Sharer], *calls: Call) -> None:
         """Run the simulation to its end, and assert that every client gets its replies.
 
-        The clients in `waiting` block first. Then a new client of the last worker sends `calls`.
+        The clients in `waiting` start at once. When they have had time to block, a new client
+        connects to the highest-numbered worker and sends `calls`.
         """
         later: list[Sharer] = []
         last = len(self.world.workers) - 1

@@ -1,4 +1,8 @@
-"""A client blocked on keys of several shards is served before the pusher's next command."""
+"""Tests waking a client that is blocked on keys of several shards.
+
+When another client pushes to one of those keys, the blocked client must be served before that other
+client's next command runs.
+"""
 
 from __future__ import annotations
 

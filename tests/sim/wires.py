@@ -16,11 +16,12 @@ from tests.sim.world import World
 
 
 class Loop(ShardLoop):
-    """A simulated event loop whose connections lead to other loops of the same simulation.
+    """A simulated event loop that can connect to other loops of the same simulation.
 
     `listeners` maps each socket path or port to the listener's loop and protocol factory.
-    `add_reader` takes real file descriptors. Their peers are in this process too, so a run is still
-    repeatable.
+
+    `add_reader` polls real file descriptors. Only this process writes to them, so the simulation
+    stays deterministic.
     """
 
     def __init__(self, world: World, listeners: dict[Any, Any], wake: Any = None) -> None:

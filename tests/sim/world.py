@@ -485,11 +485,11 @@ class World:
         shards: list[SimShard],
         sent: list[tuple[int, int, bytes]],
     ) -> None:
-        """Close `shard`'s links to the dead `worker`, and collect that worker's open transactions.
+        """Close `shard`'s links to the dead `worker`, and report the worker's open transactions.
 
-        They are appended to `reports`. Once all `shards` have reported, they are committed or
-        aborted. `sent` holds the transaction requests that the worker logged before it died. This
-        mirrors router/control/supervisor/fence.py.
+        The shard's report is appended to `reports`. Once all `shards` have reported, each
+        transaction is committed or aborted. `sent` holds the transaction requests that the worker
+        logged before it died. This mirrors router/control/supervisor/fence.py.
         """
         report: Report = {}
         if shard.alive:

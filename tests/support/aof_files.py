@@ -1,4 +1,4 @@
-"""The AOFs of several shards, written by the real writer and recovered without a server."""
+"""A test helper that writes and recovers several shards' AOFs with real code, but no server."""
 
 from __future__ import annotations
 

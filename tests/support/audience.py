@@ -1,8 +1,12 @@
-"""Many subscribers to one channel, in a separate process, and a publisher with a steady rate.
+"""Pub/sub load for tests: many subscribers to one channel, and a steady publisher.
 
-Run as `python -m tests.support.audience PORT SUBSCRIBERS MESSAGES`. All messages are known in
-advance, so every subscriber must receive the same bytes. The process prints "ready" once all have
-subscribed. At the end, it prints how many received every message exactly once and in order.
+The subscribers run in a separate process:
+
+    python -m tests.support.audience PORT SUBSCRIBERS MESSAGES
+
+It prints "ready" once all have subscribed. At the end, it prints how many subscribers received
+every message exactly once and in order. The messages are known in advance, so they are checked byte
+for byte.
 """
 
 from __future__ import annotations
@@ -75,9 +79,10 @@ class Audience:
 
 @contextlib.contextmanager
 def audience(port: int, subscribers: int, messages: int) -> Iterator[Audience]:
-    """Run subscribers in a subprocess for the duration of the block.
+    """Run `subscribers` subscribers to CHANNEL in a subprocess during the `with` block.
 
-    The block must publish `message(number)` for each number in `range(messages)`.
+    The caller must publish `message(0)` to `message(messages - 1)`, in order, inside the block.
+    Afterwards, the yielded Audience tells how many subscribers received them all.
     """
     found = Audience()
     words = [str(word) for word in (port, subscribers, messages)]
@@ -98,10 +103,10 @@ def audience(port: int, subscribers: int, messages: int) -> Iterator[Audience]:
 
 
 def publish(port: int, subscribers: int, messages: int, per_second: float) -> Latencies:
-    """Publish messages at a fixed rate, without waiting for replies, and return the latencies.
+    """Send PUBLISH commands at a fixed rate, and return the latency of each reply.
 
-    Each latency is measured from the time when its message was due. Every reply must equal
-    `subscribers`.
+    Sending does not wait for replies. A latency is measured from the time when its command was due
+    to be sent. Asserts that each PUBLISH reports `subscribers` receivers.
     """
     answer = b":%d\r\n" % subscribers
     found = Latencies()

@@ -70,8 +70,8 @@ def chunks(call, key):
 def rounded_header(call):
     """Return a Bloom filter dump header in the style of RedisBloom before 2.2.
 
-    Those versions round each layer's size to 2**n bits. The header is adapted from that of a new
-    filter, "model", which is created by sending commands through `call`.
+    Those versions round each layer's size to 2**n bits. `call` sends a command to a server. It is
+    used to create a filter at the key "model", whose header serves as the template.
     """
     call("BF.RESERVE", "model", "0.01", 20)
     shape = unpack(next(chunks(call, "model"))[1])

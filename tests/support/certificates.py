@@ -63,7 +63,10 @@ def certificates() -> Certificates:
 
 
 def mount_secret(folder: Path, name: str) -> None:
-    """Point tls.crt and tls.key in `folder` at the pair `name`, by a Kubernetes-style link swap."""
+    """Install the test certificate `name` and its key in `folder`, as tls.crt and tls.key.
+
+    Both files change at once through a symlink swap, as when Kubernetes updates a mounted secret.
+    """
     version = Path(tempfile.mkdtemp(dir=folder))
     for suffix in ("crt", "key"):
         shutil.copy(certificates().directory / f"{name}.{suffix}", version / f"tls.{suffix}")

@@ -23,7 +23,11 @@ def limiter(strategy: str, client: redis.Redis) -> limits.strategies.RateLimiter
 
 
 def admitted(strategy: str, client: redis.Redis, user: str, hits: int) -> int:
-    """Make `hits` requests under a limit of LIMIT per year, and return how many are allowed."""
+    """Make `hits` rate-limited requests as `user`, and return how many are allowed.
+
+    `strategy` names an algorithm of the `limits` library. The rate limit is LIMIT requests per
+    year.
+    """
     hit = limiter(strategy, client).hit
     return sum(hit(limits.RateLimitItemPerYear(LIMIT), user) for _ in range(hits))
 

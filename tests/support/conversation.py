@@ -1,8 +1,8 @@
-"""Record what several clients receive as they take turns sending commands, including pushes.
+"""Record the replies and push messages that several clients get as they take turns sending.
 
-A script is a sequence of (client number, command). `listen` plays it on redis-server, which has
-written all output of a command by the time it replies to the next one. `repeat` plays it on a
-server whose output may come later, so it waits for as many bytes as `listen` recorded.
+A script is a sequence of (client number, command). `listen` plays it on redis-server, and records
+each client's output after every command. `repeat` plays it on the server under test. That server
+may deliver output later than Redis does, so `repeat` waits for as many bytes as `listen` recorded.
 """
 
 from __future__ import annotations
@@ -80,11 +80,11 @@ def repeat(
 ) -> Heard:
     """Play `script` on `server`, and return the bytes that each client received at each step.
 
-    `expected` is what `listen` recorded for the same script. It says how many bytes to wait for.
-    Playing stops at the first step whose output differs from it, after `alike` has normalized both.
-    Any extra output at the end is added to the last step.
+    `expected` is the result of `listen` for the same script. It tells each step how many bytes to
+    wait for. The script stops early if a step's output is not the expected one. `alike` normalizes
+    both outputs for that comparison. Any extra output at the end is added to the last step.
 
-    `places` maps a client number to another server for that client to connect to.
+    `places` maps a client number to the server that this client uses instead of `server`.
     """
     conversation = Conversation(server, script, resp, places or {})
     heard: Heard = []
@@ -110,9 +110,10 @@ def mask(heard: bytes) -> bytes:
 
 
 def read_bytes(client: RespClient, count: int) -> bytes:
-    """Read at least `count` bytes, or fewer on a timeout or disconnect, and return them.
+    """Read until `count` bytes have arrived, and return everything that was read.
 
-    The server-specific parts of a HELLO reply are removed (see `mask`), and do not count.
+    A timeout or disconnect ends the read early. The server-specific parts of a HELLO reply are
+    removed (see `mask`), and do not count towards `count`.
     """
     received = b""
     deadline = time.monotonic() + GIVE_UP_SECONDS

@@ -99,7 +99,7 @@ class Writer(threading.Thread):
         self.answered()
 
     def answered(self) -> None:
-        """Called after each acknowledged write except LMOVE. Subclasses may override this."""
+        """A hook for subclasses, called after each write that is counted in `done`."""
 
     def increment(self, client: RespClient) -> None:
         wanted = integer(self.counter.low + 1)
@@ -136,7 +136,8 @@ class Writer(threading.Thread):
     def check(self, client: RespClient) -> None:
         """Assert that the server has all acknowledged writes.
 
-        The values found become the expected ones, which settles the writes that got no reply.
+        A write that got no reply may or may not have run. Later checks expect whichever outcome is
+        found now.
         """
         assert not self.problem, self.problem
         number = int(text(client.call("GET", self.key("n"))) or 0)

@@ -1,20 +1,20 @@
-"""A fuzzing process that loads damaged files one after another, and uses the data that loads.
+"""A fuzzing process that generates damaged files and tries to load each one.
 
     python -m tests.support.damaged_files KIND FIRST COUNT NOTE
 
-A file's contents depend only on its number. The number of the current file is written to the file
-NOTE, which identifies the culprit if the process crashes or exceeds its time or memory limit.
-KIND is one of:
+It generates COUNT files, numbered from FIRST. A file's number is also its random seed. The current
+number is written to the file NOTE, which identifies the culprit if the process crashes or exceeds
+its time or memory limit. KIND is one of:
 
-    rdb         an RDB file of any version with wrong numbers (tests/support/rdb_writer) or damaged
-                bytes. Its checksum matches the damaged contents, or is zero
+    rdb         an RDB file of any version, with damaged bytes or wrong numbers such as lengths (see
+                tests/support/rdb_writer). Its checksum matches the damaged contents, or is zero
     dump        a RESTORE payload, damaged in the same ways
-    log         a multi-part AOF with a damaged manifest, base file or incr file. It belongs to the
-                only shard, or to one of two
+    log         a multi-part AOF with a damaged manifest, base file or incr file, for a server with
+                one or two shards
     manifest    the AOF and snapshot manifests, the slot map and the history of slot moves
 
-Rejecting a damaged file is fine. Data that does load must be consistent: a sample of the loaded
-files is read, modified, saved and loaded again.
+Rejecting a damaged file is fine, but data that does load must be consistent. For some of the files,
+the loaded data is also read, modified, saved and loaded again.
 """
 
 from __future__ import annotations
@@ -131,7 +131,10 @@ FOUND = {b"set": ("SMEMBERS", "SMISMEMBER"), b"hash": ("HKEYS", "HMGET")}
 
 
 def damaged(chance: Random, whole: bytes, words: Sequence[bytes]) -> bytes:
-    """Return a copy of `whole` with bytes changed, inserted or removed. It may insert `words`."""
+    """Return a randomly corrupted copy of `whole`, with bytes changed, inserted or removed.
+
+    Some of the insertions are picked from `words`.
+    """
     content = bytearray(whole)
     for _ in range(chance.choice([1, 1, 2, 4])):
         at = chance.randrange(len(content) + 1)
@@ -156,7 +159,7 @@ def damaged(chance: Random, whole: bytes, words: Sequence[bytes]) -> bytes:
 
 @lru_cache(maxsize=1)
 def rdb_file(family: int) -> tuple[Writer, bytes]:
-    """Generate a random, possibly corrupt RDB file from the seed `family`.
+    """Generate a random, possibly corrupt RDB file. `family` is the random seed.
 
     Return the Writer that generated it, and the file's bytes without the checksum.
     """
@@ -167,7 +170,7 @@ def rdb_file(family: int) -> tuple[Writer, bytes]:
 
 @lru_cache(maxsize=1)
 def dump_value(family: int) -> tuple[Writer, bytes]:
-    """Generate a random, possibly corrupt DUMP payload from the seed `family`.
+    """Generate a random, possibly corrupt DUMP payload. `family` is the random seed.
 
     Return the Writer that generated it, and the payload without its version and checksum.
     """
@@ -245,10 +248,11 @@ class Tester:
         return log
 
     async def agree(self, message: dict[str, Any]) -> dict[str, Any] | None:
-        """Act as the router, and answer a shard that asks how to recover its AOF.
+        """Return the router's answer to `message`, a shard's question about AOF recovery.
 
-        A real router makes the shards agree on which cross-shard transactions to keep. These
-        answers are for a server with two shards, where the other shard's AOF is empty.
+        A real router makes the shards agree on which cross-shard transactions to keep. This fake
+        pretends that there are two shards, and that the other shard's AOF is empty. It never
+        returns None.
         """
         if message["op"] == "recover":
             return {"lead": 2, "debts": []}
@@ -371,7 +375,10 @@ def in_words(chance: Random, use: str, key: bytes) -> list[Word]:
 
 
 def load(shard: Shard, content: bytes, **options: Any) -> None:
-    """Load the contents of an RDB file into a shard. Raises RdbError."""
+    """Load the contents of an RDB file into a shard, or raise RdbError if they are invalid.
+
+    `options` are passed to RdbLoader.
+    """
     loader = RdbLoader(shard.keyspace, content, **options)
     while not loader.step(10**6):
         pass

@@ -45,9 +45,9 @@ def _ttl(draw: Random) -> int:
 
 
 def _words(draw: Random, count: int) -> list[bytes]:
-    """Return `count` distinct integers as bytes, all with the same suffix.
+    """Return `count` distinct byte strings, each a random integer followed by a suffix.
 
-    The suffix is empty, short and binary, or long and compressible.
+    All share one randomly chosen suffix: nothing, 3 random bytes, or 100 compressible bytes.
     """
     numbers = draw.sample(range(-(2**40), 2**40), count)
     suffix = draw.choice([b"", draw.randbytes(3), b"ab" * 50])

@@ -1,9 +1,11 @@
-"""The shape of COMMAND DOCS: the parts of its reply that are an interface, without the prose.
+"""Reduces COMMAND DOCS to its "shape", the parts that must match Redis 7.2.
 
-Our summaries, complexities, history notes and replacements have their own wording, so only their
-presence and the history's versions are compared. The names, types, tokens, flags, key specs and
-versions of arguments must match Redis 7.2. tests/data/command-docs-7.2.json has a digest of each
-command's shape, taken from two redis-server 7.2 processes, the second with --sentinel:
+The shape includes each argument's name, type, token, flags, key spec and version. Free text, such
+as summaries and history notes, has our own wording, so only its presence counts. The version of
+each history note must match too.
+
+tests/data/command-docs-7.2.json has a digest of each command's shape. To regenerate it, start two
+redis-server 7.2 processes, the second with --sentinel, and pass their ports:
 
     python -m tests.support.docs_shape PORT PORT > tests/data/command-docs-7.2.json
 """

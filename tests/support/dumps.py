@@ -70,7 +70,10 @@ class Payload:
 
 
 def single(payload: bytes) -> tuple[int, bytes]:
-    """Return the RDB type and raw bytes of a value stored as one string: an intset or listpack."""
+    """Return (RDB type, raw bytes) for the DUMP payload of an intset or a listpack.
+
+    RDB stores such a value as a single string.
+    """
     reader = Payload(payload)
     return reader.byte(), reader.string()
 

@@ -45,10 +45,10 @@ FORWARD = struct.Struct("=qIIIB3x")  # time, length of the channel, of the messa
 
 
 def bulk_number(ordinal):
-    """Return the wire sequence number of a connection's `ordinal`th large payload.
+    """Return the ID that the `ordinal`th large payload of a connection has on the wire.
 
-    Ordinals count from 1, as in the `bulk` field of Run and Part. Ordinal 0 means no payload, and
-    gives 0. The wire numbers start just below 2**32 and wrap around.
+    The IDs start just below 2**32 and wrap around. Tests use ordinals instead, which count from 1.
+    Ordinal 0 means that there is no payload, and returns 0.
     """
     return (COUNTER_START + ordinal) % 2**32 if ordinal else 0
 
@@ -85,7 +85,7 @@ class Run:
 
 @dataclass(slots=True)
 class Part:
-    """A chunk of a shard's replies to a Run, which is one client's consecutive commands."""
+    """One chunk of a shard's replies to a batch of consecutive commands from one client."""
 
     client: int
     sequence: int

@@ -26,7 +26,10 @@ def alive(pid: int) -> bool:
 
 
 class Server:
-    """One server; its standard output and errors go to the file `log`."""
+    """A subprocess that runs the real router with fake workers and shards.
+
+    Its stdout and stderr go to the file `self.log`.
+    """
 
     def __init__(
         self, tmp_path: Path, *options: str, environment: dict[str, str] | None = None

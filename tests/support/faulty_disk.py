@@ -1,15 +1,14 @@
 """Simulates slow disks, hung disks and power failures for real server processes.
 
     disk = FaultyDisk(tmp_path / "disk")
-    with started(disk.attach(ours(data, *LOGGED))) as server:
+    disk.attach(server)  # before the server starts
+    with started(server):
         with disk.hung("shard-1"):
             ...
-        disk.cut_power(server, data, Random(seed))
-    with started(disk.attach(ours(data, *LOGGED))) as server:
-        ...
+        disk.cut_power(server, data_directory, Random(seed))
 
-A power failure here loses only unsynced appends. Renames, deletions and overwrites all survive;
-power.py models their loss too, for AOFs loaded in the test process.
+A power failure here loses only unsynced appends. Renames, deletions and overwrites all survive.
+To simulate losing those too, use power.py, which works on AOFs loaded in the test process.
 
 `copy_live` copies a data directory while its server is running.
 """
@@ -72,9 +71,10 @@ def _files(directory: Path) -> list[Path]:
 
 
 class FaultyDisk:
-    """Simulates one machine's disk and boot ID.
+    """A simulated disk for real server processes, which can be slow, hang or lose power.
 
-    `control` is a directory for the simulation's own files. It must be outside the data directory.
+    It also fakes the kernel's boot ID, so that a server sees a power failure as a reboot. `control`
+    is a directory for the simulation's own files. It must be outside the data directory.
     """
 
     def __init__(self, control: Path) -> None:

@@ -32,7 +32,11 @@ PACKET_BYTES_MAX = 1 << 17
 
 
 def serve(channel: socket.socket) -> dict[str, Any]:
-    """Answer requests. Returns only in a forked child, with the request that started it."""
+    """Answer requests on `channel` to fork a child, or to poll for a child's exit code.
+
+    This returns only in a forked child, and the result is the request that asked for the fork. The
+    parent exits when `channel` closes.
+    """
     while packet := channel.recv(PACKET_BYTES_MAX):
         request = json.loads(packet)
         if "poll" in request:

@@ -1,4 +1,7 @@
-"""A model of JSON documents: plain Python values, and paths that are evaluated without parsing."""
+"""A reference model of JSON documents, made of plain Python values.
+
+Paths are given as sequences of steps rather than as text, so the model needs no JSONPath parser.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ TYPES |= {list: "array", dict: "object"}
 
 
 class RefusedError(Exception):
-    """The command fails, and changes nothing."""
+    """Raised by the model for a command that the server must reject without any change."""
 
 
 @dataclass(frozen=True)

@@ -1,8 +1,10 @@
 """Start server processes. To save import time, shardis is forked from a preloaded process.
 
 That process is fork_server.py. It handles `python -m router.main`, with or without an `env
-NAME=VALUE ...` prefix. Other commands run as ordinary subprocesses. Shardis does too if the test
-sets an environment variable unknown to this module, or is marked `fresh_interpreter` or `slow`.
+NAME=VALUE ...` prefix. Other commands run as ordinary subprocesses.
+
+Tests marked `fresh_interpreter` or `slow` never use the fork server. Nor do tests that change an
+environment variable, unless it is in LATE_VARIABLES or VARIANT_VARIABLES.
 """
 
 from __future__ import annotations
@@ -105,8 +107,8 @@ class ForkServer:
     def wait_for_orphans(self) -> None:
         """Wait until the children of killed routers have exited.
 
-        A forked server starts so quickly that those children could still hold its port or
-        directory.
+        Otherwise they could still hold the port or directory that the next server needs, because
+        forking a server takes very little time.
         """
         while self.killed:
             processes.wait_gone(processes.tree(self.killed.pop()), ORPHAN_SECONDS)

@@ -47,9 +47,10 @@ def message(*words: Word) -> bytes:
 
 
 def template(*words: Word) -> Template:
-    """Encode a command, and return the pieces between its HOLE placeholders.
+    """Encode a command, and split the bytes at each HOLE, an 8-byte placeholder argument.
 
-    `member.join(pieces)` then gives the message with an 8-byte `member` in place of each HOLE.
+    To fill in the placeholders, call `value.join(pieces)` on the result. `value` must be 8 bytes
+    long too, because the lengths are already encoded.
     """
     return tuple(message(*words).split(HOLE))
 
@@ -78,10 +79,10 @@ class Driver(Shard):
         self.executor.answers.unread_bytes_max = 1 << 62  # no worker acknowledges replies
 
     def execute(self, message: bytes, refused: bool = False) -> tuple[int, bytes]:
-        """Run a request, and return its thread CPU time in nanoseconds and first reply message.
+        """Run the request `message`. Return (thread CPU time in nanoseconds, first reply message).
 
-        An error reply raises AssertionError unless `refused` is true. Further messages, such as
-        those that follow a large reply, are discarded.
+        An error reply raises AssertionError unless `refused` is true. Any further messages from the
+        shard are discarded.
         """
         clock, which = time.clock_gettime_ns, time.CLOCK_THREAD_CPUTIME_ID
         link = self.links[0]
@@ -109,9 +110,10 @@ class Driver(Shard):
 
 
 def stages(count: int) -> Iterator[tuple[int, bool]]:
-    """Yield (size, whether to call `probe` at that size) for each size below `count`.
+    """Yield (size, should_probe) for each collection size from 0 to `count` - 1.
 
-    Small sizes are probed densely, and larger ones at about STAGES evenly spaced points.
+    `should_probe` tells the caller to time its sample commands at that size. It is true for many
+    small sizes, for about STAGES evenly spaced sizes, and for the last size.
     """
     step = max(count // STAGES, 1)
     for n in range(count):
@@ -119,10 +121,10 @@ def stages(count: int) -> Iterator[tuple[int, bool]]:
 
 
 def probe(probes: list[bytes | Callable[[bytes], Life]]) -> Life:
-    """Yield (encoded request, True) for each request in `probes`. True marks it as timed.
+    """Yield (encoded request, True) for each request in `probes`. True means that it is timed.
 
-    Each item is either an encoded request, or a generator function returned by `scan()`, which
-    yields one request per page.
+    An item of `probes` may also be the result of `scan()`. It then stands for several requests of a
+    SCAN-like command, starting at cursor 0.
     """
     for one in probes:
         if isinstance(one, bytes):
@@ -176,10 +178,11 @@ ENDINGS: list[list[Word]] = [
 
 
 def endings(driver: Driver, several: bool) -> Life:
-    """Yield commands that repeatedly copy "key" and free the copy, each time by another method.
+    """Yield (request, is_timed) pairs that test each way of freeing the collection named "key".
 
-    UNLINK, expiry and FLUSHDB ASYNC are always used. `several` adds DEL and various overwrites.
-    They are optional because each needs a new copy, which is slow for the largest collections.
+    Each way is applied to a fresh copy. UNLINK, expiry and FLUSHDB ASYNC are always tested. If
+    `several` is true, so are DEL and various overwrites. These are optional because copying the
+    largest collections is slow.
     """
     for ending in ENDINGS if several else ENDINGS_OF_ALL:
         yield message("COPY", "key", "{key}2", "REPLACE"), False
@@ -212,10 +215,12 @@ def simple(
 ) -> Life:
     """Yield requests that grow a collection to `count` members, and then empty it.
 
-    Each comes as (message, whether to time it), for the shard `driver` to run. `member(n)` is the
-    nth member. `add` and `remove` hold commands with a placeholder for a member, and each list is
-    cycled through. Members are removed in a different order than they were added. Along the way,
-    the requests in `probes` run at various sizes, and copies of the collection are made and freed.
+    Each item is (encoded request, whether to time it). The caller runs them on `driver`, a shard.
+    `member(n)` returns the nth member. `add` and `remove` are command templates that are used in
+    rotation. Members are removed in a different order than they were added.
+
+    At various sizes, the requests in `probes` are yielded too, as are requests that copy the
+    collection and free the copy.
     """
     for n, staged in stages(count):
         yield member(n * 7919 % count).join(add[n % len(add)]), True
@@ -377,15 +382,18 @@ def list_life(driver: Driver, count: int, size: int = -2, depth: int = 0) -> Lif
 
 
 def compressed_life(driver: Driver, count: int) -> Life:
-    """Yield the commands of `list_life`, for a compressed list with the largest node size."""
+    """Yield commands that grow a compressed list to `count` elements and then empty it.
+
+    The list uses the largest node size.
+    """
     yield from list_life(driver, count, -5, 1)
 
 
 def stream_life(driver: Driver, count: int) -> Life:
-    """Yield the commands that grow a stream to `count` entries and then shrink it.
+    """Yield (request, is_timed) pairs that grow a stream to `count` entries and then shrink it.
 
-    Each comes with whether to time it. All entries are delivered to a consumer group, and stay
-    pending while the stream grows. They are then acknowledged, and finally deleted or trimmed.
+    All entries are delivered to a consumer group, and stay pending while the stream grows. They are
+    then acknowledged, and finally deleted or trimmed.
     """
     probes: list[bytes | Callable[[bytes], Life]] = [
         message("XLEN", "key"),
@@ -477,9 +485,10 @@ def log_life(driver: Driver, count: int) -> Life:
 
 
 def keyspace_life(driver: Driver, count: int, tags: int) -> Life:
-    """Yield commands that create `count` keys, change their TTLs, and then delete them.
+    """Yield requests that create `count` keys, change their TTLs, and then delete them.
 
-    The keys are spread over `tags` different hash tags.
+    The keys are spread over `tags` different hash tags. Each item is (encoded request, True), where
+    True means that the request is timed. `driver` is unused.
     """
     names = [b"{%d}" % tag for tag in range(tags)]
     changes = [
@@ -553,7 +562,7 @@ LIVES: dict[str, Callable[[Driver, int], Life]] = {
 
 
 def shown(message: bytes) -> str:
-    """Return the command that `message` encodes as text, shortened to six words for reports."""
+    """Return the first six words of the encoded command in `message`, as text for reports."""
     words = message[message.index(b"*") :].split(b"\r\n")[2::2]
     return " ".join(word[:20].decode("latin-1") for word in words[:6])
 

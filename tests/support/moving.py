@@ -20,9 +20,10 @@ PATIENCE_SECONDS = 60.0
 class Load:
     """Client threads that know the exact reply that each of their commands must get.
 
-    There are `clients` threads and seven workloads, which are assigned to the threads in order. The
-    last workload is pub/sub, whose subscriber does not resubscribe, so pass `clients=6` if
-    connections may be closed. Loads with the same `clients` and different seeds use different keys.
+    Each of the `clients` threads runs one of seven workloads, assigned round-robin. The seventh is
+    pub/sub, which cannot survive a disconnect. Pass `clients=6` to leave it out.
+
+    Two loads with the same `clients` but different seeds use different keys.
     """
 
     def __init__(self, server: Server, clients: int = 7, seed: int = 1) -> None:
@@ -288,7 +289,7 @@ class Counters:
         self.counts[key] = found
 
     def check(self) -> None:
-        """Assert that the thread saw no problem and that every counter has its expected value."""
+        """Assert that this client recorded no problem, and that its counters are correct."""
         assert not self.problems, self.problems
         with self.server.client(PATIENCE_SECONDS) as client:
             for key, count in self.counts.items():

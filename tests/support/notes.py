@@ -1,6 +1,6 @@
-"""Memory leaks, sanitizer reports and Redis crashes, for the summary at the end of a test run.
+"""Lists that collect memory leaks, sanitizer reports and Redis crashes during a test run.
 
-Every pytest process adds to these lists.
+Every pytest process adds its findings, which appear in the summary at the end of the run.
 """
 
 LEAKS: list[str] = []  # tests that leaked native memory blocks; these fail the run

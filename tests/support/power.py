@@ -1,12 +1,12 @@
-"""Simulate what a power failure leaves of files whose I/O was traced (tests/probes/disk_trace).
+"""Simulate the effect of a power failure on files, given a trace of their I/O.
 
-`Disk` replays a trace up to some point. `Disk.lose` then writes one possible state after a failure:
+tests/probes/disk_trace records the trace, and `Disk` replays it up to some point. `Disk.lose` then
+writes out the files as a power failure at that point could leave them:
 
-    a file      keeps its synced data and a prefix of its later writes, the last perhaps in part
-    a directory keeps its entries as of its last sync, and a prefix of the later creations,
-                renames and deletions
+- A file keeps its synced data and a prefix of its later writes. The last write may be torn.
+- A directory keeps its synced entries and a prefix of the later creations, renames and deletions.
 
-`Loaded` recovers the AOFs of all shards from such a state, into shards in this process.
+`Loaded` starts shards in the test process, and loads their AOFs from those files.
 """
 
 from __future__ import annotations

@@ -28,7 +28,11 @@ class Process:
 
     @property
     def is_alive(self) -> bool:
-        """Whether any thread is left. A zombie with threads still holds sockets and file locks."""
+        """Whether the process still has a thread that has not exited.
+
+        A process shows as a zombie once its main thread exits, but it holds its sockets and file
+        locks until the last thread exits.
+        """
         return self.state not in "ZX" or self.threads > 1
 
 
@@ -114,7 +118,11 @@ def command_line(pid: int) -> str:
 
 
 def memory_bytes(pids: list[int], field: str = "Rss") -> int:
-    """Sum a smaps_rollup field over processes: Rss, or Pss, which counts shared pages only once."""
+    """Return the total memory of the processes `pids`, in bytes.
+
+    `field` names a line of /proc/PID/smaps_rollup. "Rss" counts a shared page in full for each
+    process, while "Pss" divides it among them.
+    """
     total = 0
     for pid in pids:
         with contextlib.suppress(OSError):

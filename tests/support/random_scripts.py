@@ -1,7 +1,7 @@
 """Random scripts and MULTI blocks, for comparing results with Redis.
 
-The server usually batches several cross-shard requests into one transaction. These are built to
-prevent that, so that each runs by itself.
+The server usually batches several cross-shard requests into one transaction. The scripts and blocks
+made here cannot be batched, so each runs by itself.
 """
 
 from random import Random

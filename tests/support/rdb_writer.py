@@ -69,7 +69,8 @@ def packed(number: int, forms: Sequence[tuple[int, int]], least: int = 0) -> byt
 class Writer:
     """Generates random RDB values and files.
 
-    `lies` is the probability that any one number is wrong. With 0, the output is valid.
+    `lies` is the probability of corrupting each length, count or other number in the encoding. With
+    0, the output is valid.
     """
 
     def __init__(self, chance: Random, lies: float = 0.0) -> None:
@@ -340,7 +341,10 @@ class Writer:
     # Files
 
     def seal(self, content: bytes, checked: bool = True) -> bytes:
-        """Append the checksum if the version has one. Without `checked`, it is 0 (not computed)."""
+        """Return `content` with its checksum appended, if this RDB version has checksums.
+
+        If `checked` is false, the checksum is written as 0, which means "not computed".
+        """
         if self.version < 5:
             return content
         return sealed(content) if checked else content + bytes(8)

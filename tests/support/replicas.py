@@ -140,7 +140,10 @@ class ManualReplica:
         return self
 
     def read_diskless_rdb(self) -> None:
-        """Read up to the end marker, which must be the last thing that the server has sent."""
+        """Read and discard the RDB of a diskless full sync, up to its EOF marker.
+
+        The server must not have sent anything after the marker.
+        """
         marker, tail = self._line().removeprefix(b"$EOF:").strip(), b""
         while not tail.endswith(marker):
             data = self._input.read1()

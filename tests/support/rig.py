@@ -1,4 +1,4 @@
-"""An in-process worker core with real sessions and dispatcher. The test acts as the shards."""
+"""A worker's real sessions and dispatcher, run in the test process. The test acts as the shards."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ class Rig:
         self.reactor.tick()
 
     def send(self, client: Client, *commands: Sequence[bytes | str | int]) -> None:
-        """Deliver commands to a client's session in a single read, then run one tick."""
+        """Deliver commands to a client's session in one read, and run the event loop once."""
         client.session.push(b"".join(encode(*command) for command in commands))
         self.tick()
 

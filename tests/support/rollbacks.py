@@ -55,10 +55,10 @@ def run_script(shard: Shard, commands: Sequence[Sequence[Word]], *, commit: bool
 
 
 def contents(shard: Shard) -> dict[tuple[int, bytes], object]:
-    """Return each live key's serialized value, encoding, expiry and LRU/LFU state.
+    """Return {(database, key): serialized state} for all live keys, to be compared byte for byte.
 
-    The results can be compared byte for byte. They omit the order within hash tables and the node
-    layout of lists.
+    The state includes the value, encoding, expiry and LRU/LFU data. It omits the order within hash
+    tables and the node layout of lists.
     """
     context = shard.context
     found: dict[tuple[int, bytes], object] = {}

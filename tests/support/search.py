@@ -65,9 +65,10 @@ class SearchShard:
 
 
 def serialized_index(version: int) -> bytes:
-    """Return a sample search index definition in RediSearch's RDB format, for encoding `version`.
+    """Return a sample search index definition in RediSearch's RDB format.
 
-    The bytes are those of RediSearch 2.10, plus the vector and rule data of later releases.
+    `version` is the encoding version of that format. The sample is what RediSearch 2.10 writes,
+    extended with the fields that later releases add for vectors and indexing rules.
     """
     return bytes.fromhex(
         "0502690002800008d35b0207050274000200020102000281ffffffffffffffff020004000000000000004005"

@@ -36,11 +36,12 @@ def words_of(document, name):
 
 @dataclass
 class Clause:
-    """A clause of a search query, with a model of what it matches.
+    """A clause of a search query, with a model of what it matches and how it scores.
 
-    `text` is the clause in DIALECT 2 syntax, and `matches(document)` evaluates it. If a leaf clause
-    affects the score, `terms(document, weight)` returns a (weight, frequency) pair for each scored
-    term. There, `frequency` is a function that gives the term's frequency in a document.
+    `text` is the clause in DIALECT 2 syntax, and `matches(document)` says whether it matches.
+    `terms` is set only for leaf clauses that affect the score. `terms(document, weight)` returns a
+    (weight, frequency function) pair for each scored term. The function takes a document, and
+    returns the term's frequency in it.
     """
 
     text: str
@@ -69,11 +70,13 @@ def tag_frequency(tag):
 
 
 def term(text, test, names, stemmed=None):
-    """Return a Clause that models the search query `text`.
+    """Return a Clause (query text plus a model of its matches) for the search term `text`.
 
-    It matches a document if, in one of the fields `names`, some word passes `test(word)`. Only the
-    alphabetically first such word counts toward the score. For a search with stemming, pass the
-    query word as `stemmed`. Each of its forms, such as "run" and "runs", then counts.
+    A document matches if a word in one of the fields `names` passes `test(word)`. Only the
+    alphabetically first such word is scored.
+
+    To model stemming, pass the query word as `stemmed`. All forms of that word in the document,
+    such as "run" and "runs", are then scored.
     """
 
     def terms(document, weight=1):

@@ -67,8 +67,8 @@ class ServerError(Exception):
 def _hold(port: int) -> None:
     """Reserve a port, so that tests running in parallel do not choose it too.
 
-    The reservation is a UDP socket, which does not conflict with a server's TCP socket. It lasts
-    for the next HELD_PORTS_MAX reservations. Raises OSError if the port is already reserved.
+    The reservation is a UDP socket, which does not conflict with a server's TCP socket. Only the
+    latest HELD_PORTS_MAX reservations are kept. Raises OSError if the port is already reserved.
     """
     holder = socket.socket(type=socket.SOCK_DGRAM)
     try:
@@ -269,7 +269,10 @@ class Server:
         return False
 
     def ends_within(self, seconds: float) -> bool:
-        """Return whether the server exits within `seconds`. Return False once it answers a PING."""
+        """Wait up to `seconds` for the server to exit, and return whether it did.
+
+        If it answers a PING meanwhile, stop waiting and return False.
+        """
         deadline = time.monotonic() + seconds
         while not self.ended and time.monotonic() < deadline:
             if self.answers():
@@ -378,7 +381,7 @@ class ClusterOracle(Oracle):
 
 
 class Shardis(Server):
-    """A shardis server, or the stand-in that SHARDIS_TEST_COMMAND starts instead."""
+    """A shardis server. If SHARDIS_TEST_COMMAND is set, that command runs in place of shardis."""
 
     def __init__(self, configuration: Configuration | None = None) -> None:
         super().__init__("shardis")

@@ -1,7 +1,8 @@
 """An in-process shard with a real executor and its own keyspace. The test acts as the workers.
 
-The executor tests and the simulation build on `new_executor`. Its random numbers are seeded, and
-the clock of a `Shard` advances only when the test changes `now_ms`.
+`new_executor` builds just the executor, for the executor tests and the simulation. Runs are
+repeatable: the random number generator has a fixed seed, and the clock of a `Shard` advances only
+when the test changes `now_ms`.
 """
 
 from __future__ import annotations
@@ -81,10 +82,10 @@ def run(commands: Sequence[Sequence[Word]], **more: int) -> Run:
 
 
 class Shard:
-    """An in-process shard, to which the test sends commands as if it were the workers.
+    """An in-process shard. The test plays the workers, and sends commands to it.
 
-    Each worker has two in-memory connections to the shard. `links` holds the workers' ends of those
-    for requests and replies, and `bulk` the ends of those for large values.
+    Each worker has two in-memory connections to the shard. Worker n uses `links[n]` for requests
+    and replies, and `bulk[n]` for large values.
     """
 
     def __init__(self, workers: int = 1, epoch: int = 1) -> None:
@@ -104,9 +105,9 @@ class Shard:
         self.links[worker].post(requests(epoch, runs))
 
     def parts(self, worker: int = 0) -> list[Part]:
-        """Execute pending requests, and return the new replies for `worker`.
+        """Execute pending requests, and return the new replies that were sent to `worker`.
 
-        A long reply may be split into several Parts.
+        Each Part is a chunk of the replies to one client. A long reply may span several Parts.
         """
         self.executor.service()
         found = []

@@ -67,7 +67,7 @@ class Pair:
         self.source.ask("slots-leave", slots=ALL, keys=0)
 
     def copy(self, between: Callable[[], object] = lambda: None) -> None:
-        """Copy all remaining keys to the target. Call `between` after each message but the last."""
+        """Copy all remaining keys to the target shard, in chunks. Call `between` between chunks."""
         while True:
             found = self.source.read()
             assert not found["void"]
@@ -108,9 +108,10 @@ class Pair:
         return len(some) == count
 
     def copy_some(self, messages: int) -> bool:
-        """Copy the next batches of keys to the target shard. `messages` is how many batches.
+        """Copy the next `messages` batches of keys from the source shard to the target shard.
 
-        Return False if the migration must start over, for example after a flush or SWAPDB.
+        Return True on success, or False if the migration must start over, for example after a flush
+        or SWAPDB.
         """
         for _ in range(messages):
             found = self.source.read()

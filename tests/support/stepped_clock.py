@@ -1,4 +1,4 @@
-"""Step a real server's wall clock, and simulate long process pauses without waiting for them."""
+"""Makes a real server's clocks jump, to simulate a changed system time or a long process pause."""
 
 import contextlib
 import os

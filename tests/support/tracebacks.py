@@ -1,7 +1,7 @@
-"""Fail a test if any server logs a traceback while it runs.
+"""Fails a test if a server logs a traceback during that test.
 
-The supervisor restarts a crashed process and most handlers log an unexpected exception and carry
-on, so clients often see nothing wrong. Whatever starts a server passes its log to `watch`.
+Clients often see nothing wrong: the supervisor restarts crashed processes, and most handlers just
+log unexpected exceptions. Code that starts a server must pass the server's log file to `watch`.
 """
 
 from __future__ import annotations

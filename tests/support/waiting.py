@@ -118,10 +118,12 @@ def tell(
 ) -> Replies:
     """Flush `server`, run the (client, command) steps in `story`, and return the replies.
 
-    `clients` connections are opened, to `port` if it is given. Each step yields a sorted list of
-    (client, reply), since it may also wake blocked clients. `expected` is the result of the same
-    story on Redis, and says whose replies to wait for at each step. INFO alone cannot tell, because
-    it counts a client as blocked while its cross-shard wake-up is in flight.
+    `clients` is the number of connections to open, to `port` if it is given. The result has one
+    sorted list of (client, reply) per step, since a step may also wake blocked clients.
+
+    `expected` is the result of the same story on Redis. If it is given, each step waits for the
+    clients that got a reply from Redis. INFO cannot show which replies are still to come, because
+    it counts a client as blocked while a cross-shard wake-up is in flight.
     """
     room = Room(server, clients, resp, port)
     with contextlib.closing(room):

@@ -59,10 +59,10 @@ class Client:
         self._connection = None
 
     def rebalance(self) -> None:
-        """Occasionally disconnect, so that clients also spread to newly added replicas.
+        """Occasionally disconnect, so that the next connection may go to a newly added replica.
 
-        This applies only if replicas relay connections to the primary, through their
-        `primary-port`.
+        Do nothing unless this run's clients connect to any server's `primary-port`, which forwards
+        them to the primary.
         """
         if self.group.has_relays and self.random.random() < 0.05:
             self.close()
@@ -77,7 +77,8 @@ class Client:
     def send(self, *commands: Command) -> list[bytes]:
         """Pipeline commands, and return the raw replies, including errors.
 
-        Raises RefusedError after a disconnect that a fault or role change explains.
+        If the connection breaks after an injected fault or a role change, raise RefusedError. Any
+        other disconnect fails the test.
         """
         try:
             if self._connection is None:
@@ -169,7 +170,8 @@ class Load(contextlib.ExitStack):
     def set(self, active: Collection[str], *, surge: bool = False) -> None:
         """Run only the workloads named in `active`.
 
-        With `surge`, they do not pause between requests, except those declared with `surges=False`.
+        With `surge`, workloads skip their pause between requests. A workload opts out of that with
+        `surges=False`.
         """
         with self._changed:
             self._active, self._is_surging = active, surge

@@ -98,10 +98,11 @@ def _any_process(node: Node, random: Random, *roles: str) -> int:
 
 
 def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | None:
-    """Get ready to crash `node`, and return the time from which writes may be lost, or None.
+    """Get ready to crash `node`, and return the time after which writes may be lost.
 
-    Writes that WAIT confirmed must survive regardless. None means that no write may be lost,
-    because the node is a replica, or because it will recover from its AOF (`is_durable`).
+    Writes that WAIT confirmed must survive even if they came after that time. Return None if no
+    write may be lost at all. That is so if the node is a replica, or if `is_durable` says that it
+    will recover from its AOF.
     """
     if node is not group.primary:
         return None
@@ -114,10 +115,11 @@ def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | Non
 
 
 def _recover(group: Group, node: Node, random: Random, replicated: float | None) -> None:
-    """Recover from a shard crash, failing over only if the primary reports that it lost data.
+    """Recover from a shard crash on `node`. Fail over only if it is a primary that lost data.
 
-    `replicated` is a time up to which all writes are known to have reached the replicas. Later
-    writes may be lost, unless WAIT confirmed them. It is None if no write may be lost.
+    `replicated` is None if the crash must not lose any write. Otherwise it is a time before which
+    all writes are known to have reached the replicas. Later writes may be lost, unless WAIT
+    confirmed them.
     """
     node.await_loaded()
     if node is not group.primary:

@@ -1,7 +1,7 @@
 """Actions of the randomized swarm test that use a server feature, or switch it on or off.
 
-To add one, decorate a function with `@feature`. When a test step picks the function, it passes the
-group of servers, the server to act on, and an RNG of its own.
+To add one, decorate a function with `@feature`. It will be called with the group of servers, the
+server to act on, and a random number generator.
 """
 
 from __future__ import annotations
@@ -80,8 +80,8 @@ def pause(group: Group, node: Node, random: Random) -> None:
 def save(group: Group, node: Node, random: Random) -> None:
     """Run SAVE, BGSAVE or BGREWRITEAOF, and wait for it to succeed.
 
-    Retry while another background job is running. Any other error fails the test, so client traffic
-    must never cause a refusal.
+    Retry while another background job is running. Any other error fails the test, because the
+    server must accept these commands however busy its clients keep it.
     """
     group.await_replication()
     command = random.choice(["BGSAVE", "SAVE", "BGREWRITEAOF"])
@@ -136,7 +136,10 @@ def restart_shard(group: Group, node: Node, random: Random) -> None:
 
 @feature
 def eviction(group: Group, node: Node, random: Random) -> None:
-    """Briefly lower `maxmemory`, evicting only keys with a TTL so that no checked write is lost."""
+    """Briefly lower the primary's `maxmemory`, so that it may have to evict keys.
+
+    The policy evicts only keys with a TTL, so that no write that the test verifies is lost.
+    """
     primary = group.primary
     used = int(primary.fields("memory")["used_memory"])
     primary.configure("maxmemory-policy", f"volatile-{random.choice(['lru', 'lfu', 'ttl'])}")

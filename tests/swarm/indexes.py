@@ -40,7 +40,10 @@ QUERIES: dict[str, Callable[[Item], bool]] = {
 
 
 def create_indexes(node: Node) -> None:
-    """Create the indexes on an empty server. They are not recreated, so that a loss is detected."""
+    """Create the search indexes on an empty server.
+
+    They are created only once, so that later checks notice if the server has lost one.
+    """
     for index, schema in SCHEMAS.items():
         node.insist("FT.CREATE", index, *schema.split())
     for command in replacement("original")[1:]:

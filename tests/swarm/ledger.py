@@ -66,9 +66,12 @@ class Ledger:
     ) -> None:
         """Assert that no write was lost, repeated, torn, or applied despite being refused.
 
-        Each write adds a unique string, its token, to some keys. `read` takes the tokens sent to
-        each key, and returns those that the server has. A write answered after the time
-        `prefix_from` may be missing, if all writes sent after its reply are missing too.
+        Each write adds a unique string, its token, to some keys. `read` is called with a dict from
+        each key to the tokens sent to it. It must return a dict of the tokens that the server
+        really has.
+
+        Writes acknowledged after the time `prefix_from` may be lost, but must leave no gap: if one
+        is missing, all writes sent after its reply must be missing too.
 
         Later checks expect exactly the tokens found now. Set `is_copy` to prevent that when the
         server is only a copy, such as a restored backup.

@@ -1,7 +1,8 @@
-"""Derive a plan from a seed: a topology, settings, and steps that use a subset of the features.
+"""Derives a swarm test's plan (its topology, settings and steps) from a seed.
 
-Every choice has its own RNG, keyed by name. List each new feature, fault or workload in
-FIRST_SEEDS with the lowest seed that may use it, so that seeds which found bugs keep their plans.
+A seed that found a bug must keep its plan when features are added. So each random choice has its
+own RNG, seeded with the plan's seed and the choice's name. Also, add each new feature, fault or
+workload to FIRST_SEEDS, with the lowest seed that may use it.
 """
 
 from __future__ import annotations

@@ -85,8 +85,8 @@ def unique_ids(client: Client) -> None:
 def slow_scripts(client: Client) -> None:
     """Stall a shard with a slow script, then send a cross-shard read.
 
-    The read freezes the clock for key expiry: commands that are queued ahead of it on the stalled
-    shard see the same time as the read.
+    The read checks key expiry against one fixed time on all shards. Commands that are queued ahead
+    of it on the stalled shard then use that time too, rather than the current time.
     """
     keys = some_keys(client, "id", 3)
     client.call(("EVAL", contenders.SPIN, 1, keys[0], 100), ("MGET", *keys))

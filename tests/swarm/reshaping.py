@@ -95,7 +95,7 @@ def _force(node: Node, count: int) -> bool:
 def _begin(node: Node, count: int) -> bool:
     """Request a resize to `count` shards, and return whether it has started.
 
-    This does not wait for the resize to finish. It closes its connection, and the resize continues.
+    This does not wait for the resize to finish. The resize goes on after the connection is closed.
     """
 
     def is_begun() -> bool:

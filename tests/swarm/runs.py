@@ -1,6 +1,7 @@
-"""Run one swarm test: start the servers and clients, and take each step of a Plan.
+"""Runs one swarm test, which applies a random mix of features and faults to servers under load.
 
-On failure, the server logs are printed last, so they end the output that pytest shows.
+A `Plan`, generated from a seed, lists the steps to take. On failure, the server logs are printed
+last, so that they appear at the end of pytest's output.
 """
 
 from __future__ import annotations

@@ -81,10 +81,10 @@ def _delay_syncs(node: Node, random: Random, delay: float, seconds: float) -> No
 
 @feature
 def copied_directory(group: Group, node: Node, random: Random) -> None:
-    """Copy the live data directory file by file, and start a server on the copy.
+    """Copy the running primary's data directory file by file, and start a server on the copy.
 
-    The files are from different moments, so the server may refuse them, but it must name the bad
-    file.
+    The files are copied at different moments, so the new server may refuse to load them. If it
+    does, its log must name the bad file.
     """
     durable, pause = _persist(group, random), random.choice([0, 0.02, 0.2])
     with _scratch_server(group, random) as scratch:
@@ -145,7 +145,7 @@ def continuous_backup(group: Group, node: Node, random: Random) -> None:
 def restored_from_follower(group: Group, random: Random) -> Iterator[None]:
     """Run a continuous backup during the `with` block, then restore it and check the data.
 
-    It is restored to a time just after the block, on a scratch server.
+    The backup is restored on a temporary server, to a point in time just after the block ended.
     """
     group.await_replication()
     with _scratch_server(group, random) as scratch:

@@ -47,10 +47,11 @@ def test_lost_writes_and_wrong_indexes_are_noticed() -> None:
     [("a", ""), ("ab", ""), ("ac", ""), ("abcd", ""), ("", "lost: a"), ("abd", "gap .*: c")],
 )
 def test_only_a_prefix_of_the_history_may_survive(present, problem):
-    """The ledger's check rejects data that lacks a durable write or has a gap in its history.
+    """`Ledger.check` rejects data that lacks a durable write, or that has a gap in its writes.
 
-    Write a is durable, writes b and c are concurrent, and write d follows them. `present` lists the
-    writes that survived. `problem` matches the expected error, or is empty if there is none.
+    There are four writes: first "a", which is durable, then "b" and "c" concurrently, then "d".
+    `present` lists those that survived. `problem` is a regex for the expected error, or is empty if
+    the data is valid.
     """
     ledger = Ledger()
     for token, sent, answered in (("a", 0, 1), ("b", 2, 4), ("c", 3, 5), ("d", 6, 7)):

@@ -1,15 +1,17 @@
-"""Run the swarm, which checks that:
+"""Swarm tests: run real servers under load, with a random mix of features and faults.
+
+They check that:
 
 - every command gets a reply, unless a fault or role change disconnects its client;
 - every acknowledged write is present exactly once, and no refused one is. A failover may lose only
   what WAIT did not confirm;
-- a power failure or backup leaves a prefix of the writes, including all that WAITAOF or SAVE
-  confirmed;
+- the data after a power failure, or in a backup, has all writes up to some point. That includes
+  every write that WAITAOF or SAVE confirmed;
 - replicas equal their primary, and search results match a scan of the keys.
 
 SHARDIS_SWARM_SEEDS chooses the seeds, and SHARDIS_SWARM_SECONDS the length of `make soak`. A seed
-fixes the schedule but not the timing, so a race may need several runs. To add a workload, feature
-or fault, write one decorated function in its file, and list it in FIRST_SEEDS in plans.py.
+fixes the steps but not their timing, so a race may need several runs. To extend the tests, write a
+function decorated with @workload, @feature or @fault, and list it in FIRST_SEEDS in plans.py.
 """
 
 from __future__ import annotations
@@ -62,7 +64,11 @@ def test_the_ci_seeds_include_every_workload() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(0)
 def test_new_seeds_for_a_while(capsys: pytest.CaptureFixture[str]) -> None:
-    """Each seed is reported as it ends, and a failure does not end the search."""
+    """Run the swarm test with random seeds for SHARDIS_SWARM_SECONDS, by default an hour.
+
+    Each seed's result is printed as soon as it is known. After a failure, the test goes on with the
+    next seed, and fails at the end.
+    """
     deadline = time.monotonic() + float(os.environ.get("SHARDIS_SWARM_SECONDS", "3600"))
     failed = []
     while time.monotonic() < deadline:

@@ -94,7 +94,10 @@ class Group(contextlib.ExitStack):
             self.follow(replica)
 
     def related_keys(self, name: str, count: int) -> list[str]:
-        """Return `count` keys with the prefix `name` that one command may use together."""
+        """Return `count` keys with the prefix `name` that can be used in one multi-key command.
+
+        In a cluster, this means that they all hash to the same slot.
+        """
         raise NotImplementedError
 
     def join(self, node: Node) -> None:

@@ -177,7 +177,7 @@ def json_writes(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def bloom_additions(client: Client) -> None:
-    """Add items to Bloom filters. The items are unique to this write, so a loss is detectable.
+    """Add new, unique items to one or two Bloom filters, so that a lost write can be detected.
 
     The filters come in sets of four. The first of each set has a large capacity. The others start
     small, so they keep growing by adding sub-filters.
@@ -209,7 +209,10 @@ def bloom_additions(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def searches(client: Client) -> None:
-    """Change, expire and delete indexed keys, and check that a query sees the preceding write."""
+    """Change, expire and delete indexed keys, and check that a search sees the changes.
+
+    The search is pipelined right after the writes that it must see.
+    """
     random = client.random
     if random.random() < 0.08:
         _change_definition(client)

@@ -1,4 +1,4 @@
-"""Grammar of the bitmap commands."""
+"""Generates random bitmap commands, for comparison with Redis."""
 
 from __future__ import annotations
 

@@ -48,7 +48,11 @@ def set_fields(draw: Draw) -> list[Args]:
 
 @HASHES.command(weight=0.3)
 def set_many(draw: Draw) -> list[Args]:
-    """Set many fields: around the listpack limit, or more than fit in one hash table bucket."""
+    """Draw an HSET of many fields, then commands that check the hash and may shrink it.
+
+    The number of fields is either near the listpack size limit, or more than fit in one hash table
+    bucket.
+    """
     key = hash_key(draw)
     count = draw.choice([7, 8, 9, 30, 511, 512, 513, 700])
     start = draw.choice([0, 0, 500])

@@ -68,7 +68,11 @@ def add(draw: Draw) -> list[Args]:
 
 @SETS.command(weight=0.5)
 def add_many(draw: Draw) -> list[Args]:
-    """Add many members: around the listpack or intset limit, or enough for several hash buckets."""
+    """Draw commands that add many members to a set, check its encoding, and may shrink it.
+
+    The number of members is either near the listpack or intset size limit, or enough to fill
+    several hash table buckets.
+    """
     key = draw.choice(KEYS)
     count = draw.choice([7, 8, 9, 30, 127, 128, 129, 511, 512, 513, 700])
     start = draw.choice([0, 0, 500, 40_000])
@@ -118,9 +122,9 @@ def combine(draw: Draw) -> list[Args]:
 def combine_and_store(draw: Draw) -> list[Args]:
     """Draw a SINTERSTORE, SUNIONSTORE or SDIFFSTORE, and commands that read its result.
 
-    If they read the encoding, set-max-intset-entries is first reset to its default. With a low
-    limit, the encoding would depend on hash table order, which decides how many integers are added
-    before the first non-integer.
+    When these include OBJECT ENCODING, set-max-intset-entries is first reset to its default. With a
+    low limit, the result's encoding would depend on the order in which members are added, and that
+    order differs between the servers.
     """
     name = draw.choice([b"SINTERSTORE", b"SUNIONSTORE", b"SDIFFSTORE"])
     target = draw.choice(STORED_SETS)

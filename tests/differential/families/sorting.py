@@ -1,7 +1,8 @@
 """Generates random SORT commands, and the commands that set up their data.
 
-The keys can have any type, and the generators for other commands sometimes use them too. Most
-elements are numbers, so that SORT succeeds and its patterns refer to existing keys.
+The sorted keys can have any type, and other commands' generators sometimes use the same keys.
+Elements come from a short list and are mostly numbers, so SORT usually succeeds. Keys such as `w_1`
+are created too, for BY and GET patterns such as `w_*` to find.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ def elements(draw: Draw) -> Args:
 def shown(key: bytes) -> list[Args]:
     """Return commands that read a key's type, elements and encoding.
 
-    The elements are read with SORT, so that even a set's come in a defined order.
+    The elements are read with SORT, so that their order is defined even for a set.
     """
     return [[b"TYPE", key], Exact([b"SORT", key, b"ALPHA"]), [b"OBJECT", b"ENCODING", key]]
 

@@ -1,7 +1,8 @@
-"""Grammar of the stream commands.
+"""Generates random stream commands.
 
-IDs are small, so that commands often refer to the same entries. Before the server generates an ID,
-the stream gets an entry dated 2128, so that the new ID does not depend on the clock.
+IDs are small, so that commands often refer to the same entries. An `XADD key *` is always preceded
+by an XADD with an ID in the year 2128. The server then just increments that ID, so the result does
+not depend on the clock.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ FAR_MS = b"5000000000000"
 def stream_key(draw: Draw) -> bytes:
     """Draw one of the stream keys, or 10% of the time a key that other types' commands use.
 
-    Do not use it for commands that create a stream.
+    A command that creates a stream must draw from `KEYS` instead, so that those other keys never
+    hold streams.
     """
     return draw.choice(KEYS) if draw.chance(0.9) else draw.key()
 
@@ -75,7 +77,7 @@ def existing_ids(draw: Draw) -> Args:
 
 @STREAMS.command(weight=2.5)
 def scene(draw: Draw) -> list[Args]:
-    """Create a stream, a consumer group, and consumers that have read some of the entries."""
+    """Return commands that create a stream and a consumer group, then read and delete entries."""
     key = draw.choice(KEYS)
     commands: list[Args] = [[b"DEL", key]]
     ms = 0

@@ -1,4 +1,4 @@
-"""Grammar of the string commands."""
+"""Generates random string commands, such as SET, GETEX and APPEND."""
 
 from __future__ import annotations
 

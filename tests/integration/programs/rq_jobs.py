@@ -19,7 +19,7 @@ def note(name: str) -> int:
 
 
 def fail_until(times: int) -> int:
-    """Fail until attempt number `times`, then return the number of attempts."""
+    """Raise on the first `times - 1` attempts. After that, return the attempt's number."""
     tries = int(rq.get_current_job().connection.incr("tries"))
     if tries < times:
         raise RuntimeError(f"try {tries}")

@@ -69,10 +69,11 @@ def test_behind_a_primary_with_other_shards(redis: Server, replica: Server) -> N
 def test_the_keys_of_one_command_keep_their_order(
     redis: Server, replica: Server, options: tuple[str, ...]
 ) -> None:
-    """A replica emits a multi-key command's events in Redis's order, with or without MULTI.
+    """A replica emits a multi-key command's keyspace events in the same order as Redis.
 
-    Each command runs in two kinds of MULTI block. One may be batched with other clients' requests.
-    The other has a FLUSHDB, which makes it run one command at a time.
+    Each command runs alone, and in two kinds of MULTI block. The first kind may be batched with
+    other clients' requests. The second contains a FLUSHDB, which makes the server run the block one
+    command at a time.
     """
     commands = [
         *("MSET a 1 b 2 c 3 d 4 a 5 e 6 f 7", "DEL none f d c b", "UNLINK e b a", "DEL a b c"),

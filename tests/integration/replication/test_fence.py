@@ -49,8 +49,8 @@ def primary(pair):
 def await_fence(primary):
     """Wait until shard 1 is reported stuck and all workers have paused writes.
 
-    The router tells the workers to pause before it reports the shard as stuck. A CONFIG SET sent
-    after the report reaches the workers after that message, so its reply proves that they have
+    The router sends the workers the order to pause before it reports the shard as stuck. Workers
+    handle its messages in order. So once a later CONFIG SET has been answered, they have all
     paused.
     """
     until(lambda: info(primary, "shards")["shard1"].startswith("state=stuck"))

@@ -1,4 +1,7 @@
-"""A replicated server that has partly failed stops serving. One that is only busy does not."""
+"""A server that uses replication replies with errors if one of its processes is stuck or down.
+
+A server that is merely busy, for example with a long command or a slow save, keeps serving.
+"""
 
 from __future__ import annotations
 

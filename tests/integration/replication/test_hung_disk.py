@@ -71,7 +71,10 @@ def test_listeners_leave_a_stuck_primary_but_sentinels_stay(disk, primary):
 
 
 def test_a_slow_disk_is_no_fault(disk, primary):
-    """Each fsync is shorter than `health-grace-period`, but a snapshot's fsyncs add up to more."""
+    """A slow disk does not make the server consider itself stuck.
+
+    Each fsync takes less than `health-grace-period`, but a snapshot's fsyncs add up to more.
+    """
     assert call(primary, "CONFIG", "SET", "health-grace-period", 3) == OK
     with no_fault(primary), disk.slow(0.9):
         assert call(primary, "MSET", "a", 1, "b", 2) == OK

@@ -174,7 +174,7 @@ def test_an_emptied_base_file(primary, servers) -> None:
 
 
 def test_an_aof_that_has_lost_the_end_of_a_large_record(primary, servers) -> None:
-    """The loss is detected even for a large record, which bypasses the AOF buffer."""
+    """AOF truncation is detected even in a large record, which bypasses the AOF buffer."""
     write_confirmed(primary, "confirmed")
     assert call(primary, "SET", "{a}large", bytes(5 << 20)) == OK
     (path,) = primary.directory.glob("shard-1/appendonlydir/*.incr.aof")

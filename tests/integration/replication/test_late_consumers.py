@@ -23,8 +23,8 @@ SCRIPT = "redis.call('SET', 'a', 1) redis.call('SET', 'b', 1) return redis.call(
 def run_script(server: Server) -> None:
     """Run a script that writes to two shards.
 
-    The shards track its writes so that they can roll it back. With no AOF or replica yet, that is
-    their only reason to track writes.
+    With no AOF or replica, shards normally do not track writes. They do track this script's writes,
+    in case they have to roll it back.
     """
     assert call(server, "EVAL", SCRIPT, 2, "a", "b").startswith(b":")
 

@@ -1,4 +1,7 @@
-"""A primary with replicas that the tests drive by hand: resyncs, WAIT, limits and timeouts."""
+"""Tests how a primary serves replicas: resyncs, WAIT, limits and timeouts.
+
+The replicas are mostly fakes, so that the tests control what they read and acknowledge.
+"""
 
 from __future__ import annotations
 
@@ -155,10 +158,11 @@ def test_a_wait_can_be_unblocked_or_abandoned(primary: Shardis, replica: ManualR
 def test_a_replica_is_counted_and_killed_like_a_client(
     primary: Shardis, writer: RespClient, early: bytes
 ) -> None:
-    """`early` is sent right after PSYNC, and decides how the replica's connection is served.
+    """A replica's traffic counts in the network stats, and CLIENT KILL disconnects it.
 
-    Normally the worker hands the socket over. If it has already read bytes past PSYNC, it relays
-    the traffic instead, as it does with TLS.
+    `early` is sent right after PSYNC. If it is empty, the worker hands the replica's socket to the
+    replicator process. Otherwise the worker has already read past PSYNC, so it relays the traffic
+    instead, as it does with TLS.
     """
     with ManualReplica(primary) as replica:
         replica.after_psync = early

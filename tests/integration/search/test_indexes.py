@@ -169,9 +169,11 @@ def test_a_query_waits_for_a_build_and_other_clients_do_not(server, client):
 
 
 def test_queries_see_whole_transactions_while_slots_move(server, client):
-    """Queries must always find exactly one blue document, and the same number in total.
+    """Queries see each transaction completely or not at all, even while slots migrate.
 
-    Meanwhile, a writer keeps moving the tag "blue" to another document, and renaming documents.
+    A writer keeps renaming documents, and uses MULTI to move the tag "blue" from one document to
+    another. Queries must always find exactly one blue document, and an unchanged total of
+    documents.
     """
     keys = sorted(add_documents(server, range(200)))
     run(server, "HSET doc:0 color blue")

@@ -1,4 +1,7 @@
-"""What one tenant can learn about another tenant's index, or do to it."""
+"""Tests that tenants (ACL users with separate keys) cannot read or change each other's indexes.
+
+Also tests how search indexes count toward the server's memory use and limit.
+"""
 
 import threading
 

@@ -1,4 +1,4 @@
-"""Limits on how long a query waits, and on how long its cursor is kept."""
+"""Tests waiting for a search index to be built, and expiry of cursors and temporary indexes."""
 
 from collections.abc import Iterator
 

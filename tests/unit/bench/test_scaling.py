@@ -1,4 +1,8 @@
-"""The scaling report keeps results from real CPUs apart from those on emulated cores."""
+"""Tests the benchmark report on how throughput scales with the number of CPUs.
+
+Some results come from emulating more cores than the machine has. The report must keep them apart
+from those measured on real CPUs.
+"""
 
 from __future__ import annotations
 

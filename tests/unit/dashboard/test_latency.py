@@ -1,6 +1,7 @@
-"""Tests the latency that the dashboard shows.
+"""Tests the overall latency figure that the dashboard shows.
 
-It is the p99 of the slowest command, or the time that requests wait in queues if that is longer.
+The figure is the larger of two times: the slowest command's p99, and the time that requests wait in
+queues.
 """
 
 from types import SimpleNamespace

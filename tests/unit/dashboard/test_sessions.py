@@ -48,7 +48,10 @@ def test_a_flood_of_wrong_passwords_keeps_out_its_own_address_only(
 
 
 def test_who_has_signed_in_is_not_displaced_by_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Regression: each request without a cookie opened a session and held a connection for 60 s."""
+    """Anonymous requests, such as health checks, do not evict a signed-in user's session.
+
+    Regression: each request without a cookie opened a session and held a connection for 60 s.
+    """
     resting: list[Session] = []
 
     async def call(self: Session, *words: object) -> bytes:

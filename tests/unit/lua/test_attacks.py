@@ -105,7 +105,10 @@ def shard() -> Shard:
 def test_an_attack_ends_in_an_error_or_in_nothing(
     shard: Shard, script: str, error: bytes | None
 ) -> None:
-    """The reply must be an error that contains `error`, or anything if `error` is None."""
+    """A hostile script fails with a message containing `error`, and the shard keeps working.
+
+    If `error` is None, any reply to the script is accepted.
+    """
     answer = shard.call("EVAL", script, 0)
     if error is not None:
         assert answer.startswith(b"-"), answer[:100]

@@ -1,4 +1,8 @@
-"""Data directories: validation, whether the AOF or RDB is newer, and tools that copy files."""
+"""Tests the checks on a data directory, such as that its files come from the same save.
+
+Also tests how the AOF and RDB are compared by age, and the shardctl commands that import and
+restore files.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""COMMAND INFO for sample declarations: derived fields, and exact agreement with redis-server.
+"""Tests the COMMAND INFO replies that are generated from sample command declarations.
 
-The sample commands did not change between Redis 7.0 and 7.2, so either version can be the oracle.
+They must match redis-server's exactly, including computed fields such as the ACL categories. The
+sample commands did not change between Redis 7.0 and 7.2, so either version will do.
 """
 
 import socket

@@ -16,7 +16,7 @@ from tests.support.resp_client import RespClient, parse
 
 
 def handler() -> None:
-    """Do nothing. The `command` decorator requires a docstring."""
+    """A dummy command handler. The `command` decorator requires it to have a docstring."""
 
 
 for name, arity, keys in (

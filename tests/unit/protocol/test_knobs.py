@@ -1,4 +1,7 @@
-"""Knobs (thresholds that tests can shrink): choosing values, and reporting which paths ran."""
+"""Tests knobs, which are internal thresholds that a test run can lower with SHARDIS_KNOBS.
+
+A knob can also report whether it was compared with smaller values, larger values, or both.
+"""
 
 import pytest
 

@@ -1,7 +1,8 @@
-"""Tests when adding a sample to a time series with compaction rules needs a transaction.
+"""Which writes to a time series with compaction rules need a transaction.
 
-A sample in the rules' current bucket (the "window") changes no other key, so it needs none. The
-test process acts as both worker and shard.
+The "window" is the time range that lies in the current bucket of every rule. Adding a sample in
+that range changes no other key, so it needs no transaction. The test process acts as both worker
+and shard.
 """
 
 from __future__ import annotations

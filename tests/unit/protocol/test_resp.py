@@ -230,7 +230,10 @@ def test_wanted_is_what_is_left_of_the_bulk() -> None:
 )
 @pytest.mark.timed
 def test_small_pieces_take_linear_time(head: bytes, piece: bytes, pieces: int, tail: bytes) -> None:
-    """A scanner that rescanned old input would take minutes here."""
+    """Parsing a request that arrives in many small pieces takes linear time.
+
+    A parser that rescanned the earlier pieces each time would take minutes here.
+    """
     scanner = Scanner()
     began = time.process_time()
     scanner.feed(head)

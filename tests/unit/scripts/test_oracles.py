@@ -1,4 +1,7 @@
-"""Oracle lookup and installation, with shell scripts in place of servers and installers."""
+"""Tests how scripts/oracles.py finds and installs the reference servers, such as Redis 7.2.
+
+Shell scripts stand in for the servers and the installers.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Tests scripts/pruning.py, which hides unused declarations from Cython.
 
-Of the .pxd files that an extension cimports, only what it uses directly or indirectly is kept.
+An extension cimports .pxd files. Pruning keeps only the declarations in them that the extension
+uses, directly or indirectly.
 """
 
 from scripts.pruning import Pruner

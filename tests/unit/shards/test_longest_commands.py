@@ -31,8 +31,8 @@ pytestmark = pytest.mark.skipif(
 def grow_and_shrink(names: list[str], count: int) -> None:
     """Grow each named kind of collection to `count` elements, and shrink it again.
 
-    Print the commands that took over 1 ms, and report their number to `timings`. Fail if a command
-    returns an error or crashes.
+    Print the commands that took over 1 ms, and record their number for `make limits` to check. Fail
+    if a command returns an error or crashes.
     """
     slow = measure(names, count)
     print(*slow, sep="\n")
@@ -41,9 +41,10 @@ def grow_and_shrink(names: list[str], count: int) -> None:
 
 @pytest.mark.timed
 def test_no_small_command_stalls_a_collection() -> None:
-    """Time each O(1) and O(log n) command while collections grow and shrink.
+    """Report how many O(1) and O(log n) commands take over 1 ms as collections grow and shrink.
 
-    The collections get large enough for every encoding conversion and many resizes.
+    The collections get large enough for every encoding conversion and many resizes. The test itself
+    fails only on an error reply or a crash.
     """
     grow_and_shrink(list(LIVES), scaled(1_500, 5_000))
 
@@ -119,7 +120,10 @@ def shard() -> Iterator[Driver]:
 
 @pytest.mark.timed
 def test_no_number_in_a_command_stalls_or_kills_a_shard(shard: Driver) -> None:
-    """An error reply is acceptable. Running out of memory would kill the process."""
+    """Commands with huge counts or indexes do not crash a shard, and their CPU time is recorded.
+
+    They may reply with an error. They must not exhaust memory, which would kill the process.
+    """
     for text in HUGE:
         spent, reply = shard.execute(message(*text.split()), refused=True)
         timings.record("command with a huge count, CPU s", spent / 1e9)

@@ -1,4 +1,8 @@
-"""Tests whether an ACL key pattern permits every key with a search index's prefix."""
+"""Tests `KeyPatterns.covers`, which checks ACL key patterns against key prefixes.
+
+For example, `t*` covers the search index prefix `t1:`, because it permits every key that starts
+with `t1:`.
+"""
 
 from itertools import product
 

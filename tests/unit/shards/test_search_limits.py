@@ -1,7 +1,7 @@
 """Tests search queries that could match too many documents, or take too much time or memory.
 
-Unusual filters must match only what they should, and limits must be checked before the costly work.
-The expected matches and errors are those of RediSearch 2.10.
+For example, an empty pattern must match nothing rather than everything. Limits must be checked
+before the costly work. The expected matches and errors are those of RediSearch 2.10.
 """
 
 import json

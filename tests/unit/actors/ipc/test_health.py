@@ -1,4 +1,4 @@
-"""Tests when a stalled process or a hung disk makes the whole server count as unhealthy.
+"""Tests the rules for declaring a server unhealthy because of a stalled process or a hung disk.
 
 The clock and the kernel are simulated.
 """

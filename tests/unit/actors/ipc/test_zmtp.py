@@ -91,7 +91,10 @@ def test_the_handshake_is_that_of_the_specification() -> None:
 
 
 def test_no_message_goes_before_the_handshake_is_over(peer: Peer) -> None:
-    """libzmq would treat an early message as an unexpected command, and close the connection."""
+    """A message that is posted during the ZMTP handshake is sent only after the handshake.
+
+    libzmq would treat an early message as an unexpected command, and close the connection.
+    """
     peer.link.post(b"m")
     assert peer.link.fetch() is None
     assert peer.receive(len(HELLO)) == HELLO
@@ -159,7 +162,10 @@ def test_later_minor_versions_and_other_commands_are_understood(peer: Peer) -> N
 
 
 def test_an_announced_length_costs_nothing(greeted: Peer) -> None:
-    """Buffers grow with the bytes received, so even the maximum length allocates nothing."""
+    """A frame header that announces a huge length does not make the receiver allocate it.
+
+    Buffers grow only with the bytes that actually arrive.
+    """
     greeted.send(bytes([LONG]) + b"\xff" * 8 + b"x" * 10_000)
     assert greeted.link.fetch() is None
     greeted.socket.close()

@@ -44,7 +44,10 @@ def limit(monkeypatch: pytest.MonkeyPatch) -> Limit:
 
 
 def test_what_is_reserved_grows_with_the_processes() -> None:
-    """Regression: 128 descriptors were always reserved, although each shard needs four."""
+    """The number of reserved file descriptors grows with the number of shards and workers.
+
+    Regression: it was fixed at 128, although each shard needs four descriptors.
+    """
     many = {**SETTINGS, "shards": 48}
     assert reserved_descriptors(many) - reserved_descriptors(SETTINGS) >= 4 * 46
     assert reserved_descriptors({**SETTINGS, "io-workers": 48}) == reserved_descriptors(many)

@@ -1,4 +1,4 @@
-"""File operations off the event loop."""
+"""Tests DiskQueue, which runs file operations in order without blocking the event loop."""
 
 import asyncio
 import os

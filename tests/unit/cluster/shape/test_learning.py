@@ -132,7 +132,11 @@ def test_any_names_give_valid_rules_that_separate_fewer_requests(seed):
 
 
 def test_the_work_is_bounded_whatever_the_sample_holds(monkeypatch):
-    """Deriving key group rules from sampled requests blocks the router, so it must be cheap."""
+    """Learning key groups examines a bounded number of keys and prefixes, whatever the sample.
+
+    A key group is a rule that keeps keys with a common prefix in one slot. The router is blocked
+    while it learns these rules from a sample of requests, so that must be cheap.
+    """
     prefixes_of, counts = learning._prefixes_of, []
 
     def counted(key):

@@ -103,7 +103,11 @@ def test_a_file_that_is_cut_short_or_missing_is_found(tmp_path: Path) -> None:
 def test_what_is_restored_or_imported_is_on_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The new files must be fsynced: the old ones are deleted, and the source may be too."""
+    """`shardctl restore` and `shardctl import` fsync every file and folder that they write.
+
+    These may become the only copy: the previous data is deleted, and the user may delete the
+    source.
+    """
     synced = set()
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
     data, source = tmp_path / "data", tmp_path / "backup"

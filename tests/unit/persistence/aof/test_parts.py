@@ -1,4 +1,4 @@
-"""Damaged AOF annotations raise an error instead of being guessed at."""
+"""A malformed `#TS:` timestamp line in an AOF raises LogError."""
 
 from __future__ import annotations
 

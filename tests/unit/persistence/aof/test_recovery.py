@@ -209,11 +209,12 @@ def test_a_slot_map_fits_from_its_checkpoint_until_it_is_superseded(files):
 
 
 def interrupt_recovery(files, monkeypatch):
-    """Drop a write from shard 1's AOF, and crash the recovery after it has truncated one file.
+    """Leave three shards' AOFs inconsistent, by crashing in the middle of a recovery.
 
-    The files then contradict each other: shard 0's AOF has been truncated, but shard 2's still
-    records that more of shard 0's was fsynced. Return the contents of all AOFs from before the
-    write was dropped.
+    Shard 1's AOF loses a write, so recovery must truncate the other two AOFs. It crashes after
+    truncating shard 0's. That file is now shorter than shard 2's AOF says it was at its last fsync.
+
+    Return the contents of all AOFs from before the write was lost.
     """
     earlier = files.contents()
     files.write(1, 1)
@@ -260,7 +261,10 @@ def test_a_torn_write_needs_aof_load_truncated(files):
 
 
 def test_the_advice_for_a_torn_comment_works(files):
-    """redis-check-aof calls such a file valid, and leaves it as it is."""
+    """If an AOF ends in a truncated comment, the error recommends aof-load-truncated, which works.
+
+    It must not recommend redis-check-aof, which calls such a file valid and does not repair it.
+    """
     files.write(0, 1)
     files.replace([b"".join(data.partition(b"#W")[:2]) for data in files.contents()])
     with pytest.raises(LogError, match="aof-load-truncated yes") as refusal:

@@ -97,9 +97,10 @@ def test_what_is_left_is_whole_and_the_most_that_can_be(tmp_path, monkeypatch, s
 
 
 def test_only_incomplete_transactions_are_remembered(tmp_path):
-    """Merging the AOFs during recovery needs little memory, even if one AOF is much shorter.
+    """Matching up cross-shard transactions in the shards' AOFs needs little memory at recovery.
 
-    Shard 2 takes part in few transactions, so it has the short AOF.
+    This holds even if one AOF is much shorter than the others. Here that is the AOF of shard 2,
+    which takes part in few transactions.
     """
     rng, logs, incomplete = random.Random(1), [[KILLED] for _ in range(3)], set()
     for id in range(1, 30_000):

@@ -41,10 +41,11 @@ def test_what_a_process_noted_before_its_death_is_there_and_nothing_half_noted()
 
 
 def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_not() -> None:
-    """Regression: a shard applied its part of a cross-shard transaction twice.
+    """Once a restarted shard is ready, its redo records for cross-shard transactions are void.
 
-    The shard had died, and redone that part on restart. It then died again after an AOF rewrite.
-    The redo record was still there, because the worker that should have removed it was stopped.
+    Regression: a shard redid its part of a transaction on restart, but the redo record remained,
+    because the worker that should have removed it was stopped. After an AOF rewrite and a second
+    crash, the shard applied that part again.
     """
     settlement = InDoubtResolver([], [], kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
     debts = settlement.debts[0]

@@ -65,9 +65,10 @@ def test_the_file_has_the_bytes_written(
 def test_a_disk_error_is_raised(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str, number: int
 ) -> None:
-    """`catch_up` raises the error of a failed write or fdatasync.
+    """`DirectWriter.catch_up`, which writes and syncs buffered data early, raises disk errors.
 
-    It cannot leave that to the final fsync, because the kernel reports a failed sync only once.
+    It must not ignore an error and rely on the final fsync to fail, because the kernel reports a
+    failed sync only once.
     """
     with (tmp_path / "file").open("wb") as file, monkeypatch.context() as patch:
         writer = DirectWriter(file.fileno())

@@ -1,4 +1,4 @@
-"""Which data the server loads after kill -9 at any step of a save, a restore or a startup."""
+"""Tests which snapshot the server loads after kill -9 during a save, a restore or a startup."""
 
 from __future__ import annotations
 
@@ -69,10 +69,10 @@ def save(
 
 
 def save_as_released(directory: Path, value: str) -> None:
-    """Save a snapshot of `value` the way that older releases do.
+    """Save a snapshot in which every key holds `value`, as an older shardis release would.
 
-    They keep the manifest lines that they do not know, and do not update the merged RDB file at
-    dir/dbfilename.
+    Such a release does not update the merged copy, the single RDB file at dir/dbfilename. It also
+    leaves unchanged any lines of the snapshot manifest that it does not recognize.
     """
     before = layout.read_manifest(directory) or layout.Manifest(SLOTS)
     snapshot_set.commit(directory, NAME, replace(before, saving=write_shards(directory, value)))

@@ -1,4 +1,4 @@
-"""A server that is exiting delays the startup of the next one, but does not make it fail."""
+"""A starting server waits for an exiting server to release the data directory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from persistence.files.ownership import DirectoryInUse, DirectoryLocks, owning
 
 
 class Clock:
-    """A fake clock that releases the locks of `holder` when it reaches `release_at`."""
+    """A fake clock that simulates another server releasing its directory locks.
+
+    `holder` has those locks. They are released when the clock reaches `release_at`.
+    """
 
     def __init__(self) -> None:
         self.now, self.release_at, self.holder = 0.0, 0.0, DirectoryLocks()
@@ -69,8 +72,8 @@ def test_a_killed_shard_is_exiting_until_its_last_thread_has_ended(tmp_path, mon
 def test_root_in_a_container_sees_the_idle_aof_of_another_user(tmp_path, monkeypatch) -> None:
     """Even without CAP_LEASE, root detects that another user's AOF is open.
 
-    The check takes a file lease (F_SETLEASE). Without CAP_LEASE, which Docker withholds, only the
-    file's owner may do that.
+    The check tries to take a file lease (F_SETLEASE). Without CAP_LEASE, which Docker withholds,
+    only the file's owner may do that. So root retries in a child process that runs as the owner.
     """
 
     def without_cap_lease(file, command: int, argument: int) -> int:

@@ -1,4 +1,4 @@
-"""`open_snapshot` returns the files of a single snapshot, even during a multi-shard save."""
+"""`open_snapshot` never mixes the shards' files from two saves, even during a save."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ def write(directory: Path, saving: int) -> layout.Manifest:
 def test_files_that_are_read_together_are_of_one_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression: a save that finished during a copy mixed the files of two snapshots."""
+    """`open_snapshot` opens all shards' files from the same snapshot, even if a save finishes.
+
+    Regression: a save that finished while the files were being read mixed two snapshots.
+    """
     snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 1))
     with snapshot_set.open_snapshot(tmp_path, "dump.rdb") as files:
         snapshot_set.commit(tmp_path, "dump.rdb", write(tmp_path, 2))

@@ -83,7 +83,10 @@ def test_the_use_of_keys_is_kept() -> None:
 
 @pytest.mark.parametrize("trim", ["XTRIM s MINID 3", "XADD s MINID 3 4-0 f v"])
 def test_a_stream_whose_first_node_has_only_deleted_entries_is_loaded(trim: str) -> None:
-    """As in Redis, trimming keeps such a node if its last entry had already been deleted."""
+    """A stream can be saved and loaded even if its first node has only deleted entries.
+
+    As in Redis, trimming can leave such a node if the node's last entry was deleted beforehand.
+    """
     shard = Shard()
     shard.keyspace.set_limits({"stream-node-max-entries": 3})
     for id in ("1-0", "2-0", "3-0"):

@@ -40,7 +40,11 @@ def start_often(base: str, failures: multiprocessing.queues.Queue[str]) -> None:
 
 
 def test_concurrent_starts_leave_each_other_s_directory_alone(base: Path) -> None:
-    """Regression: in 37 of 2,400 starts, another start removed a directory before it was locked."""
+    """Servers that start at the same time do not delete each other's socket directories.
+
+    At startup, a server deletes leftover directories, meaning those that nobody has locked.
+    Regression: in 37 of 2,400 starts, it deleted another server's new directory, not yet locked.
+    """
     context = multiprocessing.get_context("fork")
     failures = context.Queue()
     starters = [

@@ -510,7 +510,7 @@ WRONG = (
 @pytest.mark.parametrize("value", WRONG)
 @pytest.mark.parametrize("name", [*sorted(one.name for one in OWN), "databases"])
 def test_a_wrong_value_of_our_own_directives_is_a_line_at_the_start(name: str, value: str) -> None:
-    """A value must either work or be rejected with a config error.
+    """An odd value for a shardis directive either works or gives a config error at startup.
 
     Regression: `worker-cpulist 99` and `worker-cpulist 0-x` caused tracebacks.
     """

@@ -1,4 +1,4 @@
-"""Config files that were written for Redis 8's modules."""
+"""Tests loading and rewriting config files that have options for Redis 8's modules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""What a member of a Sentinel group concludes from polling the other members and the sentinels."""
+"""Tests the checks that keep a Sentinel failover from losing acknowledged writes.
+
+A server polls the other servers and the sentinels of its group. From their answers, it decides
+whether the min-sync-replicas guarantee holds, and which primary it may follow.
+"""
 
 import asyncio
 from types import SimpleNamespace
@@ -106,9 +110,9 @@ def test_the_guarantee_is_inactive_while_a_member_denies_the_shared_configuratio
 def test_a_member_without_its_volume_asks_every_sentinel_for_its_promise():
     """A server that lost its disk must learn all sentinels' votes before it follows a primary.
 
-    Two of three sentinels elected a leader in epoch 5. One of the two ran on this server's machine,
-    and lost its vote with the disk. While the other does not answer, the server must not follow a
-    primary of an older epoch.
+    Two of three sentinels, A and B, elected a leader in epoch 5. A ran on this server's machine, so
+    its vote was lost with the disk. Only B still knows of epoch 5, and it is slow to answer. The
+    server must not follow a primary of an older epoch in the meantime.
     """
     member = Member(stored_epoch=0)
     member.votes[SENTINELS[0]] = Votes("new", 0, 3, "")

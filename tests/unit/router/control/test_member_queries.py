@@ -1,4 +1,8 @@
-"""How a server in a Sentinel group queries the other servers when DNS lookups are slow."""
+"""Slow DNS lookups do not break the queries between the servers of a Sentinel group.
+
+A query waits for the first lookup of a name, even beyond the query timeout. Later queries use the
+cached address.
+"""
 
 import asyncio
 

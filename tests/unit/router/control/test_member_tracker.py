@@ -17,7 +17,8 @@ STORED = Position(7, 100, 100, "old")
 async def opened(directory, group="main", sentinels="a:1 b:1"):
     """Return an opened `Tracker`, which stores a server's replication position in `directory`.
 
-    The fake server belongs to `group`, and has loaded a snapshot taken at the position `STORED`.
+    `group` and `sentinels` are the fake server's sentinel-group and sentinel-addresses settings.
+    The server has loaded a snapshot whose replication position is the constant `STORED`.
     """
     config = {"sentinel-group": group, "sentinel-addresses": sentinels, "dir": str(directory)}
     config |= {"appenddirname": "aof", "appendfilename": "a.aof"}

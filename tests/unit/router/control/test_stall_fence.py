@@ -18,9 +18,10 @@ OWN, OTHER = ("10.0.0.1", 6379), ("10.0.0.2", 6379)
 
 
 class Primary:
-    """A healthy fake primary that has no child processes, with a real StallFence.
+    """A real StallFence (`fence`), attached to a fake primary that starts out healthy.
 
-    A StallFence pauses the primary's writes while one of its processes is stalled.
+    A StallFence pauses the primary's writes while one of its processes is stalled. The fake primary
+    has no child processes.
     """
 
     def __init__(self, *, in_group=True):

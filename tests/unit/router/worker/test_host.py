@@ -27,7 +27,10 @@ LOADING = b"-LOADING Redis is loading the dataset in memory\r\n"
 
 
 class PlayedHost(Host):
-    """A worker's logic for multi-shard commands (`Host`), with shards that the test plays."""
+    """A worker's logic for multi-shard commands (`Host`), connected to fake shards.
+
+    The test supplies the shards' replies.
+    """
 
     def __init__(self) -> None:
         self.virtual = VirtualLoop(Clock())  # type: ignore[abstract]
@@ -89,7 +92,10 @@ def client_of(host: PlayedHost, *commands: list[bytes | str | int]) -> Client:
 
 
 def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHost) -> None:
-    """Regression: the command ran on the other shards, although the client got LOADING."""
+    """If a cross-shard command needs a shard that is down, it gets LOADING and runs on no shard.
+
+    Regression: it still ran on the shards that were up.
+    """
     host.topology({0: 1, 2: 1})
     keys = [host.key(shard) for shard in range(3)]
     client = client_of(
@@ -100,9 +106,9 @@ def test_a_split_command_is_refused_whole_when_one_shard_is_down(host: PlayedHos
 
 
 def test_nothing_behind_a_lost_write_is_executed(host: PlayedHost) -> None:
-    """A shard crash loses a write, so the client is disconnected.
+    """If a shard crash loses a client's write, the commands pipelined after it do not run.
 
-    Regression: the commands pipelined after that write still ran before the disconnect.
+    The client is disconnected. Regression: those commands still ran before the disconnect.
     """
     client = client_of(host, ["RENAME", host.key(1), host.key(0)], ["SET", host.key(2), "v"])
     hop(host, 0, CLOCK, b":0\r\n")
@@ -137,7 +143,7 @@ def words(raw: bytes) -> list[list[bytes]]:
 
 
 def answered(host: PlayedHost, shard: int, reply: bytes) -> list[list[bytes]]:
-    """Send `reply` to the one request that `shard` has received, and return its commands."""
+    """Answer the one request pending at `shard` with `reply`. Return the request's commands."""
     return words(host.answer(shard, reply))
 
 
@@ -159,17 +165,18 @@ def array(*items: bytes) -> bytes:
 def with_reply(reply: bytes, used: bytes = b"*0\r\n", *given: bytes) -> bytes:
     """Encode a shard's reply to SHARDIS.WITH, which runs a command on copies of remote keys.
 
-    `reply` is the command's own reply, and no keyspace misses are reported. `used` and `given` list
-    the copies that the command accessed: `used` for those sent earlier by SHARDIS.BORROW, and
-    `given` for those sent with it (see `with_keys` in shards/commands/internal.py).
+    `reply` is the command's own reply. The other arguments report which copies the command
+    accessed. `used` covers the copies that SHARDIS.BORROW sent earlier, and `given` covers those in
+    the SHARDIS.WITH request itself. The count of keyspace misses is always 0. See `with_keys` in
+    shards/commands/internal.py for the format.
     """
     return array(bulk(reply), used, b":0\r\n", *map(bulk, given))
 
 
 def hop(host: PlayedHost, shard: int, *data: bytes) -> list[list[list[bytes]]]:
-    """Answer the requests pending at `shard` in order, with the raw replies in `data`.
+    """Play shard number `shard`, and answer each pending request with the next reply in `data`.
 
-    Return the commands that were requested, indexed as [request][command][argument].
+    Return the commands in those requests, indexed as [request][command][argument].
     """
     runs = host.runs(shard)
     for run, reply in zip(runs, data, strict=True):
@@ -238,7 +245,10 @@ def test_keys_that_are_only_read_are_shared_and_told_of_their_use(host: PlayedHo
 
 
 def short_keys(host: PlayedHost, count: int) -> list[bytes]:
-    """Return `count` two-byte keys of shard 0. In RESP, they are mostly framing overhead."""
+    """Return `count` two-byte keys that belong to shard 0.
+
+    They are so short that a request for them is mostly RESP framing, rather than key bytes.
+    """
     keys = (i.to_bytes(2) for i in itertools.count())
     return list(
         itertools.islice((key for key in keys if host.shard_client.shard_of(key) == 0), count)
@@ -329,9 +339,9 @@ def test_a_client_gets_no_reply_when_the_deciding_shard_dies(host: PlayedHost) -
 
 
 def test_a_command_that_asks_for_more_keys_is_run_again(host: PlayedHost) -> None:
-    """SORT BY discovers keys on another shard, and is rerun once they have been fetched.
+    """If SORT BY turns out to need keys from another shard, the worker fetches them and reruns it.
 
-    Regression: each such key was fetched by its own command, with all shards locked.
+    Regression: the keys were fetched one at a time, with all shards locked.
     """
     source, wanted = host.key(0), host.key(1)
     client = client_of(host, ["SORT", source, "BY", "w_*"])
@@ -372,7 +382,10 @@ def test_a_client_that_leaves_is_forgotten_when_its_command_ends(host: PlayedHos
 def test_a_bug_in_a_command_is_an_error_reply(
     host: PlayedHost, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Regression: the client never got a reply."""
+    """An unexpected exception in a command is logged, and the client gets an error reply.
+
+    Regression: the client never got a reply.
+    """
 
     async def broken(*args: object) -> bytes:
         raise ZeroDivisionError
@@ -396,9 +409,10 @@ def test_who_leaves_while_it_begins_to_track_is_no_tracker(host: PlayedHost) -> 
 
 
 def is_changed(host: PlayedHost, client: Client) -> bool:
-    """Run MULTI/EXEC, and return whether the worker itself treats a watched key as changed.
+    """Run MULTI/EXEC, and return whether EXEC aborts as if a watched key had changed.
 
-    All shards report no change here, so EXEC aborts only if the worker knows that a WATCH was lost.
+    The fake shards report no change, so an abort is the worker's own decision. The worker aborts if
+    a WATCH has been lost, for example in a shard restart.
     """
     client.session.push(encode("MULTI") + encode("CLIENT", "INFO") + encode("EXEC"))
     for _ in range(3):
@@ -420,7 +434,10 @@ def watch(host: PlayedHost, client: Client, shard: int) -> None:
 def test_a_watch_that_a_shard_has_forgotten_is_not_made_good_by_the_next_one(
     host: PlayedHost,
 ) -> None:
-    """Regression: a shard restart dropped a WATCH, and a second WATCH hid that from EXEC."""
+    """EXEC aborts if a shard restart dropped a WATCH, even after another WATCH on that shard.
+
+    Regression: the second WATCH made the worker forget that the first was lost.
+    """
     client = client_of(host)
     watch(host, client, 1)
     host.topology({0: 1, 1: 2, 2: 1})

@@ -450,9 +450,10 @@ def test_who_has_said_auth_once_may_be_slow_again_after_reset(rig: Rig) -> None:
 
 
 def test_a_read_of_many_large_replies_ends_at_the_hard_limit(rig: Rig) -> None:
-    """The output buffer's hard limit closes a client midway through one read's worth of requests.
+    """A client that exceeds the output buffer's hard limit is closed in mid-pipeline.
 
-    The test sends COMMAND, because its request is short, its reply is long, and it needs no shard.
+    The remaining requests do not run, even though they arrived in the same socket read. The test
+    sends COMMAND, because its request is short, its reply is long, and it needs no shard.
     """
     rig.dispatcher.set_output_limits([(1_000_000, 0, 0)] * 3)
     client = Lazy(rig, 1)

@@ -119,7 +119,10 @@ def test_a_silent_worker_delays_connections_only_once(server: Server) -> None:
 
 
 def test_the_first_worker_to_start_leaves_the_others_their_share(server: Server) -> None:
-    """All clients are already in the listen queue when the workers start, as after an upgrade."""
+    """Clients that connected before the workers started are spread evenly over the workers.
+
+    The first worker to start must not accept them all. Clients queue up like this after an upgrade.
+    """
     server.board.expect(WORKERS)
     server.connect(40)
     for index in range(WORKERS):

@@ -131,7 +131,10 @@ def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
 
 
 def test_a_large_reply_is_written_in_turns(rig: Rig) -> None:
-    """A fast reader's socket never fills up, so one large write would starve the other clients."""
+    """A large reply is written over several event loop iterations, even if the socket has room.
+
+    Otherwise one client that reads quickly could starve the others.
+    """
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8 * MIB)
         listener.setblocking(False)
@@ -158,7 +161,10 @@ def test_a_large_reply_is_written_in_turns(rig: Rig) -> None:
 
 
 def test_clients_may_be_closed_whose_events_are_under_way(rig: Rig, tmp_path: Path) -> None:
-    """A batch of events holds session pointers, so freeing a session early is a use-after-free."""
+    """CLIENT KILL can safely close clients whose socket events have not been handled yet.
+
+    Those events hold pointers to the sessions, so freeing one early would be a use-after-free.
+    """
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(tmp_path / "many"))
     listener.listen()

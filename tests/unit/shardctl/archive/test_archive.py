@@ -1,6 +1,6 @@
-"""Tests continuous backup archives, which it builds without a server.
+"""Tests the archives that continuous backups write. No server runs.
 
-It covers restoring across failovers, retention, and corrupt or missing files.
+The tests cover retention, corrupt or missing files, and restoring across failovers.
 """
 
 from __future__ import annotations

@@ -307,9 +307,10 @@ def test_compaction_goes_around_a_corrupt_segment(store, tmp_path):
 
 @pytest.mark.parametrize("seed", range(scaled(6, 200)))
 def test_two_followers_compact_at_once_and_crash_at_any_request(store, tmp_path, monkeypatch, seed):
-    """Two backup processes (followers) compact the same object store.
+    """A backup stays restorable while two backup processes (followers) compact it at once.
 
-    Any request to the store may fail, or be preceded by the other's compaction or by a restore.
+    Any request to the object store may fail. Between two requests of one process, the other may run
+    a whole compaction, or the test may restore the backup.
     """
     rng = random.Random(seed)
     monkeypatch.setattr(compaction, "in_parallel", map)

@@ -22,8 +22,9 @@ QUEUE = ["EVALSHA abc 1 q:id secret", "lua INCR q:id", "lua HSET q:job:@ data se
 def capture(commands, rounds=600, clients=50, gap=20e-6):
     """Return MONITOR output that repeats `commands` `rounds` times, with lines `gap` seconds apart.
 
-    The rounds rotate among `clients` clients, and "@" stands for the round's number. A command that
-    starts with "lua" comes from a script, and one that starts with "name>" from the client "name".
+    Each round comes from the next of `clients` clients, and "@" in a command becomes the round's
+    number. A prefix overrides the sender: "lua GET k" comes from a script, and "bob> GET k" from
+    the client "bob".
     """
     lines = []
     for number in range(rounds):

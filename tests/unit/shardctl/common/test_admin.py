@@ -1,4 +1,4 @@
-"""shardctl manages servers that predate the SHARDIS command."""
+"""Tests that shardctl falls back to older commands if a server lacks the SHARDIS command."""
 
 from unittest.mock import Mock
 

@@ -1,4 +1,7 @@
-"""Which files `shardctl export` reads, and which save it waits for first."""
+"""Tests that `shardctl export` never exports a stale snapshot.
+
+For example, if a save is already running, the export must wait for a new one.
+"""
 
 from __future__ import annotations
 

@@ -148,7 +148,10 @@ def test_data_is_replaced_only_with_force_and_the_lock(
 
 
 def test_restore_keeps_an_operators_copies(data: Path, inputs: dict[str, Path]) -> None:
-    """Regression: restore deleted every subdirectory that held a manifest."""
+    """`shardctl restore --force` keeps a copy of the data that an operator made in a subdirectory.
+
+    Regression: it deleted every subdirectory that held a manifest file.
+    """
     before = contents(data)
     shutil.copytree(data, data / "copy")
     assert run("restore", inputs["restore"], data, "--force").exit_code == 0

@@ -291,10 +291,11 @@ def test_a_pattern_that_backtracks_elsewhere_ends() -> None:
 
 @pytest.mark.parametrize("line", ["SET 1", "MERGE 1", "NUMINCRBY 1", "DEL", "CLEAR"])
 def test_a_write_pays_for_the_names_that_lead_to_each_match(line: str) -> None:
-    """A write fails with "path evaluation limit exceeded" if its matches' paths are too long.
+    """A write fails with "path evaluation limit exceeded" if the matched paths are too long.
 
-    The limit caps the work of one JSONPath, including the member names on the way to each match.
-    Otherwise a write to a small document could copy and compare gigabytes of names.
+    The limit caps the work done for one JSONPath. For each match, the lengths of the member names
+    in its path count as work. Otherwise a write to a small document could copy and compare
+    gigabytes of names.
     """
     client = Handlers()
     client.run("JSON.SET", "k", "$", json.dumps({"x" * 50_000: [7] * 5000}))

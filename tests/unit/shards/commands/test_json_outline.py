@@ -1,4 +1,4 @@
-"""JSON limits refuse a large argument before it is parsed."""
+"""A JSON argument that is too large or too deeply nested is refused before it is parsed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Every command has exactly one handler, which also copes with many args or a large count."""
+"""Tests that a command must have exactly one handler, in either Python or Cython.
+
+Also tests some handlers with large inputs, such as SRANDMEMBER with a large count and XDEL with
+hundreds of IDs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Filters and sketches check their size against maxmemory before they allocate it."""
+"""Bloom and cuckoo filters, CMS and TOPK check maxmemory before they allocate memory."""
 
 from __future__ import annotations
 

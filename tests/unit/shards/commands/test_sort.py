@@ -1,4 +1,4 @@
-"""SORT. tests/differential/families/sorting.py compares the replies with Redis's."""
+"""Tests how much SORT reads. tests/differential compares its replies with Redis's."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ COUNT = 20_000
 
 @pytest.mark.parametrize("kind", ["list", "zset"])
 def test_only_what_is_wanted_is_read_if_nothing_is_sorted(kind: str) -> None:
-    """Regression: the whole list was read, so LIMIT 0 5 on a long list blocked the shard."""
+    """SORT with BY nosort and LIMIT reads only the requested elements.
+
+    Regression: it read the whole list, so LIMIT 0 5 on a long list blocked the shard.
+    """
     shard = Handlers()
     for at in range(0, COUNT, 1000):
         numbers = [f"{n:05d}" for n in range(at, at + 1000)]

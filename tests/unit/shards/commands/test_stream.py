@@ -205,10 +205,10 @@ UNNAMED_CHANGE = (b"", 1)  # counted, but without a keyspace event
 
 class Recorder(Handlers):
     def told(self, command: str) -> list[tuple[Any, ...]]:
-        """Run `command`, and return its side effects as one list.
+        """Run `command`, and return its side effects as one list of tuples.
 
-        First come the commands that were logged instead of it, if it was rewritten for the AOF.
-        Then comes a (keyspace event, increase of the dirty count) pair for each event.
+        The list starts with the commands written to the AOF, omitting any that equal `command`. It
+        ends with one (event name, increase in the dirty count) pair per keyspace event.
         """
         args = command.encode().split()
         self.run(*args)
@@ -271,9 +271,10 @@ def test_deliveries_are_logged_as_claims() -> None:
 def test_a_read_of_a_history_is_a_change_before_74(
     shard: Shard, monkeypatch: pytest.MonkeyPatch, has_74: bool, read: int
 ) -> None:
-    """In Redis 7.2, XREADGROUP with ID 0 raises the dirty count, even if nothing is pending.
+    """XREADGROUP with ID 0 raises the dirty count in Redis 7.2, but not in 7.4.
 
-    `read` is that increase per stream. Creating a consumer counts as a change in both versions.
+    In 7.2 it does so even if nothing is pending. `read` is the expected increase per stream.
+    Creating a consumer counts as a change in both versions.
     """
     monkeypatch.setattr("protocol.version.REPORTED.has_74", has_74)
 

@@ -144,9 +144,10 @@ def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
 
 
 def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> None:
-    """Regression: a write that had failed to reach the AOF was added to the next incr file.
+    """A write that a full disk kept out of the AOF is not logged after the AOF is re-enabled.
 
-    The new base file already included it, so the INCR was applied twice after a restart.
+    Regression: such a write went into the new incr file, although the new base file already
+    included it. A restart then applied it twice.
     """
     logged.fill_disk()
     logged.answered("INCR", "n")
@@ -232,7 +233,7 @@ def test_a_log_that_is_switched_off_while_it_is_loaded_stays_off(logged: Logged)
 
 
 def test_a_part_that_is_owed_finds_no_expired_key(logged: Logged) -> None:
-    """When a shard redoes its part of a transaction after a crash, expired keys are missing.
+    """A shard that redoes a transaction after a crash treats expired keys as nonexistent.
 
     Regression: a redone INCR incremented the expired value and kept its TTL, so the new value was
     lost.
@@ -294,8 +295,8 @@ def test_a_manifest_names_no_file_that_a_power_failure_takes(
 ) -> None:
     """When the AOF moves to a new directory, its incr file is durable before a manifest lists it.
 
-    Regression: the new directory was not fsynced, so a power failure could lose that file. Only the
-    old directory was synced, because the manifest is still there.
+    Regression: only the old directory, which still holds the manifest, was fsynced. A power failure
+    could therefore lose the incr file in the new directory.
     """
     trace, root = tmp_path / "trace", tmp_path / "new"
     trace.mkdir()

@@ -51,9 +51,9 @@ class Links:
 
 
 def test_a_release_is_for_the_hold_before_it() -> None:
-    """Regression: a pause and its release, if read together, were handled in the wrong order.
+    """A shard handles "hold" (pause) and "release" messages in order, even if they arrive at once.
 
-    The shard then stayed paused.
+    Regression: it handled the release first, and then stayed paused.
     """
 
     async def scenario() -> None:

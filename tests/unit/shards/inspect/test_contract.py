@@ -18,10 +18,10 @@ from shards.views.zset import ZsetView
 
 
 class Watched:
-    """A keyspace with the debug check that detects keys that were changed without notice.
+    """A keyspace with a debug check that every change to a key is announced.
 
-    Code that changes a key must call both `before_change` and `changed`. Violations are collected
-    in `complaints`.
+    Code that changes a key must call `before_change` first and `changed` afterwards. Missing calls
+    are recorded in `complaints`.
     """
 
     def __init__(self) -> None:

@@ -11,7 +11,8 @@ from shards.keyspace.keyspace import Keyspace
 def check(figures: Figures, members: int) -> None:
     """Assert that a hash table's stats agree with each other and with its `members` count.
 
-    Every chain must be short enough for the histogram of chain lengths to count it exactly.
+    Use it only on tables with short chains, because the histogram of chain lengths lumps all very
+    long chains together.
     """
     size, found, used, longest, lengths = figures
     assert found == members

@@ -26,9 +26,10 @@ class Sampled(Shard):
     def sample(self, *runs):
         """Execute `runs`, each a batch of one client's commands, and return the samples taken.
 
-        A sample is (command names, is an EXEC, command count, weight, keys), where the weight is
-        the number of requests that it stands for. An extra GET is sent last, because a request's
-        sample is complete only when the next request begins.
+        A sample describes one request as (command names, is_exec, command count, weight, keys). A
+        weight of 10 means that the sample stands for 10 requests.
+
+        An extra GET is sent last, because a sample is complete only when the next request begins.
         """
         self.send(*runs, run([["GET", "end"]]))
         self.parts()

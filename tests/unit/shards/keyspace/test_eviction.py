@@ -1,4 +1,7 @@
-"""Eviction: which keys each policy picks, and that the pool never offers a deleted key."""
+"""Tests which keys each eviction policy picks.
+
+Also checks that the pool of eviction candidates never offers a key that has been deleted.
+"""
 
 from __future__ import annotations
 

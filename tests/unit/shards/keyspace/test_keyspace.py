@@ -394,7 +394,10 @@ def test_slots_know_their_keys(keyspace: Keyspace) -> None:
 
 
 def test_a_long_scan_gives_its_memory_back(keyspace: Keyspace) -> None:
-    """The scan buffer counts toward maxmemory, so keeping it would cause evictions."""
+    """A scan that returns many keys frees its large buffer afterwards.
+
+    The buffer counts toward maxmemory, so keeping it would cause evictions.
+    """
     for n in range(20_000):
         keyspace.set_string(0, b"{tag}%d" % n, b"value")
     before = keyspace.used_memory
@@ -547,10 +550,11 @@ def test_a_string_that_must_not_be_an_int_is_kept_as_text(keyspace: Keyspace) ->
 
 
 def test_indexes_that_are_kept_cost_no_later_key_anything() -> None:
-    """After `keep_indexes`, adding a first key or flushing barely changes memory use.
+    """After `keep_indexes`, an empty database uses about as much memory as one with a key.
 
-    A database's indexes of keys by slot take 384 KiB, and stay allocated while it is empty. The 32
-    KiB tolerance allows for malloc's varying rounding.
+    A database indexes its keys by slot, which takes 384 KiB. `keep_indexes` keeps that memory
+    allocated while the database is empty. The test adds one key and flushes it, with a tolerance of
+    32 KiB for malloc's rounding.
     """
     keyspace = Keyspace()
     keyspace.now_ms = NOW_MS

@@ -231,7 +231,10 @@ def test_a_list_changes_its_encoding_at_the_limit_and_at_half_of_it() -> None:
 
 
 def test_collections_are_moved_copied_overwritten_and_counted_like_strings() -> None:
-    """Random operations on a few keys in two databases; the memory is recounted after each."""
+    """Lists and strings match a model through random renames, copies, moves and deletes.
+
+    The test uses a few keys in two databases, and checks the memory accounting after each step.
+    """
     random.seed(6)
     blocks = live_blocks()
     keyspace = Keyspace()

@@ -1,6 +1,6 @@
 """Tests the side effects of writes: change notifications and AOF records.
 
-It checks which listeners are notified and in what order, and what each record contains.
+The tests check which listeners are notified and in what order, and what each record contains.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Blocked, watching and tracking clients, when their keys' slots move to another shard."""
+"""Tests blocking commands, WATCH and CLIENT TRACKING on keys that move to another shard."""
 
 from __future__ import annotations
 

@@ -191,9 +191,10 @@ def test_the_target_serves_with_the_last_keys_until_that_is_taken_back(pair: Pai
 
 
 def test_sealing_a_slot_ends_only_the_watches_at_the_shard_port(pair: Pair) -> None:
-    """When a shard gives up a migrating slot, only WATCHes made on its own port are invalidated.
+    """When a shard gives up a migrating slot, only its direct clients lose their WATCHes.
 
-    A client of the main port keeps its WATCH, because it also watches the key on the target shard.
+    Direct clients are those connected to the shard's own port. A client of the server's main port
+    keeps its WATCH, which is registered on the target shard too.
     """
     watches = pair.source.shard.executor.watches
     watches.watch(1, 0, b"k")  # before any worker's run, so it counts as a port client
@@ -258,9 +259,10 @@ def test_all_keys_of_a_slot_are_forgotten_however_many(pair: Pair) -> None:
 
 
 def test_keys_that_go_from_a_hidden_slot_by_themselves_are_counted_rightly(pair: Pair) -> None:
-    """Keys of a slot that has moved away may expire while they wait to be deleted.
+    """All keys of a slot that has moved away get deleted, even if some of them expire first.
 
-    Regression: the rest of the slot's keys were then never deleted.
+    The shard deletes those keys in the background. Regression: if some expired in the meantime, the
+    rest were never deleted.
     """
     keyspace = pair.source.shard.keyspace
     keys = [b"{tag}%d" % number for number in range(300)]
@@ -375,10 +377,11 @@ def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
 
 
 def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
-    """A cross-shard RPOPLPUSH from a list that is being migrated does not restart its copy.
+    """A cross-shard RPOPLPUSH does not restart the migration of the list that it pops from.
 
-    The source shard runs only the pop. It sends replicas the whole RPOPLPUSH, but the pop still has
-    its own AOF record, which the migration's target shard can replay on its copy.
+    The list's shard runs only the pop, although it sends the whole RPOPLPUSH to replicas. Its AOF
+    records just the pop. The migration's target shard can replay that record on its copy of the
+    list.
     """
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
@@ -445,9 +448,9 @@ def test_a_large_value_that_does_not_come_is_freed_elsewhere(pair: Pair) -> None
 
 
 def test_a_transaction_has_the_whole_shard_while_a_large_key_comes(pair: Pair) -> None:
-    """A transaction locks the whole target shard while a large key is migrating to it.
+    """A large key's migration completes even if a transaction locks the whole target shard.
 
-    Regression: the target dropped that key, and all the others that it had received.
+    Regression: the target dropped the large key, and every other key that it had received.
     """
     begin_large(pair)
     executor = pair.target.shard.executor
@@ -623,7 +626,11 @@ def test_open_slots_are_laid_over_those_that_a_shard_owns() -> None:
 
 
 def test_a_set_may_lose_most_of_its_members_while_it_is_copied(pair: Pair) -> None:
-    """SPOP moves the few remaining members into a new set, and frees the old one."""
+    """A set migrates correctly even if SPOP removes most of its members during the copy.
+
+    That is a risk because such an SPOP moves the remaining members into a new set, and frees the
+    old one.
+    """
     for number in range(3):
         pair.source.call("SADD", f"large{number}", *(f"member:{n}" for n in range(20_000)))
     pair.begin()

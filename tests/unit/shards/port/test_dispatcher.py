@@ -1,4 +1,7 @@
-"""The dispatcher of a shard's own port: real sessions and executor, no sockets."""
+"""Tests how a shard dispatches the commands of clients that connect directly to its port.
+
+The sessions and the executor are real, but there are no sockets.
+"""
 
 from __future__ import annotations
 
@@ -165,10 +168,11 @@ def test_exec_looks_at_the_cluster_again(port: Port) -> None:
 
 
 def test_nobody_makes_a_key_that_is_about_to_come_back(port: Port) -> None:
-    """While a manual migration is being cancelled, commands on missing keys get TRYAGAIN.
+    """While a slot's migration is being cancelled, commands on missing keys get TRYAGAIN.
 
-    Regression: an INCR that was redirected with ASK reached the target after the key had moved
-    back. It created a new key there, which was later deleted.
+    Cancelling a manual migration moves the keys back to the source shard. Regression: an INCR was
+    redirected with ASK, and reached the target shard after its key had moved back. It created a new
+    key there, which was later deleted.
     """
     again = b"-TRYAGAIN Multiple keys request during rehashing of slot\r\n"
     moved = b"-MOVED %d host:1\r\n" % slot(THERE)
@@ -259,7 +263,8 @@ def test_a_client_over_its_limit_is_executed_for_no_longer(
     """Once a client exceeds its output buffer limit, its remaining commands do not run.
 
     The pipeline has many GETs of a `size`-byte value, followed by the command `behind`. That
-    command is for the shard (INCR), the session (RESET), or the whole server (CONFIG GET).
+    command must not run, whether it affects a key (INCR), the connection (RESET) or the whole
+    server (CONFIG GET).
     """
     hard = 500_000
     port.dispatcher.set_output_limits([(hard, 0, 0)] * 3)

@@ -104,8 +104,8 @@ def test_what_comes_with_the_link_is_newer_than_what_was_given(
 ) -> None:
     """Updates that a shard receives on connecting to the router override its initial state.
 
-    Regression: a shard forked while a migration had paused some slots never resumed serving them on
-    its own port.
+    Regression: if a shard started while some slots were paused for a migration, it never resumed
+    serving them on its own port.
     """
     sent = Sent()
 
@@ -146,10 +146,11 @@ class Saves(Sent):
 def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
-    """After FLUSHALL, a shard holds back replies until the empty dataset is saved.
+    """After FLUSHALL, a shard delays replies until the empty dataset is saved, but not for long.
 
-    Regression: this deadlocked with an EXEC for 5 s. The save waited for the EXEC's locks, and the
-    EXEC waited for one of the held replies.
+    It releases them early if the disk is slow, or if a transaction blocks the save. Regression: the
+    save waited for an EXEC's locks while the EXEC waited for a delayed reply, a deadlock that
+    lasted 5 s.
     """
     is_slow = why == "the disk is slow"
     monkeypatch.setattr(flush_gate, "FLUSHED_SECONDS_MAX", 0.05 if is_slow else 1000)
@@ -184,7 +185,7 @@ def test_each_worker_gets_its_own_answers_when_a_sync_has_ended(tmp_path: Path) 
         worker.post(requests(1, [run([command], client=client, sequence=sequence)]))
 
     async def answers(worker: MemoryLink) -> list[tuple[int, bytes]]:
-        """Return the next two replies as (client, data)."""
+        """Return the next two replies to `worker`, each as (client ID, reply bytes)."""
         parts: list[Part] = []
         while len(parts) < 2:
             await asyncio.sleep(0)

@@ -15,7 +15,10 @@ from tests.support.shard import call_in, new_executor
 
 
 class Nodes:
-    """Records the calls of `before_node`, the hook that runs before a node is changed."""
+    """Records the calls of the `before_node` hook, as (structure, node) pairs.
+
+    A data structure, such as a list, calls that hook before it changes one of its nodes.
+    """
 
     def __init__(self) -> None:
         self.named: list[tuple[int, int]] = []
@@ -114,9 +117,10 @@ def test_what_changes_nothing_names_none(kind: str, look: Change, size: int) -> 
 
 
 def test_a_large_structure_is_named_in_parts() -> None:
-    """Changing a large hash calls `before_node` for many separate nodes, not for the whole hash.
+    """A large hash announces its changes node by node, rather than for the hash as a whole.
 
-    This lets a snapshot save a large structure piece by piece.
+    It does so by calling the `before_node` hook just before it changes a node. This lets a snapshot
+    save a large structure piece by piece.
     """
     ctx, nodes = filled("hash", LARGE)
     for word in words(LARGE):

@@ -162,9 +162,9 @@ def test_what_is_no_listpack_is_refused(data: bytes) -> None:
 def test_an_element_that_reaches_into_its_back_length_is_refused() -> None:
     """A listpack is invalid if an element's back-length field overlaps the element's data.
 
-    Here the data is 0x00, and the back-length is 0x81 instead of 0x01. Its high bit tells a
-    backward reader to take the preceding byte too. That still decodes to the correct length, 1, but
-    would not once the element changed.
+    Here the element is the byte 0x00, and its back-length is 0x81 instead of 0x01. The high bit
+    makes a backward reader treat the element's byte as part of the length. The length still decodes
+    to 1, but it would be wrong as soon as the element changed.
     """
     assert validate_listpack(b"\x09\0\0\0\x01\0\x00\x01\xff")
     assert not validate_listpack(b"\x09\0\0\0\x01\0\x00\x81\xff")
@@ -176,7 +176,10 @@ def test_shallow_validation_looks_at_both_ends_only() -> None:
 
 
 def test_integers_in_more_bytes_than_needed_are_read() -> None:
-    """Older servers and other tools may write such encodings. Lookups must still find them."""
+    """Lookups find an integer that a listpack stores in a longer encoding than necessary.
+
+    Older servers and other tools may write such listpacks.
+    """
     data = b"\x10\0\0\0\x02\0\xf3\x05\0\0\0\x05\x81\x35\x02\xff"
     probe = ListpackProbe(data)
     assert probe.elements() == [5, b"5"]

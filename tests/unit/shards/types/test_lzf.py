@@ -45,7 +45,10 @@ def test_random_bytes_do_not_fit_into_less() -> None:
 
 
 def test_redis_server_reads_what_we_compress(oracle: Oracle) -> None:
-    """Put our compressed bytes into a DUMP payload, recompute its CRC64, and RESTORE it."""
+    """Redis can decompress our LZF output, which is not much larger than its own.
+
+    The test puts the compressed bytes into a DUMP payload, and has Redis RESTORE it.
+    """
     with oracle.client() as client:
         for data in SAMPLES:
             client.call(b"SET", b"key", data)

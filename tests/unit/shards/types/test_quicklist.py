@@ -30,9 +30,10 @@ def layout(probe: QuicklistProbe) -> list[tuple[int, bytes]]:
 @pytest.mark.parametrize("fill", [-1, -2, -3, -4, -5, 1, 4, 128, 32767])
 @pytest.mark.parametrize("depth", [0, 1, 2])
 def test_the_nodes_are_those_of_redis_server(oracle: Oracle, fill: int, depth: int) -> None:
-    """Apply the same random changes to both lists, and compare the bytes of every node.
+    """After the same random changes, our quicklist and Redis's have byte-identical nodes.
 
-    LINSERT is tested only against Redis 7.2. We follow its size estimate, which differs from 7.0's.
+    `fill` is list-max-listpack-size, and `depth` is list-compress-depth. LINSERT is tested only
+    against Redis 7.2, because we estimate node sizes as 7.2 does, and 7.0 does it differently.
     """
     random.seed(fill * 10 + depth)
     with oracle.client() as client:

@@ -42,7 +42,11 @@ class Client:
 
 
 class Processes:
-    """A fake supervisor. Messages are encoded and decoded, so the frame size limit applies."""
+    """A fake supervisor, which passes the router's requests to `processes`.
+
+    Requests and replies are encoded and decoded as on a real control link, so the limit on message
+    size applies.
+    """
 
     def __init__(self, *processes: Monitors) -> None:
         self.workers: Sequence[Monitors] = processes
@@ -121,7 +125,10 @@ def test_a_shard_that_was_busy_is_heard_later() -> None:
 
 
 def test_a_line_may_be_longer_than_a_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Regression: with MONITOR on, setting 16 MiB of binary data crashed the client's worker."""
+    """A MONITOR line arrives intact even if it is too long for one inter-process message.
+
+    Regression: with MONITOR on, a SET of 16 MiB of binary data crashed the client's worker.
+    """
     monkeypatch.setattr(control, "FRAME_BYTES_MAX", PART_BYTES + 1000)
     one, other = Monitors(Feed(TABLE)), Monitors(Feed(TABLE))
     client: Any = Client()

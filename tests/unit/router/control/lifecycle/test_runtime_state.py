@@ -1,4 +1,7 @@
-"""The three-way merge of runtime changes with edited configuration files."""
+"""Tests which settings and ACL users a server has after a live upgrade.
+
+Changes made at run time, such as by CONFIG SET, are merged with edits to the config files.
+"""
 
 from __future__ import annotations
 

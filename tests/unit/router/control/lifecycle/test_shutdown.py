@@ -48,8 +48,7 @@ def no_replicas() -> Any:
 def can_write(rewriter: Rewriter) -> None:
     """Simulate a successful AOF flush at shutdown, by doing nothing.
 
-    This also covers a nearly full disk, where the flush writes only the DELs of expired keys and
-    can still succeed.
+    A flush can succeed even on a nearly full disk, if it writes only the DELs of expired keys.
     """
 
 
@@ -78,10 +77,12 @@ def cannot_sync(rewriter: Rewriter) -> None:
 def test_a_server_ends_when_its_log_has_all(
     settle: Callable[[Rewriter], None], flags: list[str], ends: bool
 ) -> None:
-    """Regression: the server exited after a failed fsync, although the AOF might lack writes.
+    """SHUTDOWN is refused if the AOF cannot be written or fsynced, unless it has NOSAVE or FORCE.
 
     `settle` simulates the result of the last AOF write and fsync. `flags` are SHUTDOWN's options,
     and `ends` is whether the shutdown should go ahead.
+
+    Regression: the server exited after a failed fsync, although the AOF might lack writes.
     """
 
     async def end() -> bool:

@@ -122,9 +122,9 @@ class Stopped(BaseException):
 
 
 class StopsAt(Scheduler):
-    """A scheduler that raises Stopped instead of beginning the operation `last`.
+    """A scheduler that raises Stopped when it is asked to begin the operation given as `last`.
 
-    It saves the operations that are running at that moment in `outer`.
+    Its `outer` attribute then holds the operations that were running at that moment.
     """
 
     def __init__(self, last):

@@ -1,4 +1,7 @@
-"""Tests how the server tells from the process tree whether its container will exit with it."""
+"""Tests `waiting_init`, which detects whether the container would stop if the server exited.
+
+Each case is a fake process tree in a fake /proc.
+"""
 
 from __future__ import annotations
 

@@ -12,10 +12,11 @@ from router.control.supervisor.fence import Report, end_transactions, verdict
 
 
 class Shard:
-    """A fake control link to a shard, which answers every request with `report`.
+    """A fake control connection to a shard. It answers every request with `report`.
 
-    `report` maps each open transaction's ID to its commit number, or to 0 if the shard has not
-    executed it. The shard dies on request number `dies_at`, counting from 0.
+    `report` maps the ID of each open transaction to a number. That is 0 if the shard has not
+    executed the transaction, and otherwise the number assigned to its commit. The shard dies on
+    request number `dies_at`, counting from 0.
     """
 
     def __init__(self, report: Report, dies_at: int = 9) -> None:
@@ -59,7 +60,10 @@ def test_locks_are_kept_until_all_have_executed_their_parts() -> None:
 
 @pytest.mark.parametrize("dies_at", [0, 1])
 def test_if_a_shard_dies_as_well_the_logs_decide(dies_at: int) -> None:
-    """A dead worker's transaction keeps its locks until the AOFs show whether it committed."""
+    """If both a worker and a shard die, the worker's open transaction keeps its locks.
+
+    It stays open until the AOFs show whether it committed. Without AOFs, it is ended at once.
+    """
     shards = [Shard({1: 77}), Shard({1: 0}, dies_at)]
     assert ended(*shards) is None
     assert all(message["op"] != "end-transactions" for shard in shards for message in shard.heard)

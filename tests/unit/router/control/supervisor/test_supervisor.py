@@ -51,7 +51,8 @@ def test_a_start_ends_with_any_shard(
 ) -> None:
     """Startup fails as soon as any shard dies.
 
-    Regression: only shard 0 was watched, and it waited forever for the dead shard's AOF.
+    Regression: startup noticed only the death of shard 0. If another shard died, shard 0 waited
+    forever for that shard's AOF.
     """
 
     async def scenario() -> None:
@@ -86,9 +87,9 @@ def test_a_start_ends_when_all_shards_have_their_data(monkeypatch: pytest.Monkey
 
 
 def test_shards_come_and_go_while_workers_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Regression: while workers were starting, adding a shard caused LOADING errors.
+    """A shard can be added or can die while the workers are still starting.
 
-    A shard that died in that period aborted the startup.
+    Regression: a new shard caused LOADING errors, and a dead one aborted the server's startup.
     """
 
     async def scenario() -> None:

@@ -138,10 +138,11 @@ def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> Non
 
 
 def order_all(rig: Rig) -> Journal:
-    """Make the worker put every command in one global order, and return its new intent log.
+    """Turn on global command ordering in the worker, and give it a new intent log. Return the log.
 
-    A real worker orders commands like this unless clients can connect to the shards directly. The
-    intent log records cross-shard transactions for recovery from a worker crash.
+    With global ordering, all shards run commands on shared keys in one agreed order. A real worker
+    uses it unless the shards have their own ports. The intent log records cross-shard transactions,
+    for recovery after a worker crash.
     """
     journal = Journal(1 << 12)
     rig.dispatcher.coordinator.orders_all = True
@@ -439,8 +440,9 @@ def test_few_are_open_whose_replies_are_large(rig: Rig) -> None:
 
 
 def test_others_do_not_wait_for_room_for_large_replies(rig: Rig) -> None:
-    """Commands with small replies do not wait while large MGETs use up the reply budget.
+    """Commands with small replies do not wait behind cross-shard MGETs with large replies.
 
+    A worker limits the estimated total size of the replies in flight, so large MGETs have to queue.
     Regression: one large MGET made all cross-shard commands run one at a time for a while.
     """
     coordinator = rig.dispatcher.coordinator
@@ -453,7 +455,10 @@ def test_others_do_not_wait_for_room_for_large_replies(rig: Rig) -> None:
 
 
 def test_buffers_go_that_no_transaction_has_needed_for_a_while(rig: Rig) -> None:
-    """Regression: a worker kept the buffers of its largest burst forever."""
+    """A worker frees its spare transaction buffers once they have gone unused for a while.
+
+    Regression: it never freed the buffers that it had allocated at peak load.
+    """
     coordinator = rig.dispatcher.coordinator
     coordinator.orders_all = True
 
@@ -687,7 +692,10 @@ def test_a_commit_whose_answer_cannot_be_right(rig: Rig, data: bytes) -> None:
 
 
 def strangers() -> list[tuple[int, int]]:
-    """Return (client ID, sequence number) offsets that make a reply match no request."""
+    """Return pairs of amounts to add to a reply's (client ID, sequence number).
+
+    With any of these pairs added, the reply no longer matches a pending request.
+    """
     return [(0, 1), (0, 2), (0, 4), (1, 0), (1000, 0)]
 
 

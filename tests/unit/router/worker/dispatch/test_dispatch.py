@@ -232,7 +232,11 @@ def test_answers_of_an_old_incarnation_are_dropped(rig: Rig) -> None:
 def test_an_answer_that_nobody_waits_for_ends_that_link_and_no_other(
     rig: Rig, client: int, sequence: int
 ) -> None:
-    """Regression: such a reply crashed the worker, disconnecting all of its clients."""
+    """An unexpected reply from a shard makes the worker drop only its link to that shard.
+
+    Regression: a reply that matched no pending request crashed the worker, disconnecting all of its
+    clients.
+    """
     reader, writer, other = rig.client(), rig.client(), rig.client()
     rig.send(reader, ["GET", rig.key(0)])
     rig.send(writer, ["SET", rig.key(0), "x"])
@@ -522,7 +526,10 @@ def half_answered(rig: Rig, shard: int, behind: int | None = None) -> Client:
 
 
 def test_a_death_disconnects_who_waits_for_a_large_reply_of_that_shard_only(rig: Rig) -> None:
-    """Regression: clients waiting for large replies from other shards were disconnected too."""
+    """A shard's crash disconnects clients that wait for a large reply from that shard.
+
+    Regression: clients waiting for large replies from other shards were disconnected too.
+    """
     own = half_answered(rig, 0)
     other = half_answered(rig, 1)
     rig.dispatcher.shard_down(0)
@@ -534,9 +541,10 @@ def test_a_death_disconnects_who_waits_for_a_large_reply_of_that_shard_only(rig:
 
 
 def test_a_death_leaves_no_large_reply_behind_other_replies(rig: Rig) -> None:
-    """A shard dies before it sends the body of a large reply that is queued behind another.
+    """A client is disconnected if a shard dies before sending the body of its large reply.
 
-    Regression: the worker freed the large reply, and later sent it to the client anyway.
+    Here that reply is queued behind a pending reply from another shard. Regression: the worker
+    freed the large reply, and later sent it to the client anyway.
     """
     client = half_answered(rig, 0, behind=1)
     rig.dispatcher.shard_down(0)
@@ -566,10 +574,10 @@ def test_bulk_numbers_begin_anew_with_an_incarnation(rig: Rig) -> None:
 
 
 def give_back(rig: Rig, client: Client, *commands: Sequence[bytes | str | int]) -> Part:
-    """Send a GET to shard 0, then `commands`, one of which shard 1 declines to execute.
+    """Make shard 1 hand a command back to the worker, while an earlier GET is still unanswered.
 
-    Shard 1 hands that command back for the worker to run. Return shard 0's reply to the GET, which
-    is left for the caller to deliver.
+    `client` sends that GET to shard 0, followed by `commands`. One of them goes to shard 1, which
+    declines to run it. Return shard 0's reply to the GET, for the caller to deliver later.
     """
     rig.send(client, ["GET", rig.key(0)], *commands)
     (read,), (run,) = rig.shards[0].runs(), rig.shards[1].runs()
@@ -599,7 +607,10 @@ def test_a_script_that_needs_more_runs_when_all_before_it_is_answered(rig: Rig) 
 
 @pytest.mark.parametrize("name", ["EVAL", "BLPOP"])
 def test_who_has_gone_keeps_the_place_until_all_is_answered(rig: Rig, name: str) -> None:
-    """Regression: the next client reused the session slot, and got the old client's reply."""
+    """A closed client's entry in the session table is not reused until all its replies arrive.
+
+    Regression: the next client reused the entry, and got the old client's reply.
+    """
     rig.dispatcher.set_feed(True)
     client = rig.client()
     call = {"EVAL": ["EVAL", "return 1", 1, rig.key(1)], "BLPOP": ["BLPOP", rig.key(1), 0]}[name]

@@ -1,4 +1,7 @@
-"""Which clients share an fsync under `appendfsync always`. The test fakes the shard and clock."""
+"""Tests how a worker groups its clients' writes to share an fsync under `appendfsync always`.
+
+The shard and the clock are fakes.
+"""
 
 from __future__ import annotations
 
@@ -105,10 +108,10 @@ def test_a_client_that_does_not_come_is_not_waited_for_long() -> None:
 
 
 def test_who_has_waited_in_vain_tries_that_less_and_less_often() -> None:
-    """A worker backs off exponentially when delaying writes to share an fsync does not help.
+    """A worker delays writes so that they share an fsync, but less often if that does not help.
 
-    Here it never helps: two groups of clients alternate, and neither writes until the other has its
-    replies.
+    The backoff is exponential. Here delaying never helps: two groups of clients alternate, and
+    neither writes until the other has its replies.
     """
     disk = Disk(3)
     here, there = disk.clients[:1], disk.clients[1:]

@@ -46,9 +46,10 @@ INLINE_BYTES = 64 << 10  # a lower limit, so that small values take the bulk lin
 
 
 def large(command: list[bytes | str | int], bulk: int, **more: int) -> Run:
-    """Return a one-command request whose data is sent separately, on the link for large values.
+    """Return a request (Run) for one command whose data is sent separately, as for a large value.
 
-    `bulk` is the number of the message that carries the data. `more` sets other fields of the Run.
+    The data is in message number `bulk` on the connection for large values, counting from 1. `more`
+    sets other fields of the Run.
     """
     return Run(commands=[header(command)], bulk=bulk, flags=RUN_BULK, **more)
 
@@ -433,9 +434,9 @@ def test_one_phase_writes_of_a_dead_worker_run_once_and_in_order() -> None:
 
 
 def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
-    """A command borrows two keys from another shard, and the second copy is corrupt.
+    """A cross-shard command gets temporary copies of two keys, and the second copy is corrupt.
 
-    The first copy, which was already deserialized, must be removed too.
+    The command must fail, and remove the first copy, which it has already deserialized.
     """
     shard = Shard()
     source = Shard()
@@ -548,7 +549,8 @@ def test_a_large_collection_that_does_not_arrive_whole_leaves_nothing_behind() -
 def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: int) -> None:
     """A key that is deleted while it is being copied to another shard still arrives complete.
 
-    Expiry does not delete a locked key, it only hides it. So the test deletes the key directly.
+    The key is locked during the copy, and expiry only hides a locked key. The test therefore has to
+    delete it through the keyspace API.
     """
     source, target = Shard(), Shard()
     members: list[list[bytes | str | int]] = [[f"{n}"] * words for n in range(10**4, 10**5, 4)]
@@ -720,7 +722,8 @@ def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
 def test_a_very_large_reply_leaves_room_for_those_of_others() -> None:
     """One huge unread reply does not stop a shard from serving other clients.
 
-    A shard stops at 8 MiB of unread replies, but a huge reply counts as only 2 MiB.
+    A shard stops running a worker's requests once that worker has 8 MiB of unread replies. A huge
+    reply counts as only 2 MiB towards this limit.
     """
     shard = Shard()
     shard.call("SET", "small", "v")

@@ -18,7 +18,10 @@ def replay(shard: Shard, *lines: str) -> Replay:
 
 @pytest.mark.parametrize("line", ["RPUSH", "SET k", "GET k x", "XGROUP CREATE"])
 def test_a_command_with_too_few_or_many_arguments_is_none(line: str) -> None:
-    """Replay rejects such a command, so that no handler reads past the last argument."""
+    """AOF replay rejects a command with the wrong number of arguments.
+
+    Otherwise the command's handler could read past the last argument.
+    """
     shard = Shard()
     with pytest.raises(ReplayError, match="wrong number of arguments") as failed:
         replay(shard, "SET a 1", line)

@@ -13,7 +13,10 @@ from tests.support.shard import new_executor, run
 
 @pytest.mark.parametrize("command", ["BLPOP k 900", "XREAD BLOCK 900000 STREAMS s 5-0"])
 def test_a_deadline_is_on_the_monotonic_clock(command: str) -> None:
-    """Regression: setting the system clock shortened or extended timeouts."""
+    """A blocking command's timeout is measured on the monotonic clock.
+
+    Regression: setting the system clock shortened or extended timeouts.
+    """
     executor = new_executor()
     (worker, link), (_, bulk) = MemoryLink.pair("main"), MemoryLink.pair("bulk")
     executor.add_links(link, bulk)

@@ -38,7 +38,7 @@ def answers(shard: Shard, worker: int = 0) -> list[tuple[int, bytes]]:
 def push(shard: Shard, *words: object, worker: int = 0) -> None:
     """Send a push command such as RPUSH, given as `words`, from client 9 on `worker`.
 
-    If it wakes blocked clients on the same worker, their replies come after its own.
+    The shard replies to the push first, and then to any clients on that worker that it unblocks.
     """
     shard.send(run([list(words)], client=9), worker=worker)  # type: ignore[arg-type]
 

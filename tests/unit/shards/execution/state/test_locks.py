@@ -151,7 +151,10 @@ def test_tickets_are_granted_in_turn_whatever_they_want() -> None:
 
 @pytest.mark.timed
 def test_the_end_of_a_ticket_costs_no_more_for_those_who_wait() -> None:
-    """Regression: a release scanned all waiters, so draining a queue of n took O(n^2)."""
+    """Releasing a lock takes the same time no matter how many requests are waiting for it.
+
+    Regression: each release scanned all waiters, so draining a queue of n took O(n^2).
+    """
 
     def seconds(count: int) -> float:
         desk = Desk()

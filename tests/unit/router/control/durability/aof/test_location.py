@@ -78,7 +78,7 @@ def test_logs_are_found_from_every_directory_in_which_the_server_may_start(
 
 
 def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list[Path]) -> None:
-    """A server changes `dir` from A to B and back. B must not keep pointing to its AOFs.
+    """After `dir` changes from A to B and back, B no longer points to the AOFs in A.
 
     Regression: an unrelated server that was started in B used those AOFs.
     """
@@ -91,9 +91,10 @@ def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list
 
 
 def test_old_logs_go_on_leading_to_the_new_ones(directories: list[Path]) -> None:
-    """After CONFIG SET dir, a former `dir` keeps the pointer file that leads to the AOF.
+    """After a second CONFIG SET dir, the previous `dir` still points to the current AOF.
 
-    That directory also holds an outdated AOF. Without the pointer file, a server started there
+    CONFIG SET dir does not move the AOF, but writes a pointer file with its location. Here the
+    previous `dir` also holds an outdated AOF. Without the pointer file, a server started there
     would load stale data.
     """
     a, b, c = directories
@@ -129,8 +130,8 @@ def test_no_note_stays_when_logging_ends(directories: list[Path]) -> None:
 def test_logs_that_are_in_use_are_followed_by_nobody(directories: list[Path]) -> None:
     """A server refuses to start on AOFs that another server is using.
 
-    This includes AOFs that it finds through the pointer that CONFIG SET dir leaves in the new
-    directory. Regression: two servers wrote to the same AOFs.
+    This also holds if it starts in a different directory, where CONFIG SET dir has left a file that
+    points to those AOFs. Regression: two servers wrote to the same AOFs.
     """
     a, b, _ = directories
     place, values = started_in(a)
@@ -158,7 +159,10 @@ def test_without_logs_nothing_leads_elsewhere(directories: list[Path]) -> None:
 def test_a_start_without_the_log_warns_if_that_is_newer(
     directories: list[Path], caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Regression: after enabling the AOF only at run time, a restart appeared to lose data."""
+    """Starting with `appendonly no` logs a warning if the AOF is newer than the snapshot.
+
+    Regression: if the AOF had been enabled only by CONFIG SET, a restart appeared to lose data.
+    """
     log = directories[0] / "log"
     log.mkdir()
     (log / "x.aof.manifest").write_text("file x.aof.1.incr.aof seq 1 type i\n")

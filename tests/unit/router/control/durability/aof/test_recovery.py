@@ -18,10 +18,10 @@ def number(transaction: int, participants: int) -> int:
 
 
 class Debts:
-    """A fake InDoubtResolver. The real one resolves the transactions of dead processes.
+    """A fake InDoubtResolver, which commits or aborts transactions left open by a crash.
 
-    `owed` maps a shard to the transaction outcomes that it has yet to apply. A test can clear the
-    `settled` event to make `over()` wait, as if transactions were still being resolved.
+    `owed` maps a shard's index to the commits and aborts that the shard has yet to apply. `over()`
+    returns once all transactions are resolved. To make it wait, clear the `settled` event.
     """
 
     def __init__(self) -> None:
@@ -43,8 +43,8 @@ class Debts:
 class Start:
     """Fake shards that ask the router to recover their AOFs at startup.
 
-    The router picks one shard to recover all the AOFs. That shard reports a made-up position for
-    each AOF: 10 plus the index of its shard.
+    The router picks one shard to recover all the AOFs. That shard does no real work, but reports
+    that the AOF of shard i ends at sequence number 10 + i.
     """
 
     def __init__(self, shards: int = 2) -> None:

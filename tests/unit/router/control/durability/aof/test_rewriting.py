@@ -187,7 +187,11 @@ async def rewrite(shards: Shards) -> None:
 
 @pytest.mark.parametrize("fails_at", ["saved", "rewrite-finish", "rewrite-commit"])
 def test_a_rewrite_that_fails_in_one_shard_leaves_no_base_in_others(fails_at: str) -> None:
-    """Regression: the other shard's base file stayed on the full disk, so every retry failed."""
+    """If an AOF rewrite fails in one shard, the other shards discard their new base files.
+
+    They keep the files if the failure comes during the commit, since the files may be in use by
+    then. Regression: a leftover base file kept the disk full, so every retry failed.
+    """
     shards = Shards()
     shards.dies_at = fails_at
     asyncio.run(rewrite(shards))
@@ -228,7 +232,10 @@ def test_logs_in_two_directories_come_together_again(
 
 
 def test_a_backup_that_fails_leaves_no_links(tmp_path: Path) -> None:
-    """Regression: the leftover hard links kept old AOF files on disk forever."""
+    """A backup that fails in one shard leaves nothing behind in the backups directory.
+
+    Regression: leftover hard links kept old AOF files on disk forever.
+    """
     shards = Shards(tmp_path)
 
     async def link(shard: Child, message: dict[str, Any]) -> None:
@@ -307,10 +314,11 @@ def loads_log(directory: Path) -> bool:
 def test_a_log_without_a_base_yet_leaves_what_is_youngest(
     tmp_path: Path, saved: int | None, is_log: bool
 ) -> None:
-    """If the first AOF rewrite never finished, startup loads the newer of the old AOF and the RDB.
+    """If a crash interrupted enabling the AOF, startup loads the newer of an older AOF and the RDB.
 
-    The AOF dates from time 1500, and the RDB from `saved` (None for no RDB). `is_log` says whether
-    the AOF should win. Regression: with no RDB, the server started empty and deleted the old AOF.
+    The older AOF was written at time 1500, and the RDB at time `saved` (None for no RDB). `is_log`
+    says whether the AOF should win. Regression: with no RDB, the server started empty and deleted
+    the older AOF.
     """
     log, manifest = tmp_path / "appendonlydir", Manifest("appendonly.aof")
     log.mkdir()
@@ -327,10 +335,10 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
 
 
 def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Path) -> None:
-    """Loading an AOF removes the marker file that flagged it as incomplete.
+    """Loading an AOF at startup removes a leftover marker file that says it is incomplete.
 
-    The marker is created when the AOF's first rewrite starts. Regression: it was left behind. When
-    a change of the shard count later moved the AOF, the marker made it look incomplete again.
+    The marker is created when the AOF's first rewrite starts. Regression: the marker was never
+    removed. After a change of the shard count moved the AOF, it was treated as incomplete.
     """
     manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
     manifest.parent.mkdir()
@@ -366,10 +374,12 @@ def test_logs_begin_in_all_shards_or_in_none(tmp_path: Path) -> None:
 def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
     tmp_path: Path, renamed: int
 ) -> None:
-    """After a crash during a rewrite's commit, all new base files load with their slot map.
+    """If a crash interrupts the commit of an AOF rewrite, the next startup completes it.
 
-    `renamed` shards had installed their new manifest before the crash. Regression: new base files
-    were loaded together with old ones, or with the old slot map, which deleted keys.
+    All shards then use their new base files, and the matching slot map (which shard owns which
+    slots). `renamed` is how many shards had installed their new manifest before the crash.
+
+    Regression: new base files were loaded with old ones or the old slot map, which deleted keys.
     """
     paths = [
         path_of(tmp_path / f"shard-{index}" / "appendonlydir", "appendonly.aof")
@@ -396,7 +406,10 @@ def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
 def test_logs_of_another_number_of_shards_count_no_more_once_new_ones_have_begun(
     tmp_path: Path,
 ) -> None:
-    """Regression: a later startup with the old shard count loaded the stale AOFs."""
+    """Starting new AOFs moves aside any that were written with a different shard count.
+
+    Regression: a later startup with the old shard count loaded the stale AOFs.
+    """
     old = tmp_path / "appendonlydir"
     paths = [tmp_path / f"shard-{index}" / "appendonlydir" / "name.manifest" for index in range(2)]
     for folder in (old, *(path.parent for path in paths)):

@@ -86,9 +86,10 @@ def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPa
     ],
 )
 def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: str) -> None:
-    """Regression: a cancelled save left the shards paused, so writes and the SIGTERM save hung.
+    """Cancelling a save or an AOF rewrite resumes the shards that it had paused.
 
-    The operation `what` is cancelled while it waits for a shard to answer the message `at`.
+    `what` is the operation. It is cancelled while it waits for a shard to answer the message `at`.
+    Regression: the shards stayed paused, so writes hung, and so did the save on SIGTERM.
     """
     told: list[str] = []
 
@@ -177,7 +178,11 @@ class OneIsDown:
 
 @pytest.mark.parametrize("dies_at", ["", "hold", "save", "saved"])
 def test_writes_are_not_refused_since_a_shard_is_down(tmp_path: Path, dies_at: str) -> None:
-    """Regression: while one shard loaded for minutes, writes to all other shards got MISCONF."""
+    """A save that fails because a shard is down does not make the server refuse writes.
+
+    The shard dies on receiving the control message `dies_at`. If that is "", it is still loading.
+    Regression: while one shard loaded for minutes, writes to all other shards got MISCONF.
+    """
     server = OneIsDown(tmp_path, dies_at)
 
     async def save() -> None:
@@ -395,9 +400,10 @@ def test_flushall_waits_if_the_timer_starts_the_save_first(
 def test_not_all_clients_wait_for_what_others_do_after_flushall(
     monkeypatch: pytest.MonkeyPatch, saves: bool
 ) -> None:
-    """Regression: FLUSHALL blocked all clients until a running save or rewrite had finished.
+    """FLUSHALL does not make all clients wait for a running save or AOF rewrite.
 
-    The save or rewrite could itself be waiting for a reply that FLUSHALL was holding back.
+    Regression: it delayed every reply until that operation had finished. This could deadlock,
+    because the operation could itself be waiting for one of those replies.
     """
 
     async def scenario() -> None:
@@ -427,9 +433,10 @@ def test_not_all_clients_wait_for_what_others_do_after_flushall(
 def test_the_empty_file_is_written_though_the_worker_dies_that_asked_for_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The save that follows FLUSHALL finishes even if the request for it is cancelled.
+    """The save that follows FLUSHALL finishes even if the worker that requested it dies.
 
-    Regression: the router abandoned that save while the shard continued it, so the next one failed.
+    Regression: the router abandoned the save, but the shard kept writing it. That made the next
+    save fail.
     """
 
     async def scenario() -> None:

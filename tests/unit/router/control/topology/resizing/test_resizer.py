@@ -1,4 +1,7 @@
-"""Adding a shard: crashes and concurrent changes. See also tests/integration/test_growing.py."""
+"""Tests adding a shard when the new process dies, or the configuration changes meanwhile.
+
+See also tests/integration/test_growing.py.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ from router.control.topology.resizing.resizer import ResizeError, Resizer
 
 
 def test_a_shard_that_dies_before_it_has_joined_does_not_join() -> None:
-    """Regression: the dead shard stayed in the shard list forever, and was never restarted."""
+    """If a new shard dies before it is put into service, the resize fails and removes it.
+
+    Regression: the dead shard stayed in the shard list forever, and was never restarted.
+    """
     shard = Child(Role.SHARD, 2, ready=True, joined=False)
     told: list[str] = []
 

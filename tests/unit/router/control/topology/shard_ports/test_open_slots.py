@@ -24,10 +24,11 @@ STILL_OPEN = (1, 9000, 0, 1)
 
 
 def test_a_slot_that_has_its_new_owner_is_not_open_after_a_crash(tmp_path: Path) -> None:
-    """Regression: a slot stayed marked as migrating after it had changed owner.
+    """A slot that has changed owner is no longer marked as migrating after a crash.
 
-    The server had been killed between writing the slot map and the nodes file. It could then never
-    start with a different shard count.
+    Regression: the mark stayed if the server was killed after writing the slot map, but before
+    writing nodes.conf. The stale mark then kept the server from ever starting with a different
+    shard count.
     """
     path = str(tmp_path / "nodes.conf")
     file = NodesFile(path)

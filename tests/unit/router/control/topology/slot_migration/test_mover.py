@@ -55,7 +55,7 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
 def test_no_shard_goes_while_a_slot_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """No shard is removed while a slot is being migrated manually.
 
-    The migration may have begun just before the removal, and have keys on that shard.
+    Otherwise, a migration that began just before the removal could have keys on the removed shard.
     """
     wishes = Idle()
     wishes.ownership.is_open = lambda slot: slot == 5
@@ -95,7 +95,7 @@ def test_others_may_save_while_slots_are_copied_slowly(
 
 
 class Copying(Idle):
-    """A SlotMover whose fake source shard returns 1000 bytes per read, and ends at read `last`."""
+    """A SlotMover that copies from a fake shard, 1000 bytes per read, for `last` reads in all."""
 
     def __init__(self, last: int) -> None:
         super().__init__()

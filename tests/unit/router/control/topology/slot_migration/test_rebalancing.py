@@ -1,4 +1,4 @@
-"""Automatic rebalancing: when it moves slots, and that the shards end up roughly even."""
+"""Automatic rebalancing moves slots only when needed, and leaves the shards roughly even."""
 
 from __future__ import annotations
 
