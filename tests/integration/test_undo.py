@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from protocol.requests import encode
-from shardctl.archive.objects import Branch, Mark, pack, segment_stem, snapshot_stem
+from shardctl.archive.objects import Branch, Mark, compress_object, segment_stem, snapshot_stem
 from shardctl.lifecycle.demo import SERVER, Demo
 from shardctl.storage.aof_import import aof_files, load
 from shardctl.undo import staging, values, writer
@@ -31,7 +31,7 @@ def lines(script):
 
 
 def put(directory, stem, data):
-    (directory / "new").rename(directory / pack(stem, [data], directory / "new"))
+    (directory / "new").rename(directory / compress_object(stem, [data], directory / "new"))
 
 
 def put_stream(directory, replid, offset, second, script):
