@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from statistics import geometric_mean, median
 from typing import Any, Final
 
@@ -12,7 +13,6 @@ from bench.macro.scenarios import MEMORY_VALUE_BYTES
 from bench.macro.servers import AOF_SUFFIX, DEFAULT, FIXED, NEWEST
 from bench.macro.throughput import table
 
-HEADLINE: Final = "cache-p16"
 RATIOS: Final = {
     "Throughput": ("rate", DEFAULT),
     "CPU time": ("total_us", DEFAULT),
@@ -77,28 +77,26 @@ class Overview:
         return "\n\n".join(parts)
 
     def headline(self) -> str:
-        """Return the README's headline table: save and restart times, pipelined rate and memory.
+        """Return the README's list of other figures: saves, restarts, memory and scaling."""
 
-        The scaling summary follows it, if the result has one.
-        """
-        machine, names = self.result["machine"], list(self.result["workloads"])
-        pair, rows = (NEWEST, DEFAULT), []
+        def beside_redis(figure: Callable[[str], float], digits: int, unit: str) -> str:
+            return f"{figure(DEFAULT):.{digits}f} {unit} (Redis: {figure(NEWEST):.{digits}f})"
+
+        items = []
         if part := self.result.get("snapshots"):
-            titles = {"save": f"`SAVE` of {part['keys']:,} small keys", "restart": "Restart"}
-            for field, title in titles.items():
-                rows.append([title, *(f"{snapshots.mean(part, row, field):.1f} s" for row in pair)])
-        if HEADLINE in names:
-            rates = (geometric_mean(self._values(row, HEADLINE, "rate")) for row in pair)
-            title = "Pipelined pairs of `SET` and `GET` per second"
-            rows.append([title, *(f"{rate / 1000:.0f}k" for rate in rates)])
-        sizes = (self.result["memory"][row]["rss_per_key"] for row in pair)
-        rows.append(["Memory per small key", *(f"{size:.0f} bytes" for size in sizes)])
-        empty = (self.result["startup"][row]["pss_bytes"] / 2**20 for row in pair)
-        rows.append(["Memory when empty", *(f"{size:.0f} MiB" for size in empty)])
-        text = table([f"On {machine['cores_allowed']} cores", self.labels[NEWEST], "shardis"], rows)
+            save, restart = (
+                beside_redis(partial(snapshots.mean, part, field=field), 1, "s")
+                for field in ("save", "restart")
+            )
+            keys = f"{part['keys']:,} small keys"
+            items.append(f"With {keys}, `SAVE` takes {save} and a restart {restart}.")
+        memory, startup = self.result["memory"], self.result["startup"]
+        key = beside_redis(lambda row: memory[row]["rss_per_key"], 0, "bytes")
+        empty = beside_redis(lambda row: startup[row]["pss_bytes"] / 2**20, 0, "MiB")
+        items.append(f"A small key takes {key}, and an empty server {empty}.")
         if "scaling" in self.result:
-            text += f"\n\n{report_scaling.Report(self.result['scaling']).summary()}"
-        return text.strip()
+            items.append(report_scaling.Report(self.result["scaling"]).summary())
+        return "\n".join(f"- {item}" for item in items if item)
 
     def summary(self) -> str:
         """Return the README's table of ratios to Redis.

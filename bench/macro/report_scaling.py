@@ -69,24 +69,23 @@ class Report:
         return "\n\n".join(parts)
 
     def summary(self) -> str:
-        """Return the README's table of throughput relative to Redis, on emulated CPU cores.
+        """Return the README's sentence on emulated throughput with default settings.
 
-        Each cell has the geometric mean and the worst ratio over the workloads, with default
-        settings. Return "" if there are no emulated results.
+        It gives the mean and the worst ratio to Redis for each CPU count, with the most clients
+        that were emulated. Return "" if nothing was emulated.
         """
         if not self._cpus:
             return ""
-
-        def cell(cpus: int, clients: int) -> str:
-            ratios = self._ratios(DEFAULT, cpus, clients)
-            return f"{geometric_mean(ratios):.1f} ({min(ratios):.2f})" if ratios else "-"
-
-        rows = [[str(cpus), *(cell(cpus, n) for n in self._clients)] for cpus in self._cpus]
+        clients = self._clients[-1]
+        figures = [
+            f"{geometric_mean(ratios):.1f} on {cpus} CPUs (worst {min(ratios):.1f})"
+            for cpus in self._cpus
+            if (ratios := self._ratios(DEFAULT, cpus, clients))
+        ]
         return (
-            f"**Emulated, not measured:** throughput with default settings as a ratio to "
-            f"{self._labels[REFERENCE]} without I/O threads.\nCells have the geometric mean of "
-            f"{len(self._averaged())} workloads, and the worst one.\n\n"
-        ) + table(["Emulated CPUs", *map(_clients, self._clients)], rows)
+            f"**Emulated, not measured:** with {_clients(clients)}, the mean ratio to Redis "
+            f"without I/O threads is {', '.join(figures)}. Fewer clients gain much less."
+        )
 
     def svg(self) -> str:
         """Return an SVG plot of throughput by CPU count, or "" if there is too little data.

@@ -63,7 +63,7 @@ def test_emulated_cells_have_their_ratio_and_shape() -> None:
     assert "| **Geometric mean of 2** |  | **2.00** | **3.00** | **6.00** | **4.00** |" in text
     assert "\n† The server had more processes than CPUs" in text
     assert "| cache | 1.20 | 1.50 | +25% |" in text
-    assert "| 32 | 6.0 (4.00) |" in Report(SWEPT).summary()
+    assert "6.0 on 32 CPUs (worst 4.0)" in Report(SWEPT).summary()
 
 
 def test_only_sizes_with_their_own_cpus_count_as_measured() -> None:
