@@ -12,8 +12,10 @@ import re
 import shutil
 import subprocess
 import sys
+from urllib.request import urlopen
 
 import pytest
+import redis
 
 from tests.support import tracebacks
 from tests.support.patience import LIMIT_SECONDS, SCALE, until
@@ -92,3 +94,30 @@ def test_the_commands_work_as_shown(page, shell, tmp_path):
 def test_the_python_example_runs(shell):
     (program,) = blocks("getting-started.md", "python")
     subprocess.run([sys.executable, "-c", program], check=True, timeout=SECONDS_MAX, **shell)
+
+
+def test_the_readmes_make_serve_starts_a_server_and_its_dashboard(tmp_path):
+    """The README's other command is `make test`, which runs this test."""
+    (block,) = blocks("../README.md", "")
+    commands = [line.partition("#")[0].split() for line in block.splitlines()]
+    assert commands == [["make", "serve"], ["make", "test"]]
+    port, dashboard, log = free_port(), free_port(), tmp_path / "server.log"
+    # Use this interpreter and the extensions that are already built.
+    options = [f"PY={sys.executable}", "BUILT=", f"DASHBOARD={dashboard}"]
+    words = [*commands[0], *options, f"ARGS=--port {port} --dir {tmp_path}"]
+    with (
+        log.open("w") as file,
+        subprocess.Popen(words, cwd=ROOT, stdout=file, stderr=file) as make,
+        redis.Redis(port=port) as client,
+    ):
+        try:
+            tracebacks.watch(log)
+            until(lambda: "Dashboard available" in log.read_text(), what=log.read_text)
+            until(lambda: "Ready to accept" in log.read_text(), what=log.read_text)
+            assert client.mset({"a": 1, "b": 2})
+            assert client.mget("a", "b") == [b"1", b"2"]
+            with urlopen(f"http://127.0.0.1:{dashboard}/", timeout=SECONDS_MAX) as page:
+                assert b"shardis" in page.read()
+        finally:
+            make.terminate()  # make passes the signal on, and waits for the server
+    assert "ready to exit" in log.read_text()
