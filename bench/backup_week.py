@@ -2,10 +2,10 @@
 
     python -m bench.backup_week [--only idle|busy|heavy] [--days N] [--writes-per-second N]
 
-No server runs. A synthetic replication stream is fed to the real backup code, which stores it in
-pieces (packs), compacts them and deletes old ones. `shardctl restore` then reads the backup from a
-directory. In the `heavy` scenario, only the last six hours have data: earlier packs are empty, but
-have realistic names. The exit status is 1 if a performance target is missed.
+No server runs. Instead, a synthetic replication stream is fed to the real backup code, and
+`shardctl restore` then restores the result. The benchmark reports the number of uploads, and the
+CPU time to restore the backup and to restart the backup process. It exits with status 1 if any of
+these misses its target.
 """
 
 from __future__ import annotations
@@ -153,11 +153,7 @@ def add_heavy_past(store: MemoryStore, scratch: Path, seconds: int) -> None:
 
 
 def restore_seconds(store: MemoryStore) -> float:
-    """Return the CPU seconds that `shardctl restore` takes to restore the latest state in `store`.
-
-    The simulated backup ends just before a snapshot is due. That is the worst case, because it
-    leaves the most writes to replay.
-    """
+    """Return the CPU seconds that `shardctl restore` takes to restore the backup in `store`."""
     with tempfile.TemporaryDirectory() as scratch:
         (source := Path(scratch, "backup")).joinpath(PACKS).mkdir(parents=True)
         for name, data in store.objects.items():
@@ -185,6 +181,8 @@ def main() -> int:
     parser.add_argument("--days", type=float, default=7)
     parser.add_argument("--writes-per-second", type=int, default=20)
     options = parser.parse_args()
+    # After a whole number of days, the next snapshot is just about due. That is the worst case for
+    # a restore, because it leaves the most writes to replay.
     seconds, rate = int(options.days * DAY), options.writes_per_second
     writes = [encode([b"SET", b"key:%d" % key, b"%020d" % key]) for key in range(KEYS)]
 
@@ -202,6 +200,8 @@ def main() -> int:
         print(f"A one-minute backup restores in {restore_base:.2f} s of CPU.")
         print("week   uploads  objects  restore adds, s  start adds, ms  requests at start")
         for week in [options.only] if options.only else ["idle", "busy", "heavy"]:
+            # A heavy week is too large to simulate. Only its last six hours have data, and the
+            # earlier objects are empty but have realistic names.
             if week == "heavy":
                 store = record(scratch, SNAPSHOT_SECONDS, busy, seconds * HEAVY_BYTES_PER_SECOND)
                 add_heavy_past(store, scratch, seconds)

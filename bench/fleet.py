@@ -2,8 +2,8 @@
 
     python -m bench.fleet [--only subscriptions,consumers] [--shards 3] [--workers 2]
 
-Each time is the median CPU time of all the server's processes. Some steps must poll the server to
-find out when they are complete. The cost of the same polls on the idle server is then subtracted.
+For example, 1,000 clients subscribe or block at once, and then all disconnect. Each reported time
+is the total CPU time of the server's processes, as a median over several rounds.
 """
 
 from __future__ import annotations
@@ -71,6 +71,7 @@ class Fleet:
         start = sum(map(process.own_cpu_seconds, pids))
         yield
         end = sum(map(process.own_cpu_seconds, pids))
+        # Repeat the step's polls on the now idle server, in order to subtract their cost.
         for command in self.polls:
             self.poll(command)
         polling = sum(map(process.own_cpu_seconds, pids)) - end

@@ -1,7 +1,8 @@
-"""Check latency and CPU limits. Run it on an idle machine: `make limits`.
+"""Checks that latencies and CPU times stay within LIMITS. Run `make limits` on an idle machine.
 
-The workloads are the tests marked `timed`. They assert correctness and only record their timings;
-this program runs them one at a time and compares the worst value of each timing with its limit.
+The tests marked `timed` record timings, but do not fail if they are slow. This program runs those
+tests one at a time, and compares the worst value of each timing with its limit.
+
 Arguments are passed on to pytest, as in `make limits ARGS="-k startup"`.
 """
 

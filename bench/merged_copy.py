@@ -2,11 +2,10 @@
 
     python -m bench.merged_copy [--rounds N] [--only small|random] [--tree OTHER_CHECKOUT]
 
-The servers use the default worker and shard counts. Each save replaces a snapshot of the same size.
-For comparison, the benchmark also writes and fsyncs one plain file of that size, and then two. The
-time for two is a lower bound for a save with the merged copy.
+Merging writes the data twice. To show the least that this can cost, the benchmark also times
+writing one plain file of the snapshot's size, and then two.
 
-The servers' directories are in TMPDIR, which must be on the disk that you want to measure.
+Set TMPDIR to a directory on the disk that you want to measure.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ def filled(fill: Callable[[Server], None], copy: str, tree: Path) -> Iterator[Se
     server = start_shardis(0, 0, "--rdb-merged-copy", copy, tree=tree)
     try:
         fill(server)
-        save_seconds(server)
+        save_seconds(server)  # so that every measured save replaces a snapshot of the same size
         yield server
     finally:
         server.stop()

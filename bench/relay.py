@@ -1,9 +1,12 @@
-"""Compares the throughput of two proxies to a primary: a replica's `primary-port`, and HAProxy.
+"""Compares two ways to proxy clients to a primary: through a replica, and through HAProxy.
 
     python -m bench.relay [--quick]
 
-It needs the haproxy command, which runs in TCP mode. Both proxies use one thread. The reported CPU
-time is the proxy's. For the replica, that includes applying the replicated writes.
+A shardis replica forwards the connections on its `primary-port` to the primary. HAProxy, which must
+be installed, does the same in TCP mode. Both use one thread.
+
+The benchmark prints each proxy's throughput and CPU time. The replica's CPU time includes applying
+the replicated writes.
 """
 
 from __future__ import annotations

@@ -2,9 +2,11 @@
 
     python -m bench.restart [--writes N] [--rounds N] [--written-by OTHER_CHECKOUT]
 
-The writes go to only 2,000 keys, so recovery accounts for nearly all the peak memory beyond that of
-a start without data. The exit status is 1 if any process needs over 64 MB of such extra memory, or
-if the restart takes over 1.5 times as long as Redis's.
+It also measures how much memory replaying the AOF takes. The data itself takes almost none, because
+the MSETs keep overwriting the same 2,000 keys.
+
+The exit status is 1 if the restart takes over 1.5 times as long as Redis's, or if the replay adds
+over 64 MB to any process.
 """
 
 from __future__ import annotations
@@ -50,8 +52,8 @@ def peak_mb(pid: int) -> float:
 def measure(name: str, server: Server, writes: int, rounds: int) -> tuple[float, float]:
     """Send `writes` MSETs, restart the server `rounds` times, and print the results.
 
-    Return the median restart time in seconds, and the extra memory in MB. The extra memory is the
-    largest increase in any process's peak usage, compared with starting without data.
+    Return (median restart seconds, extra MB). The extra MB are the most that loading the AOF added
+    to any process's peak memory.
     """
     calls = ([b"MSET", b"{a}%d" % n, b"1", b"{b}%d" % n, b"1"] for n in range(PIPELINE))
     chunk = b"".join(map(encode, calls)), PIPELINE

@@ -35,10 +35,9 @@ def make_certificate(folder: str) -> tuple[str, ...]:
 def measure(
     servers: dict[str, Server], options: list[str], depth: int, requests: int, rounds: int
 ) -> str:
-    """Benchmark the servers in turn, `rounds` times, and return one line of results.
+    """Run redis-benchmark with `options` on each server, and return a line that compares them.
 
-    The line has each server's median throughput and CPU time, and shardis's throughput relative to
-    Redis. `options` are for redis-benchmark, and `depth` is the pipeline depth.
+    The line shows throughput and CPU time, as medians over `rounds` runs at pipeline depth `depth`.
     """
     samples: dict[str, list[load.Sample]] = {name: [] for name in servers}
     for _ in range(rounds):

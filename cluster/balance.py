@@ -1,8 +1,9 @@
-"""Plans the slot moves that give each shard its share of the load.
+"""Plans which slots to move between shards in order to balance their load.
 
-The caller chooses each slot's load: 1 for every slot evens out the slot counts, and the slot's
-number of keys evens out the key counts. A mix of the two also works. Used by `shardctl rebalance`,
-and by the router when it rebalances or changes the shard count.
+The caller decides what a slot's load is. For example, a load of 1 per slot evens out the number of
+slots, and using each slot's key count evens out the number of keys.
+
+`shardctl rebalance` uses this module. So does the router, to rebalance or change the shard count.
 """
 
 from __future__ import annotations
@@ -44,16 +45,11 @@ def make_plan(
 ) -> Plan:
     """Plan slot moves from overloaded shards to underloaded ones. O(slots + shards^2)
 
-    `owners` and `loads` give each slot's shard and load. Each shard should get a share of the total
-    load that is proportional to its entry in `weights`. A shard with weight 0 loses all its slots.
+    `owners` and `loads` give each slot's shard and load. `weights` gives each shard's relative
+    share of the total load. A shard with weight 0 loses all its slots.
 
-    To keep ranges contiguous, slots are taken from the end of a shard's range, and go to the same
-    target until that target has its share. A slot is skipped if it is too heavy to improve the
-    balance. A few empty slots may move along with a loaded neighbour, in order to even out the slot
-    counts or to avoid splitting a range.
-
-    With `striped`, blocks of slots are taken from all over the slot space instead, so that any
-    large range of slots stays spread evenly over the shards.
+    By default, the plan tries to keep each shard's slots contiguous. With `striped`, it moves small
+    blocks from all over the slot space, so that any large range stays spread over the shards.
     """
     total, parts = sum(loads), sum(weights)
     wanted = [total * weight / parts for weight in weights]
@@ -66,6 +62,8 @@ def make_plan(
     found: dict[tuple[int, int], list[int]] = {}
     targets: dict[int, int] = {}  # the latest target of each source
     recipients = [shard for shard, weight in enumerate(weights) if weight]
+    # To keep ranges contiguous, take slots from the end of each shard's range, and give them to the
+    # same target until it has its share.
     order = list(reversed(range(len(owners))))
     if striped:
         order.sort(key=lambda slot: slot // STRIPE_SLOTS * GOLDEN_RATIO % 1)
@@ -87,8 +85,10 @@ def make_plan(
             continue
         excess, deficit = now[source] - wanted[source], wanted[target] - now[target]
         if (load / 2 > deficit or load >= excess + deficit) and not empties:
-            continue
+            continue  # this slot is too heavy for its move to improve the balance
         moved = found.setdefault((source, target), [])
+        # Move a few neighbouring empty slots too, if that evens out the slot counts or avoids
+        # splitting a range.
         is_hole = bool(moved) and len(gap) == moved[-1] - slot - 1 <= HOLE_SLOTS_MAX
         gap_max = min(GAP_SLOTS_MAX, spare_slots[source] - 1, -spare_slots[target] - 1)
         if len(gap) > gap_max and not is_hole:
@@ -103,11 +103,11 @@ def make_plan(
 
 
 def mixed_loads(keys: Sequence[int]) -> list[float]:
-    """Return each slot's load for rebalancing: its key count plus a constant. O(slots)
+    """Return a load for each slot, chosen to balance both keys and slots across shards. O(slots)
 
-    `keys` holds the key count of each slot. The constant is the average of those counts, so that a
-    shard's number of slots matters as much as its number of keys. It is at least 1, so that an
-    empty server still spreads its slots evenly.
+    `keys` has each slot's key count. The load is that count plus the average count, so [0, 2, 4]
+    gives [2, 4, 6].
     """
+    # Add at least 1, so that an empty server still spreads its slots evenly.
     average = max(sum(keys) / len(keys), 1.0)
     return [average + count for count in keys]

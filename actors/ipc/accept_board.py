@@ -1,7 +1,6 @@
-"""Lets workers tell each other, through shared memory, whether they accept connections.
+"""Holds the shared memory that workers use to spread new connections among themselves.
 
-sessions/net/balancer.py describes the protocol. Each value is one aligned 64-bit word. There are no
-locks, because a stale read costs only a needless wake-up or a short delay.
+sessions/net/balancer.py describes how they use it.
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ OPEN: Final = 2
 
 
 class AcceptBoard:
-    """Shared memory that shows which workers are accepting connections.
+    """A table in shared memory that shows which workers are accepting connections.
 
-    A worker can leave a pending connection to a less busy worker. It then wakes that worker and
-    records a deadline here. A worker that misses its deadline is passed over until it responds.
-    Create the board before forking the processes that share it.
+    Create it before forking the processes that share it.
     """
 
     def __init__(self) -> None:
+        # These aligned 64-bit words need no locks: a stale read costs only a needless wake-up or a
+        # short delay.
         words = memoryview(mmap.mmap(-1, 2 * 8 * ROOM_FOR_WORKERS)).cast("q")
         self.states = words[:ROOM_FOR_WORKERS]
-        # For each worker that has been woken to accept connections, the time (monotonic ns) at
-        # which the others stop waiting for it. The worker responds by resetting its entry to 0.
+        # A worker that leaves a connection to a less busy one wakes it, and sets its deadline here
+        # (monotonic ns). After the deadline, it is passed over until it resets the entry to 0.
         self.deadlines = words[ROOM_FOR_WORKERS:]
 
     def expect(self, workers: int) -> None:

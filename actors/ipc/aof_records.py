@@ -1,7 +1,8 @@
-"""Records what each shard's AOF must contain, in shared memory that survives a shard crash.
+"""Records how large each shard's AOF should be, so that lost writes can be detected.
 
-A shard updates its record before it acknowledges a write. Before a restarted shard serves, the
-router uses the record to detect lost writes: see router/control/durability/aof/audit.py.
+A shard updates its record before it acknowledges a write. The record is in shared memory, so it
+survives if the shard crashes. Before the restarted shard serves clients, the router checks the AOF
+against the record (router/control/durability/aof/audit.py).
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ _RECORD_WORDS: Final = 8  # a cache line
 
 
 class AofRecord:
+    """Which incremental AOF file a shard is writing, and how large that file should be."""
+
     def __init__(self, words: memoryview | None = None) -> None:
         self._words = shared_words(_FIELDS) if words is None else words
         # The incr file's size, updated by the AOF writer.
@@ -52,10 +55,9 @@ class AofRecord:
 
 
 class AofRecords:
-    """One AofRecord per shard, in shared memory. Created before the first fork.
+    """The expected state of each shard's AOF, in shared memory and indexed by shard number.
 
-    A record has the sequence number and expected size of the shard's current AOF incr file, so that
-    lost writes can be detected after a crash.
+    Create it before the first fork.
     """
 
     def __init__(self) -> None:

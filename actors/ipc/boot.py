@@ -32,14 +32,13 @@ def coordinator(worker: int, epoch: int) -> int:
 def link_path(
     directory: str, shard: int, shard_epoch: int, worker: int, worker_epoch: int, turn: int = 0
 ) -> str:
-    """Return the IPC endpoint of the connection between a shard and a worker. The shard binds it.
+    """Return the ZeroMQ address that a shard binds and a worker connects to.
 
-    An epoch tells a process apart from earlier ones with the same index. The name includes both
-    epochs, because ZeroMQ would otherwise deliver messages queued for a dead process to its
-    replacement. It also includes `turn`, the number of times the two have reconnected. The second
-    connection, for large values, uses the same path with ".bulk" appended.
+    Each epoch is a number that changes when that process restarts. `turn` is how many times the
+    two processes have reconnected.
     """
     again = f".{turn}" if turn else ""
+    # Without the epochs, ZeroMQ would deliver a dead process's messages to its replacement.
     return f"ipc://{directory}/s{shard}.{shard_epoch}-w{worker}.{worker_epoch}{again}"
 
 

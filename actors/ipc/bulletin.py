@@ -1,9 +1,8 @@
-"""Publishes one process's value in shared memory, so that others can read it without a request.
+"""Lets one process publish a value in shared memory, for others to read at any time.
 
-Contract
-1. A reader gets a complete value, never older than that of the last `publish` that has returned.
-2. Readers never wait for the writer: there are two buffers, and the writer fills the one that is
-   not current. The writer may therefore stop or die at any point.
+There are two buffers. The writer fills the spare one, and then makes it the current one. Readers
+therefore never wait for the writer, even if it stops or dies halfway through. They always get a
+complete value, at least as new as that of the last finished `publish`.
 """
 
 from __future__ import annotations

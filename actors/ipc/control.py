@@ -1,15 +1,15 @@
-"""Implements the control link, which carries requests between the router and a child process.
+"""Implements the control link: the connection between the router and a child process.
 
-Requests and replies are length-prefixed msgpack, sent over a socket pair:
+The link is a socket pair that carries the server's internal requests, such as a config change.
+Clients' data commands travel separately, over ZeroMQ. The link does not need ZeroMQ, so it also
+works during startup and shutdown. End-of-file on it means that the other process has died.
+
+Either end can send a request, or a notification that gets no reply. The format is:
 
     frame   = length (4 bytes, big endian, of what follows) message
     message = msgpack [kind, number, body]
-
-A reply carries the number of its request. A notification has the number 0 and gets no reply.
-`Frames` implements the framing without I/O, and `ControlLink` runs it on an asyncio loop.
-
-Command batches go over ZeroMQ instead. The control link does not depend on ZeroMQ, so it also works
-during startup and shutdown. A process detects its peer's death by end-of-file on this link.
+    kind    = REQUEST, ANSWER (a reply), FAILURE (an error reply) or NOTICE (a notification)
+    number  = the request's ID, which its reply repeats; 0 in a notification
 """
 
 from __future__ import annotations
@@ -54,6 +54,7 @@ DISK_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.
 _log = logging.getLogger("shardis")
 
 M = TypeVar("M", bound=Mapping[str, object], contravariant=True)
+"""The type of the messages that a link sends. See messages.py."""
 OnRequest = Callable[[Any], "Any | Awaitable[Any]"]
 
 
@@ -84,11 +85,9 @@ class Frames:
 
     @staticmethod
     def encode(kind: int, number: int, body: Any) -> bytes:
-        """Encode a control message as a length-prefixed msgpack frame.
+        """Encode a message as length-prefixed msgpack. Raises ValueError if it is too long.
 
-        `kind` is REQUEST, ANSWER, FAILURE or NOTICE. `number` is the ID that pairs a request with
-        its reply, or 0 for a notice. Raises ValueError (FrameError or msgpack's) if the message is
-        too long.
+        `kind` is the message type, such as REQUEST. `number` is the request ID, or 0 if none.
         """
         payload: bytes = msgpack.packb(
             (kind, number, body), use_bin_type=True, unicode_errors="surrogateescape"
@@ -175,10 +174,9 @@ def _failed(error: Exception) -> asyncio.Future[Any]:
 class ControlLink(asyncio.Protocol, Generic[M]):
     """One end of the request/reply connection between the router and a child process.
 
-    It runs on an asyncio loop, and sends messages of type M (messages.py). `on_request` handles the
-    peer's requests and notifications. Its result, awaited if necessary, is the reply. Handlers
-    start in arrival order, and asynchronous ones may overlap. `on_close` is called once, when the
-    link closes.
+    `on_request` is called with each incoming request or notification, in arrival order. It returns
+    the reply, or an awaitable of it. Later messages do not wait for that awaitable. `on_close` is
+    called once, when the link closes.
     """
 
     def __init__(
@@ -255,12 +253,13 @@ class ControlLink(asyncio.Protocol, Generic[M]):
             return await self.start_request(message)
 
     def request_now(self, message: M, on_request: OnRequest, seconds_max: float) -> Any:
-        """Send a request, block the event loop for up to `seconds_max`, and return the reply.
+        """Send a request and block until its reply arrives, for callers that cannot await.
 
-        This is for code that cannot await. Requests that arrive from the peer meanwhile are passed
-        to `on_request`, which returns an answer, or NotImplemented to defer the request. The link's
-        regular handler gets deferred requests and all notifications after this call. Raises
-        ControlClosed (also on a timeout) or ControlFailure.
+        The peer may send its own requests meanwhile. `on_request` must return the reply to each, or
+        NotImplemented to leave it for the link's usual handler after this call.
+
+        Raises ControlFailure if the request fails, and ControlClosed if the link is unavailable or
+        `seconds_max` passes.
         """
         if self._closed or self._transport is None or self._transport.get_write_buffer_size():
             raise ControlClosed("the control link is not available for a synchronous request")
@@ -353,7 +352,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         except Exception as error:
             self._fail(kind, number, body, error)
             return
-        if isinstance(result, asyncio.Future):
+        if isinstance(result, asyncio.Future):  # a callback will do, which saves a task
             self._tasks.add(result)
             result.add_done_callback(partial(self._finished, kind, number, body))
         elif inspect.isawaitable(result):
@@ -375,11 +374,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
             self._write_answer(kind, number, answer)
 
     def _finished(self, kind: int, number: int, body: Any, result: asyncio.Future[Any]) -> None:
-        """Send the reply to a request once `result`, the future that its handler returned, is done.
-
-        `kind`, `number` and `body` are the fields of the incoming message; a notification gets no
-        reply. Unlike `_finish`, this is a plain callback and needs no task.
-        """
+        """Reply to request `number` with the value or exception of the finished future `result`."""
         self._tasks.discard(result)
         try:
             answer = result.result()

@@ -1,20 +1,20 @@
-"""Decides whether the server as a whole is healthy, and keeps the result in shared memory.
+"""Detects when a stuck or dead process makes the whole server unhealthy.
 
-A server that uses replication has a *fault* while any of these is true:
+A server that uses replication is unhealthy while:
 
-- Its router, its replication process or a shard has been inactive (see actors/ipc/vitals.py) for
-  longer than the grace period.
-- A shard keeps failing to load its data.
-- A worker is stuck, and its replacement is overdue.
+- the router, the replication process or a shard has shown no activity for a grace period,
+- a shard keeps failing to load its data, or
+- a worker is stuck and has not been replaced in time.
 
-During a fault, PING and writes fail, a replica sends no acknowledgements, and the cluster bus is
-silent. This lets another server take over.
+To let another server take over, it then fails PING and writes, stops acknowledging its primary's
+stream, and goes silent on the cluster bus.
 
-Without replication there is no failover, so healthy shards keep serving, and writes to an unhealthy
-shard wait. Only a hung disk then counts as a fault. It fails PING and shows in the health reports.
+Without replication, no other server can take over. The working shards keep serving, and writes to
+the others wait. Only a hung disk makes such a server unhealthy, which fails PING and shows in the
+health reports.
 
-Every process checks the health on its own timer and publishes the result, so fault detection does
-not depend on any one process.
+Every process runs the check on its own timer and stores the result in shared memory. The check
+therefore keeps working whichever process is stuck.
 """
 
 from __future__ import annotations
@@ -81,11 +81,10 @@ class Health:
 
     @property
     def faults(self) -> int:
-        """A count of the times that writes in flight have had to be abandoned.
+        """How many times the server has given up on its writes in flight.
 
-        It increases when a server that uses replication becomes unhealthy, and on each call to
-        `abandon_writes`. A process that sees an increase disconnects its clients that have a write
-        in flight.
+        That happens when a replicated server becomes unhealthy, and in `abandon_writes`. When the
+        count rises, each process disconnects the clients whose writes are in flight.
         """
         return self.state[0] >> CULPRIT_BITS
 
@@ -96,12 +95,10 @@ class Health:
     # State published by the router and the replicator
 
     def configure(self, grace_ms: int, shards: int, *, is_replicated: bool = True) -> None:
-        """Write the health check's settings to shared memory.
+        """Set up the health check for a server with `shards` shards.
 
-        `grace_ms` is how long a process may be inactive before the server is unhealthy; 0 disables
-        fault detection. `shards` is the number of shards to watch. `is_replicated` says whether the
-        server takes part in replication. Without replication, only a hung disk makes the server
-        unhealthy.
+        A process counts as stuck after `grace_ms` without activity; 0 turns the check off. If
+        `is_replicated` is false, only a process that is stuck on disk I/O counts.
         """
         fields, wanted = self._fields, (grace_ms, shards, int(is_replicated))
         if wanted != (fields[_GRACE_MS], fields[_SHARDS], fields[_REPLICATED]):
@@ -109,20 +106,18 @@ class Health:
             self._evaluate()
 
     def set_failing(self, process: int, is_failing: bool) -> None:
-        """Record whether a shard keeps failing to load its data.
+        """Record whether the shard with process number `process` is failing to load its data.
 
-        `process` is the shard's index in `Vitals`, the table of heartbeats. A shard that keeps
-        failing for longer than `grace_ms` (see `configure`) counts as down. Heartbeats alone would
-        not show this, because they resume with each restart.
+        If it keeps failing for longer than the grace period, it counts as down.
         """
+        # Heartbeats would not reveal a crash loop, because they resume with each restart.
         since = self._failing_since[process] or self.vitals.clock()
         self._failing_since[process] = since if is_failing else 0
 
     def set_stuck_worker(self, process: int | None) -> None:
-        """Record that a worker is stuck and has not been replaced in time.
+        """Report a hung worker that was not replaced in time, which makes the server unhealthy.
 
-        `process` is its process number, or None to clear the record. Such a worker makes the server
-        unhealthy: its clients hang, and its key locks are not released.
+        `process` is the worker's process number, or None if there is no longer such a worker.
         """
         self._fields[_WORKER] = 0 if process is None else process + 1
 
@@ -144,11 +139,12 @@ class Health:
         self._fields[_OLD_MEMBERS] = has_some
 
     def has_old_members(self) -> bool:
-        """Return whether another server in this sentinel group runs an older shardis version.
+        """Return whether another server in this Sentinel group runs an older shardis version.
 
-        That happens during a rolling upgrade. Normally, only replicas that take part in failover
-        elections count towards min-sync-replicas. While this returns True, all replicas count.
+        That happens during a rolling upgrade.
         """
+        # While this is true, all replicas count towards min-sync-replicas, and not only those that
+        # take part in failover elections.
         return bool(self._fields[_OLD_MEMBERS])
 
     def set_good_replicas(self, count: int) -> None:
@@ -170,13 +166,12 @@ class Health:
         process: int,
         loop: asyncio.AbstractEventLoop,
         after: Callable[[], None],
-        needs_disk: Callable[[], bool] = bool,
+        needs_disk: Callable[[], bool] = bool,  # by default, always False
     ) -> None:
-        """Every BEAT_MS, record a heartbeat of `process`, check server health and call `after`.
+        """Record a heartbeat, check the server's health and call `after`; repeat every BEAT_MS.
 
-        `process` is a process number as in `Vitals.beat`, not a PID. `needs_disk` returns whether
-        requests are waiting for that process's disk I/O, which helps to detect a hung disk. The
-        default always returns False.
+        `process` is the caller's index in the heartbeat table. `needs_disk` returns whether
+        requests are waiting for the caller's disk I/O.
         """
         loop.call_later(BEAT_MS / 1000, self.keep_beating, process, loop, after, needs_disk)
         self.vitals.beat(process, needs_disk=needs_disk())
@@ -212,6 +207,7 @@ class Health:
         needed = [ROUTER, *range(FIRST_SHARD, FIRST_SHARD + self._fields[_SHARDS])]
         if vitals.is_running(REPLICATOR):
             needed.append(REPLICATOR)
+        # A stuck worker's clients hang, and its key locks are never released.
         if worker := self._fields[_WORKER]:
             needed.append(worker - 1)
         vitals.observe(needed)

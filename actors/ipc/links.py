@@ -16,14 +16,14 @@ SocketLink = ZmtpLink | ZmqLink | PyzmqLink
 def open_links(
     context: zmq.Context[zmq.Socket[bytes]], path: str, *, bind: bool, io_threads: bool
 ) -> tuple[SocketLink, SocketLink]:
-    """Open two connections at the IPC endpoint `path`, and return them as (main, bulk).
+    """Open the two connections between a worker and a shard, and return (main, bulk).
 
-    The main connection uses libzmq if `io_threads` is true, and our own implementation otherwise.
-    Both have the same wire format, so the two ends may differ in `io_threads`.
-
-    The bulk connection is for large values. It always uses libzmq, which transfers buffers without
-    copying, and writes them on its own threads while other commands run.
+    The bulk connection carries large values. `io_threads` makes the main connection use libzmq and
+    its background threads, instead of our own implementation of its protocol.
     """
     threaded = ZmqLink if DIRECT else PyzmqLink
+    # Both implementations speak the same protocol, so the two ends may differ in `io_threads`.
     main = threaded(context, path, bind) if io_threads else ZmtpLink(path, bind)
+    # Large values always use libzmq, which sends them without copying and on its own threads, while
+    # other commands run.
     return main, threaded(context, path + ".bulk", bind)

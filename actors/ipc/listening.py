@@ -1,10 +1,11 @@
-"""Passes listening sockets from the router to the processes that accept connections.
+"""Passes listening sockets from the router to a child process that is already running.
 
-A new process inherits its listeners. A running one receives them over a separate socket pair
-(`Boot.descriptors`), because the control link's transport cannot carry descriptors.
+A new process simply inherits them. For a running one, there are two steps:
 
-    router:   send_listeners(channel, listeners), then {"op": "listeners", "kinds": [...]}
-    process:  receive_listeners(channel, kinds), while it handles that request
+1. The router calls `send_listeners`. This uses a dedicated socket pair (`Boot.descriptors`),
+   because the usual control connection cannot carry file descriptors.
+2. The router sends the control request {"op": "listeners", "kinds": [...]}. The child handles it
+   by calling `receive_listeners`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Defines the control messages between the router and its workers, shards and replicator.
+"""Defines the control messages between the router and its child processes.
 
-A message is a map whose "op" field names it, and is sent over a `ControlLink`. The unions `ToChild`
-and `ToRouter` list all messages, grouped by the component that handles them. In the comments below,
-"->" introduces the reply, and "-> once ..." says when the reply is sent.
+A message is a dict whose "op" field names it, such as {"op": "pause-cron", "paused": True}. Send it
+as a dict literal and receive it with `match message["op"]`, so that mypy checks the fields at both
+ends. The unions `ToChild` and `ToRouter` list the messages in each direction.
 
-Send a dict literal, and receive with `match message["op"]`, so that mypy checks the fields at both
-ends.
+In the comments below, "-> x" means that the reply is x, and "-> once ..." says when it is sent.
 """
 
 from __future__ import annotations
@@ -317,16 +316,12 @@ class Reload(Op[Literal["reload"]]):  # DEBUG RELOAD, while paused -> {"error"}
     replace: bool
 
 
+# "seek-hold": run the requests up to `Hold.position` and pause, even if no more commands arrive.
+# "hold-progress": -> a value that keeps changing while the shard works towards that pause
+# "saved": -> {"error", "bytes", "copied" (copy-on-write bytes)}, once the snapshot is written
+# "changes": -> the shard's count of changes (Redis's dirty counter)
 class SaveStep(Op[Literal["seek-hold", "hold-progress", "saved", "changes"]]):
-    """A request to a shard about a snapshot. It has no fields other than "op".
-
-    For a snapshot, all shards pause ("hold") at the same position in the global request order.
-
-    "seek-hold": run the requests up to that position, even if no more commands arrive.
-    "hold-progress": return a value that keeps changing while the shard advances to that position.
-    "saved": wait for the snapshot; return {"error", "bytes", "copied" (copy-on-write bytes)}.
-    "changes": return the dirty counter.
-    """
+    """The snapshot-related requests from the router to a shard that take no arguments."""
 
 
 Snapshots = Hold | Release | Save | Export | Reload | SaveStep

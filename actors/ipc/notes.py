@@ -1,12 +1,10 @@
-"""Keeps a status note per process in shared memory, readable while the process cannot reply.
+"""Lets each process leave a short status note in shared memory, for when it cannot reply.
 
-A long script keeps its process from handling messages, so the process first writes here what
-FUNCTION STATS should show. A process that exits abruptly can also leave a note for the process that
-replaces it.
+For example, a process cannot answer messages while it runs a long script. So it first writes a note
+with what FUNCTION STATS should show, and the router reads that. A note also survives a crash, so
+that the replacement process can read it.
 
-Contract
-1. Only the process itself writes its note. Only its replacement and the router read it.
-2. A read that races with a write may return None, but never a partial note.
+Only the process itself writes its note. Readers never see a partly written one.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Passes large data between processes in shared memory, to avoid repeated copies over sockets.
+"""Provides the shared memory that two shards use while slots migrate between them.
 
-The buffer has two halves, called places. The router tells one process which half to write, and then
-tells another process to read that half. No other process uses it in between.
+Keys pass through a buffer here, which avoids copying them repeatedly over sockets. The router tells
+the source shard to fill one half of the buffer, and then tells the target shard to read that half.
+No other process uses that half in between.
 
-This module also keeps a "sealed" flag for each shard. The flag is set on both the source and the
-target shard while slots change owner at the end of a migration (shards/migration/moving.py). It is
-in shared memory so that the router can read it even while the shard is busy.
+Each shard also has a "sealed" flag, which is set during the last step of a migration, while the
+slots change owner. The router can read the flag even when the shard is too busy to reply.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ class Passage:
 
     def __init__(self) -> None:
         self._memory = mmap.mmap(-1, PLACES * PLACE_BYTES)
+        # One flag per shard. While it is set, a source shard refuses commands on the migrating
+        # slots, and a target shard accepts them. See shards/migration/moving.py.
         self._sealed = mmap.mmap(-1, ROOM_FOR_SHARDS)
 
     def write(self, place: int, data: bytes) -> None:
@@ -48,11 +50,7 @@ class Passage:
         return self._memory[at : at + length]
 
     def publish_sealed(self, shard: int, is_sealed: bool) -> None:
-        """Record in shared memory whether any slots of `shard` are sealed. O(1)
-
-        Slots are sealed at the end of a migration, while they change owner. The source shard then
-        refuses commands on them, and the target accepts them.
-        """
+        """Record whether `shard` has slots changing owner at the end of a migration. O(1)"""
         self._sealed[shard] = is_sealed
 
     def is_sealed(self, shard: int) -> bool:

@@ -18,11 +18,12 @@ from actors.ipc.vitals import shared_words
 class StatusBoard:
     """The server status in shared memory, from which workers answer INFO, ROLE and CONFIG GET.
 
-    It is created before the first fork. Shards and workers write their own counters. The router
-    writes the other fields, and refreshes them before each control message that it sends, so the
-    recipient never sees an older status.
+    Shards and workers write their own counters, and the router writes the rest. Create it before
+    the first fork.
     """
 
+    # The router refreshes its fields before it sends any control message, so the recipient never
+    # sees a status that is older than the message.
     aof_records: AofRecords = field(default_factory=AofRecords)
     aof_board: AofBoard = field(default_factory=AofBoard)
     counts: LiveCounts = field(default_factory=LiveCounts)

@@ -1,18 +1,14 @@
-"""Keeps process heartbeats in shared memory, so that any process can check another's liveness.
+"""Tracks each process's activity in shared memory, to tell a stuck process from a busy one.
 
-A process records heartbeats from its event loop. A long command or a saturated machine can delay
-them. So when a heartbeat is overdue, the observer asks the kernel whether the process is still
-*active*: running, waiting for a CPU, or having used CPU time since the last check.
+1. Each process regularly records a heartbeat from its event loop.
+2. A long command or an overloaded machine can delay the heartbeat. So when one is overdue, the
+   checking process asks the kernel. The late process still counts as active if it is running, is
+   waiting for a CPU, or has used CPU time since the last check.
+3. A hung disk overrides both signs of life. A process counts as inactive while its event loop or
+   any of its requests waits for the disk, and no disk call completes. A disk that is merely slow
+   still completes calls.
 
-A process is *stalled* if it is waiting for the disk and none of its disk calls completes. The wait
-may block its event loop or only some requests. A stalled process counts as inactive, even if it
-records heartbeats or uses CPU. Each completed call ends the stall, so a merely slow disk is fine.
-
-Contract
-1. Times are CLOCK_MONOTONIC milliseconds. Every field is one aligned word, and there are no locks,
-   because a process could be stopped while it holds one. If a race leaves an outdated value in a
-   field, the next check corrects it.
-2. If no process runs at all, as on a suspended machine, that time does not count as inactivity.
+Times are CLOCK_MONOTONIC milliseconds.
 """
 
 from __future__ import annotations
@@ -68,6 +64,8 @@ class Vitals:
     ) -> None:
         self.clock = clock
         self._sample = sample
+        # There are no locks, because a process could be stopped while it holds one. Each field is
+        # one aligned word. If a race leaves an outdated value, the next check corrects it.
         self._ran_at = shared_words(1)  # when any process last called `beat` or `observe`
         self._pid = shared_words(PROCESSES)
         self._beat_at = shared_words(PROCESSES)
@@ -146,6 +144,7 @@ class Vitals:
 
     def _now(self) -> int:
         last, now = self._ran_at[0], self.clock()
+        # If no process ran at all, as on a suspended machine, the gap is not inactivity.
         if last and now - last > SUSPENDED_MS:
             for process, active_at in enumerate(self._active_at):
                 if 0 < active_at <= last:

@@ -14,6 +14,7 @@ from typing import Final
 
 ROOT: Final = Path("/sys/fs/cgroup")
 MEMBERSHIP: Final = Path("/proc/self/cgroup")
+"""The file that lists the cgroups of this process."""
 UNLIMITED_BYTES: Final = 1 << 60
 """cgroup v1 reports "unlimited" as a number near 2^63."""
 
@@ -24,10 +25,9 @@ def cpu_quota(root: Path = ROOT, membership: Path = MEMBERSHIP) -> float:
 
 
 def processors(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
-    """Return the number of CPUs that this process may use, given its affinity and cgroup quota.
+    """Return how many CPUs this process may use, given its affinity and cgroup quota.
 
-    A fractional quota is rounded up, and the result is at least 1. `root` is the cgroup mount
-    point, and `membership` is the file that lists this process's cgroups.
+    A fractional quota is rounded up: 1.5 CPUs count as 2.
     """
     available = len(os.sched_getaffinity(0))
     quota = cpu_quota(root, membership)
@@ -76,10 +76,9 @@ def _memory_limits(root: Path, membership: Path) -> Iterator[int]:
 
 
 def _folders(root: Path, membership: Path, controller: str) -> Iterator[Path]:
-    """Yield the directory of this process's cgroup, and its ancestors, for `controller`.
+    """Yield the directory of this process's cgroup, and then those of its ancestors.
 
-    `controller` is "" for cgroup v2. Inside a container, the path in the `membership` file may be
-    the host's, so directories that do not exist are skipped.
+    `controller` is a cgroup v1 controller such as "cpu", or "" for cgroup v2.
     """
     for line in _read(membership).splitlines():
         number, _, rest = line.partition(":")
@@ -95,7 +94,7 @@ def _folders(root: Path, membership: Path, controller: str) -> Iterator[Path]:
         for mount in mounts:
             folder = mount / path.lstrip("/")
             while True:
-                if folder.is_dir():
+                if folder.is_dir():  # in a container, `path` may exist only on the host
                     yield folder
                 if folder == mount:
                     break

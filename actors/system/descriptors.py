@@ -1,7 +1,8 @@
-"""Manages the open file limit, which bounds the number of clients per process.
+"""Raises the open file limit to fit `maxclients`, or lowers `maxclients` to fit the limit.
 
-All clients may end up on the same I/O worker, so each process's limit must allow for `maxclients`.
-The router (the control process) has no clients, but needs sockets to every other process.
+All clients may end up on the same worker process, so each process must be able to hold `maxclients`
+sockets. The limit must also suit the router, which has no clients but has sockets to every other
+process.
 """
 
 from __future__ import annotations

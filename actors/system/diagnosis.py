@@ -1,8 +1,8 @@
 """Applies the log level and the crash report settings to the current process.
 
-With `crash-log-enabled`, a process killed by a fatal signal writes its threads' tracebacks to the
-server log. As in Redis 7.4, SIGALRM writes a traceback without ending the process. Children inherit
-the signal handlers through fork.
+With `crash-log-enabled`, a fatal signal such as SIGSEGV writes a traceback of every thread to the
+server log. SIGALRM logs a traceback too, but the process keeps running, as in Redis 7.4. Child
+processes inherit these signal handlers.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ def _first_directory() -> int:
 def pinned_path(path: str) -> str:
     """Return an equivalent path that still works if the working directory changes or is renamed.
 
-    A relative path gets the prefix /proc/self/fd/N, where N is a descriptor of the working
-    directory at the first such call. An absolute path is returned unchanged.
+    For example, "server.log" becomes "/proc/self/fd/7/server.log", where descriptor 7 is the
+    original working directory.
     """
     return path if os.path.isabs(path) else f"/proc/self/fd/{_first_directory()}/{path}"
 

@@ -1,16 +1,17 @@
-"""Runs blocking file operations off the event loop.
+"""Runs blocking file operations on a background thread, so that the event loop keeps going.
 
-    manifest = await DATA_DISK.run(read_manifest, directory)
-    DATA_DISK.post(path.unlink, missing_ok=True)
+    manifest = await DATA_DISK.run(read_manifest, directory)  # wait for the result
+    DATA_DISK.post(path.unlink, missing_ok=True)              # do not wait
 
-Contract
-1. A queue runs its jobs one at a time, in the order of the calls, so a job is atomic with respect
-   to the others. A queued job runs even if its caller is cancelled.
-2. The queue's thread exists only while it has jobs.
-3. The process may fork at any time, even while a job hangs. A job must therefore take no lock that
-   a child could need: it may use files and log, but not import modules or resolve names.
-   See docs/decisions/fork-from-the-router.md.
-4. A job must not touch the event loop, or state that the loop changes meanwhile. Pass it values.
+Each queue runs its jobs one at a time, in order. A queued job runs even if its caller is cancelled.
+The queue's thread exists only while there are jobs.
+
+A job must follow two rules:
+
+1. Do not touch the event loop, or data that the loop may be changing. Take values as arguments.
+2. Do not import modules, resolve host names or take any other lock that a child process could need.
+   The process may fork during the job, and the lock would then stay held in the child. Using files
+   and logging is safe. See docs/decisions/fork-from-the-router.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs the event loop of a worker or shard, and exits the process if a callback raises.
 
-Such an exception is a bug, and leaves the process in an unknown state: a batch may be half
-executed, and its clients would wait forever. The supervisor starts a replacement.
+Such an exception is a bug. It may leave requests half executed, and their clients would then wait
+forever. It is safer to exit, and let the router start a new process.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ logger = logging.getLogger("shardis")
 
 
 def run_process(loop: asyncio.AbstractEventLoop, start: Coroutine[Any, Any, None]) -> None:
-    """Run `start`, then run the loop until the process exits.
+    """Run the coroutine `start`, and then run `loop` until the process exits.
 
-    An exception in a callback exits the process; one in a task is only logged. Automatic garbage
-    collection is disabled after `start`, so the process must collect explicitly.
+    An uncaught exception in a loop callback exits the process. One in a task is only logged.
+    Automatic garbage collection is off after `start`, so the caller must schedule its own.
     """
     asyncio.set_event_loop(loop)
     loop.set_exception_handler(_on_exception)

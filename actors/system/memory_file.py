@@ -11,16 +11,18 @@ TMPFS: Final = "/dev/shm"
 
 
 def memory_file(name: str) -> int:
-    """Create an anonymous file and return its close-on-exec descriptor. Raises OSError.
+    """Create an anonymous file, in memory if possible, and return its descriptor.
 
-    Pythons that are built for old C libraries, such as conda-forge's, lack os.memfd_create. The C
-    library that they run with usually has the call. A temporary file is the last resort, because
-    /dev/shm is small in containers and any other directory may be on a disk.
+    The descriptor is close-on-exec. Raises OSError.
     """
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name)
+    # Pythons built for old C libraries, such as conda-forge's, lack os.memfd_create. The C library
+    # that they run with usually has it.
     if (descriptor := _libc_memfd_create(name)) >= 0:
         return descriptor
+    # This is the last resort: /dev/shm is small in containers, and other directories may be on
+    # disk.
     directory = TMPFS if os.access(TMPFS, os.W_OK | os.X_OK) else None
     with tempfile.TemporaryFile(prefix=name, dir=directory) as file:
         return os.dup(file.fileno())

@@ -25,13 +25,14 @@ def parse_cpulist(text: str) -> set[int]:
 
 
 def apply_scheduling(batch: bool, cpulist: str) -> None:
-    """Enable SCHED_BATCH if `batch`, and restrict this process to `cpulist` unless it is "".
+    """Set the scheduling policy and CPU affinity of this process and its future threads.
 
-    Threads started later inherit both settings. With SCHED_BATCH, a waking process does not preempt
-    the running one, which trades latency for larger batches. Raises ValueError for a bad list, and
-    OSError if the kernel rejects it.
+    `batch` turns on SCHED_BATCH. `cpulist` has the CPUs to run on, such as "0,2,4-8", or is "" for
+    no change. Raises ValueError if the list is malformed, and OSError if the kernel refuses.
     """
     if batch:
+        # A waking process then does not preempt the running one. That adds latency, but lets more
+        # requests be handled together.
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
     processors = parse_cpulist(cpulist)
     if processors:
@@ -39,9 +40,9 @@ def apply_scheduling(batch: bool, cpulist: str) -> None:
 
 
 def has_spare_cpus(cpus: float, processes: int, peers: int) -> bool:
-    """Return whether this process can busy-poll without taking CPU from other server processes.
+    """Return whether every worker and shard can have a CPU to itself, as busy-polling needs.
 
-    The server's `processes` must not outnumber its `cpus`. Nor may `peers`, the number of processes
-    that share this process's CPU affinity list, exceed the number of CPUs in that list.
+    The server has `cpus` CPUs for `processes` workers and shards. `peers` is how many of those
+    processes have the same CPU affinity as this one.
     """
     return processes <= cpus and peers <= len(os.sched_getaffinity(0))

@@ -26,8 +26,8 @@ def table(sizes: list[int], node_timeout_ms: int, seed: int) -> Iterator[str]:
 def measure(nodes: int, node_timeout_ms: int, seed: int) -> str:
     """Simulate a cluster of `nodes` nodes, and return the results as a Markdown table row.
 
-    The row has the creation time, the bus traffic per node, and the times of a failover and a join.
-    Each of the last two is timed until every node knows of it.
+    The row shows the idle bus traffic per node. It also shows how long the nodes take to agree
+    after the cluster is created, after a primary crashes, and after a new node joins.
     """
     world, pairs = World(seed, node_timeout_ms), nodes // 2
     began, creation = world.now, "-"

@@ -95,11 +95,10 @@ def _cpu_during(pids: list[int], work: Callable[[], None]) -> tuple[dict[str, fl
 
 
 def table(rounds: int, slots: int, trees: Sequence[Path]) -> Iterator[str]:
-    """Yield the lines of a table of each server's median CPU time and latency per SETSLOT.
+    """Benchmark CLUSTER SETSLOT on shardis and Redis, and yield the lines of a Markdown table.
 
-    It compares this checkout with the reference servers and with the built checkouts in `trees`.
-    Each server runs as a cluster. In every round, the clusters take turns migrating `slots` slots
-    each.
+    In each round, each server's cluster migrates `slots` slots. `trees` lists other built checkouts
+    of shardis to include in the comparison.
     """
     if (rounds + 1) * slots >= SLOTS_MAX:
         raise ValueError(f"the rounds and the warm-up must move fewer than {SLOTS_MAX} slots")

@@ -27,10 +27,10 @@ DEADLINE_MS: Final = 300_000
 
 
 class Member:
-    """One simulated node. It is also the Environment (I/O interface) of its bus state machine.
+    """A simulated cluster node, which runs the real cluster bus code over a fake network.
 
-    No real data server runs behind the bus. When the bus asks for a role change or a write pause,
-    the node reports it as done at the next tick.
+    It stores no data. It only pretends to carry out role changes and write pauses, by reporting
+    them as done at the next tick.
     """
 
     def __init__(self, world: World, ip: str) -> None:

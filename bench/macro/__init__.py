@@ -1,20 +1,21 @@
-"""Compares whole servers: throughput, CPU time, latency, memory, startup and single commands.
+"""Benchmarks shardis against Redis and other servers. Run it as `python -m bench.macro`.
 
-Run it as `python -m bench.macro`. Each server configuration is called a *row*, and a *shape* is a
-number of workers and shards. These rules keep a comparison fair:
+It measures throughput, CPU time, latency, memory and startup. These rules keep the comparison fair:
 
-1. Every server is started fresh, with shipped defaults, in the same scheduling class and with the
-   same CPU affinity. Rows that deviate are opt-in and say so in their name.
-2. Each round measures every server. For each pipeline depth and test, the servers run one after
-   the other, in an order shuffled by a printed seed. A ratio compares only runs of the same round,
-   and the report shows the median of the ratios.
-3. All servers get the same redis-benchmark options and the same number of requests, chosen so that
-   a run on redis-server lasts `--seconds`. The overview scenario instead runs each server for the
-   same time, and compares geometric means.
-4. Commands on collections are measured as *cases*, which fix the data and the exact arguments. The
-   `commands` scenario has cases for every command. It empties the servers before each case, and
-   runs all rounds of one case before it starts the next.
-5. If a server fails, its row is marked "failed" and the other servers continue. If a case gets an
-   error reply, only that case fails. The `commands`, `large` and `snapshots` scenarios instead stop
-   when a server fails, and `large` also stops at an error reply from shardis.
+1. Every server starts fresh, with its default settings and the same scheduling class and CPU
+   affinity. Any other configuration must be asked for, and its name says what differs.
+2. The servers take turns. Each round runs a test on all of them, in a random order whose seed is
+   printed.
+3. Ratios are computed within each round, and the report shows their median.
+4. All servers get the same redis-benchmark options and the same number of requests. That number is
+   chosen so that a run on redis-server lasts `--seconds`.
+
+The `overview` scenario differs in the last two rules: it runs each server for the same time, and
+compares geometric means.
+
+A server or a test that fails is marked "failed", and the others continue. However, a failed server
+stops the `commands`, `large` and `snapshots` scenarios. An error reply from shardis stops `large`.
+
+In this package, a *row* is a server configuration, a *shape* is a number of workers and shards, and
+a *case* is a command to measure together with its data.
 """

@@ -1,9 +1,11 @@
-"""Benchmark cases: a command to measure, and the data that it runs on.
+"""Defines benchmark cases: a command to measure, and the commands that load its data.
 
-Commands may contain redis-benchmark's placeholder, `__rand_int__`. In a measured command it is a
-random number below the case's `span`. In a fill (a command that loads the data) it counts up from
-0. The number always has twelve digits, so a fill over the whole span creates every key that a
-measured command can pick.
+For example, this loads 1,000 keys, and then measures GETs of random ones:
+
+    Case("GET", "GET key:__rand_int__", (Fill("SET key:__rand_int__ x", 1000),), span=1000)
+
+`__rand_int__` is redis-benchmark's placeholder for a twelve-digit number. In the measured command,
+the number is random and below `span`. In a `Fill`, it counts up from 0.
 """
 
 from __future__ import annotations
@@ -17,40 +19,34 @@ ITEMS_PER_COMMAND = 100
 
 @dataclass(frozen=True, slots=True)
 class Fill:
-    """Describes how to load benchmark data, as many keys or as one large collection.
+    """A command that loads benchmark data, with `__rand_int__` counting up from 0.
 
-    Without an `item`, `command` is sent `count` times. Otherwise `count` items are appended to
-    `command` in batches, as with command="RPUSH list" and item="item:__rand_int__". Either way,
-    `__rand_int__` counts up from 0. A `count` of 0 means as many as the benchmark run will consume.
+    For example, Fill("SET key:__rand_int__ x", 500) creates 500 keys, and
+    Fill("RPUSH list", 500, "item:__rand_int__") creates one list of 500 items.
     """
 
     command: str
-    count: int = 0
-    item: str = ""
+    count: int = 0  # the number of keys or items; 0 means as many as the run will consume
+    item: str = ""  # for a collection, the arguments to append to `command` for each item
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A command to measure, and the commands that load its data (`fills`).
-
-    `__rand_int__` in the command stands for a random number below `span`.
-
-    `drain` is the number of items that each request consumes, such as 1 for LPOP. If it is nonzero,
-    the data is reloaded before every run. The number of items that the run will consume is then
-    used in place of `span`, and in place of any `Fill.count` that is 0.
-    """
+    """A command to benchmark, and the commands that load its data (`fills`)."""
 
     name: str
     command: str
     fills: tuple[Fill, ...] = ()
-    span: int = 10_000  # random numbers are below this
+    span: int = 10_000  # `__rand_int__` in `command` is a random number below this
+    # How many items each request consumes, such as 1 for LPOP. If this is not 0, the data is
+    # reloaded before every run, and `needed()` is used in place of `span`.
     drain: int = 0
 
     def needed(self, requests: int, in_flight: int) -> int:
-        """Return how many items a run of `requests` commands consumes, and so must load first.
+        """Return how many items to load so that a command such as LPOP does not run out of data.
 
-        This is 0 unless the command uses up its data, as a pop does. `in_flight` is the number of
-        requests that redis-benchmark may send beyond `requests`.
+        The run sends `requests` commands, and may overshoot by `in_flight` more. Return 0 if the
+        command consumes no data.
         """
         return self.drain * (requests + in_flight)
 
@@ -60,14 +56,12 @@ def encode(words: list[bytes]) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words)
 
 
-@lru_cache(maxsize=16)
+@lru_cache(maxsize=16)  # building the commands is O(count), and slower than running them
 def wire(fill: Fill, count: int, batch: int = 1000) -> tuple[tuple[bytes, int], ...]:
-    """Encode the commands that load test data, as chunks of (RESP bytes, number of replies).
+    """Encode the commands that load `count` keys or collection items, as `fill` describes.
 
-    If `fill.item` is empty, `fill.command` is repeated `count` times, with `batch` commands per
-    chunk. Otherwise, the commands add `count` items to one collection, as in `RPUSH list a b c`.
-
-    The result is cached, because building the commands is O(count) and slower than running them.
+    Return them as pipelines, each a pair of (RESP bytes, number of commands). When loading keys,
+    each pipeline has up to `batch` commands.
     """
     words = fill.command.encode().split()
     if not fill.item:

@@ -40,11 +40,10 @@ class Selection:
 
 
 def sweep(selection: Selection, options: Options, reference: str) -> dict[str, Any]:
-    """Benchmark shardis at each core count in `selection`, and Redis on one core.
+    """Benchmark shardis on each number of emulated CPUs in `selection`, and Redis on one.
 
-    The cores are emulated; see virtual_cores.c. `reference` is the Redis release to use. If this
-    process is confined to exactly two CPUs, also run some workloads on real cores, to check the
-    emulation's accuracy.
+    `reference` is the Redis release, such as "redis8". The result also has a comparison with real
+    CPUs, if one was possible (see `Emulation.check`).
     """
     if reason := virtual_cores.obstacle():
         say(f"nothing is emulated: {reason}")
@@ -63,16 +62,16 @@ def sweep(selection: Selection, options: Options, reference: str) -> dict[str, A
 
 
 class Emulation:
-    """Measures the throughput that servers would reach on machines with various CPU counts.
+    """Estimates the throughput that a server would reach on a machine with more CPUs.
 
-    The CPUs are emulated: each process runs on a virtual clock, as if it had a core of its own (see
-    virtual_cores.c). `cells` collects one result per server, CPU count, workload and client count.
+    It runs each server process on a virtual clock, as if the process had a CPU to itself.
     """
 
     def __init__(self, tools: Tools, options: Options, reference: str) -> None:
         self._tools = tools
         self._options = options
         self._reference = reference
+        # One result per server, CPU count, workload and client count.
         self.cells: list[dict[str, Any]] = []
         self.failed: dict[str, str] = {}
 
@@ -119,11 +118,10 @@ class Emulation:
         ]
 
     def check(self, workloads: Sequence[Workload]) -> list[dict[str, Any]]:
-        """Check the accuracy of the emulated CPUs (virtual_cores.py) against real ones.
+        """Run `workloads` on both real and emulated CPUs, to show how accurate the emulation is.
 
-        Return samples of the CPU time per operation on both kinds of CPU, for Redis and for shardis
-        with a fixed shard count. Return [] unless this process is confined to exactly CHECK_CPUS
-        CPUs.
+        Return samples of the CPU time per operation, for shardis and for Redis. Return [] unless
+        this process is pinned to exactly CHECK_CPUS CPUs.
         """
         if len(os.sched_getaffinity(0)) != CHECK_CPUS or not workloads:
             return []

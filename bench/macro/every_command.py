@@ -1,10 +1,6 @@
 """Defines a benchmark case for every data command and for the common server commands.
 
-Each case starts on an emptied server, and loads its test data (its `fills`). If the command
-consumes data, the case sets `drain`, and the data is reloaded before each run.
-
-`__rand_int__` expands to a number with leading zeros. That is valid in scores, stream IDs and
-names, but not in integer arguments, so those are constants.
+Each case starts on an empty server and loads its own data. See cases.py for the format.
 """
 
 from __future__ import annotations
@@ -35,6 +31,8 @@ LEFT_OUT = {
     "PFSELFTEST": "a tool of tests, and seconds long",
 }
 
+# This expands to a number with leading zeros. That is valid in names, scores and stream IDs, but
+# not in integer arguments, so the cases use constants for those.
 R = "__rand_int__"
 TEXT = "the-quick-brown-fox-jumps-over-the-lazy-dog." * 3
 

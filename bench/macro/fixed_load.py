@@ -1,8 +1,8 @@
-"""A load generator for what redis-benchmark can't send: transactions and blocking commands.
+"""Generates load that redis-benchmark cannot: transactions and blocking commands.
 
-It never parses a reply. Each connection resends the same bytes once it has received the expected
-number of lines. That costs about 10 us per pipeline of any length, so one Python thread can keep a
-server busy.
+Each connection sends the same request over and over. It does not parse the reply, but only counts
+lines until the expected number has arrived. That takes about 10 us per pipeline of any length, so
+one Python thread can keep a server busy.
 """
 
 from __future__ import annotations
@@ -88,16 +88,14 @@ class Load:
         return complete
 
     def run(self, seconds: float) -> tuple[int, float]:
-        """Keep all connections busy for `seconds`. Return the requests answered and the time taken.
+        """Repeat each connection's request for `seconds`. Return (requests answered, elapsed time).
 
-        A pipeline counts as one request. The last replies are not awaited, because a blocking
-        command may be waiting for another connection's next write. In the next run, such a
-        connection sends nothing until its reply arrives.
+        A whole pipeline counts as one request.
         """
         before = sum(one.answered for one in self.by_descriptor.values())
         began = time.perf_counter()
         for one in self.by_descriptor.values():
-            if not one.left:
+            if not one.left:  # otherwise, it still awaits a reply from the previous run
                 one.send()
         while (now := time.perf_counter()) < began + seconds:
             complete = self.turn(REPLY_SECONDS_MAX)
@@ -105,5 +103,6 @@ class Load:
                 raise ServerFailed("it does not answer any more")
             for one in complete:
                 one.send()
+        # Do not wait for the last replies: a blocking command may need another client's next write.
         after = sum(one.answered for one in self.by_descriptor.values())
         return after - before, now - began

@@ -1,13 +1,12 @@
-"""Fragmentation and eviction benchmarks, compared with redis-server.
+"""Benchmarks memory fragmentation and eviction against redis-server, in three scenarios.
 
-fragmentation   RSS growth divided by used_memory growth. There are three workloads: keys are
-                deleted, values grow, or keys expire at different times. Active defragmentation
-                is turned on if the server has it.
-eviction        The hit rate for three access patterns, when each server has room for a tenth of
-                the keys. Also the write throughput when every write evicts, and how far memory
-                use exceeds the limit.
-resident        How far memory use (PSS) rises above the idle level, with `maxmemory 100mb` and LRU.
-                It is sampled after writes of each value size, after a pause, and after FLUSHALL.
+fragmentation   Deletes, grows or expires keys, with active defragmentation on if available.
+                Reports the growth of RSS divided by the growth of used_memory.
+eviction        Uses the server as a cache with room for a tenth of the keys, and reports the hit
+                rate. Then writes only new keys, and reports the throughput and how far memory use
+                exceeds maxmemory.
+resident        Writes values of several sizes, with `maxmemory 100mb` and LRU eviction. Reports the
+                growth of real memory use (PSS) after each size, after a pause, and after FLUSHALL.
 """
 
 from __future__ import annotations

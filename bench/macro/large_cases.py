@@ -1,8 +1,10 @@
 """Defines the datasets and commands for large_sweep.py, the benchmark of large requests.
 
-Commands are templates. An argument that contains `{0}` is repeated with the numbers from 0 to the
-dataset's `count` - 1. Commas join arguments that repeat as a group. With a count of 2, `DEL k{0}`
-expands to `DEL k0 k1`, and `MSET k{0},v` to `MSET k0 v k1 v`.
+The commands are templates, in which `{0}` repeats an argument with the numbers 0, 1, 2 and so on.
+A comma joins arguments that repeat together. For a dataset whose `count` is 2:
+
+    DEL k{0}      becomes   DEL k0 k1
+    MSET k{0},v   becomes   MSET k0 v k1 v
 """
 
 from __future__ import annotations

@@ -42,11 +42,12 @@ FORMS: dict[str, Callable[[Args], list[Args]]] = {
 
 
 def script_for(args: Args) -> bytes:
-    """Return SCRIPT with a comment that makes it unique to the command `args`.
+    """Return a Lua script that reads its KEYS and then runs the command in its ARGV.
 
-    The server remembers which scripts it could not batch with other requests. If all commands
-    shared one script, measuring one command would affect the next.
+    The script ends in a comment with a checksum of `args`, so each command gets its own script.
     """
+    # The server remembers which scripts it could not batch with other requests. With one shared
+    # script, measuring one command would affect the next.
     return b"%b -- %d" % (SCRIPT, zlib.crc32(b"".join(args)))
 
 
@@ -129,8 +130,8 @@ def sweep(
 ) -> dict[str, Any]:
     """Measure each case's CPU time as a plain command, in an EXEC and in a script.
 
-    `variants` are the server configurations to compare. The first must be the reference, Redis 8.
-    For each of the others, the result has rows of [Redis's ms, this server's ms, ratio].
+    `variants` are the servers to compare, starting with Redis 8. For each of the others, the result
+    maps every request to [Redis's ms, this server's ms, ratio].
     """
     rows: dict[str, dict[str, list[float]]] = {v.name: {} for v in variants[1:]}
     with session() as opened, ExitStack() as stack:
@@ -159,10 +160,10 @@ def sweep(
 
 
 def slowest(swept: dict[str, Any], count: int | None = PUBLISHED) -> str:
-    """Return Markdown tables of the `count` cases that are slowest relative to Redis.
+    """Format as Markdown the `count` cases in `swept` that are slowest relative to Redis.
 
-    `swept` has the measurements. Each case ran in three forms (by itself, in EXEC and in a script),
-    and only its slowest form is listed. If `count` is None, all cases appear in all forms.
+    Each case was measured as a plain command, in an EXEC and in a script. Only the slowest of the
+    three is shown. If `count` is None, every measurement is shown.
     """
     facts = swept["machine"]
     parts = [

@@ -35,10 +35,9 @@ class Sample:
 def run(
     server: Server, test: str, depth: int, requests: int, keys: int, clients: int = CLIENTS
 ) -> Sample:
-    """Run one of redis-benchmark's built-in tests, such as SET, and return its results.
+    """Run one of redis-benchmark's built-in tests, such as SET, on `keys` random keys.
 
-    `depth` is the pipeline depth, and `keys` is the size of the random key range. Raises
-    ServerFailed on an error reply, a timeout or a crash.
+    `depth` is the pipeline depth. Raises ServerFailed on an error reply, a timeout or a crash.
     """
     own = ["-t", test.lower(), "-d", str(VALUE_BYTES)]
     return benchmark(server, f"{test} at P={depth}", [], own, depth, requests, keys, clients)
@@ -65,14 +64,11 @@ def benchmark(
     span: int,
     clients: int = CLIENTS,
 ) -> Sample:
-    """Run redis-benchmark once. Raises ServerFailed on an error reply, a timeout or a crash.
+    """Run redis-benchmark once against `server`, and return its measurements.
 
     `words` is the command to send, or empty for a built-in test. `own` has extra redis-benchmark
-    options. `depth` is the pipeline depth (-P), and `span` is the size of the random keyspace (-r).
-    `name` labels the run in error messages.
-
-    redis-benchmark stops at the first error reply, so a server cannot look fast by rejecting
-    commands.
+    options, and `depth` and `span` are its -P and -r. Raises ServerFailed, with `name` in the
+    message, on an error reply, a timeout or a crash.
     """
     command = [
         str(oracles.tool("redis-benchmark") or "redis-benchmark"),
@@ -90,6 +86,7 @@ def benchmark(
     # Warnings may precede the header.
     out, err = done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")
     header, *rows = [line for line in out.splitlines() if line.startswith('"')] or [""]
+    # Any error reply fails the run, so that a server cannot look fast by rejecting commands.
     if done.returncode != 0 or "Error from server" in out + err or not rows:
         said = " ".join((err + out).split())[-200:]
         raise ServerFailed(f"{name}: redis-benchmark says {said!r}")
@@ -116,12 +113,12 @@ def calibrate(server: Server, test: str, depth: int, keys: int, seconds: float) 
 
 
 def calibrate_case(server: Server, case: Case, depth: int, seconds: float) -> int:
-    """Return how many requests of `case` keep this server busy for about `seconds`.
+    """Return how many requests of `case` keep `server` busy for about `seconds`.
 
-    `depth` is the pipeline depth. The costs of commands differ a thousandfold, so there are two
-    trial runs: a short one determines the size of a longer one. They also warm up the server.
+    This makes trial runs at pipeline depth `depth`, which also warm up the server.
     """
     requests = 2 * CLIENTS * depth
+    # The costs of commands differ a thousandfold, so a short trial sets the size of a longer one.
     for wanted in (seconds / 8, seconds):
         prepare(server, case, depth, requests)
         probe = run_case(server, case, depth, requests)

@@ -101,10 +101,11 @@ def measure(
     generators: int = 1,
     clients: int = load.CLIENTS,
 ) -> dict[str, float]:
-    """Run a workload once, and return its rate, its latencies and its CPU time per operation.
+    """Run a workload once, and return its throughput, latencies and CPU time per operation.
 
-    `generator` is the compiled scripted_load.c. `generators` copies of it run at once, each with
-    `clients` connections. The server is emptied afterwards. Raises ServerFailed on any error reply.
+    `generator` is the path of the load generator program. `generators` copies of it run at once,
+    each with `clients` connections. The server is emptied afterwards. Raises ServerFailed on an
+    error reply.
     """
     fill(server, workload, options.keys)
     drive = partial(drive_script, generator, server, options.seconds, options.keys)
@@ -140,7 +141,7 @@ def empty(server: Server) -> None:
 
 
 def drive_script(
-    generator: Path,
+    generator: Path,  # built from scripted_load.c
     server: Server,
     seconds: float,
     keys: int,
@@ -148,22 +149,17 @@ def drive_script(
     clients: int,
     depth: int,
     *,
-    prefix: Sequence[str] = (),
-    pipelines: int = 0,
-    until: Callable[[], bool] | None = None,
+    prefix: Sequence[str] = (),  # a wrapper command to run the generator under
+    # The last two apply only on emulated CPUs (virtual_cores.c).
+    pipelines: int = 0,  # keep going until at least this many pipelines have completed
+    until: Callable[[], bool] | None = None,  # once this returns True, stop and return []
 ) -> list[float]:
-    """Run `generator`, the compiled scripted_load.c, and return the numbers that it prints.
+    """Send `commands` to `server` in a loop for `seconds`, using the program at `generator`.
 
-    The result starts with the operation count, the elapsed seconds, and the p50 and p99 latency in
-    ms.
+    One pass through `commands` is an operation, and each client pipelines `depth` operations. In
+    the commands, @a to @z stand for random numbers below `keys`.
 
-    One operation consists of all `commands`, with @a to @z replaced by random numbers below `keys`.
-    Each client pipelines `depth` operations. `prefix` is a wrapper command to run the generator
-    with.
-
-    Two parameters apply only on emulated CPUs (virtual_cores.c). `pipelines` is the minimum number
-    of pipelines to complete. `until` is polled during the run: if it returns True, the run ends
-    early and the result is empty.
+    Return [operations, elapsed seconds, p50 latency in ms, p99 latency in ms, ...].
     """
     script = "".join("\t".join(shlex.split(command)) + "\n" for command in commands)
     arguments = map(str, (server.port, clients, depth, seconds, keys, pipelines))

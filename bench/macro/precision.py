@@ -15,10 +15,10 @@ ROUNDS_MAX: Final = 40
 def margin(ours: Sequence[float], theirs: Sequence[float]) -> float:
     """Return the margin of error of the ratio `ours` / `theirs`, where 0.05 means 5%.
 
-    Each sequence has one value per round. The margin is two standard errors of the geometric mean
-    of the per-round ratios. It is infinite with fewer than ROUNDS_MIN rounds.
+    Each sequence has one measurement per round. Return infinity if there are too few rounds.
     """
     logs = [math.log(one / other) for one, other in zip(ours, theirs, strict=False)]
     if len(logs) < ROUNDS_MIN:
         return math.inf
+    # Two standard errors of the geometric mean of the per-round ratios.
     return math.expm1(2 * stdev(logs) / math.sqrt(len(logs)))

@@ -20,7 +20,8 @@ These are the figures behind the ratios in [Benchmarks](../docs/benchmarks.md), 
 machine, the commit and the method.
 """
 PLOT = Path("docs/scaling.svg")
-# Scenario -> its key in the result.
+# The saved result is an overview run, plus a section for each of these scenarios (scenario -> its
+# key). Each section can be published separately, and records the commit that it was measured at.
 PARTS = {"scaling": "scaling", "commands": "sweep", "large": "large", "snapshots": "snapshots"}
 BEGIN, END = "<!-- benchmarks:begin -->\n", "\n<!-- benchmarks:end -->"
 HEADLINE = "<!-- headline:begin -->\n", "\n<!-- headline:end -->"
@@ -66,14 +67,11 @@ def _imprecise(result: dict[str, Any]) -> list[str]:
 
 
 def publish(result: dict[str, Any], root: Path) -> None:
-    """Publish a benchmark run: save its result and update the docs.
+    """Save a benchmark result in the checkout at `root`, and regenerate the docs that show it.
 
-    The saved result is an "overview" run, plus one section for each scenario in PARTS. Publishing a
-    PARTS scenario replaces only its section. Publishing an overview replaces everything except the
-    sections that it did not measure. Each section records the commit that it was measured at.
-
-    Exit with an error if the run is of any other scenario, had failures, is too noisy, or used
-    uncommitted code.
+    The result is merged into the saved one. For example, publishing a `scaling` run replaces only
+    the scaling figures. Raises SystemExit if the run had failures, was too noisy, used uncommitted
+    code, or is of a scenario that the docs do not show.
     """
     old = json.loads((root / RESULT).read_text()) if (root / RESULT).exists() else {}
     part = PARTS.get(result["scenario"]) if old else None

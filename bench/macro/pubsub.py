@@ -1,8 +1,7 @@
-"""Benchmarks of PUBLISH fan-out, keyspace events, CLIENT TRACKING and ACL checks.
+"""Defines benchmarks of PUBLISH fan-out, keyspace events, CLIENT TRACKING and ACL checks.
 
-Runs on shardis alternate with runs on redis-server, and are measured as in
-bench/macro/transactions.py. With many subscribers, the load generator becomes the bottleneck,
-although subscribers do nothing but read messages. The server's CPU time is still meaningful then.
+bench/macro/transactions.py runs them on shardis and redis-server. With many subscribers, the load
+generator becomes the bottleneck, so compare the servers' CPU times rather than their throughput.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ MESSAGE = b"x" * 32
 def publishing(
     subscribers: int, classes: str = "", request: str = "PUBLISH news"
 ) -> Callable[[list[socket.socket]], list[Connection]]:
-    """Return a setup function that turns sockets into subscribers and publishers.
+    """Return a function that sets up `subscribers` sockets to subscribe, and the rest to publish.
 
-    The first `subscribers` sockets subscribe. The others send the command `request`, with MESSAGE
-    as its last argument. `classes` is the value for notify-keyspace-events. If it is not empty, the
-    subscribers listen for key events instead of the channel `news`.
+    The publishers repeat the command `request`, with a payload appended. To benchmark keyspace
+    events instead of PUBLISH, pass a write such as "SET key", and set `classes` to a value for
+    notify-keyspace-events.
     """
 
     def make(sockets: list[socket.socket]) -> list[Connection]:

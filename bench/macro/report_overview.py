@@ -38,10 +38,10 @@ class Overview:
             self._ratios[f"Throughput, {self.labels[FIXED]}"] = ("rate", FIXED)
 
     def details(self) -> str:
-        """Return the overview benchmark's full results as Markdown tables.
+        """Return the Markdown tables for the benchmarks page of the docs.
 
-        They show each workload's throughput and CPU time relative to Redis 8, then memory use and
-        startup time. The results of the scaling benchmark follow, if it was run.
+        They compare each workload with Redis 8, and show memory use, startup time and any results
+        by CPU count.
         """
         options = self.result["options"]
         parts = [
@@ -140,10 +140,9 @@ class Overview:
         return overview.values(self.result["samples"], row, workload, field)
 
     def _ratio(self, workload: str, field: str, row: str = DEFAULT) -> float:
-        """Return a server's result for `workload`, divided by the result of Redis.
+        """Return the metric `field` of the server named `row`, divided by that of Redis.
 
-        `field` is the metric, and `row` names the server. The Redis run with the same AOF setting
-        is the baseline. Return 0 if either result is missing.
+        Both servers ran `workload` with the same AOF setting. Return 0 if a result is missing.
         """
         reference = NEWEST + AOF_SUFFIX * row.endswith(AOF_SUFFIX)
         ours, redis = (self._values(one, workload, field) for one in (row, reference))

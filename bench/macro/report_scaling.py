@@ -88,10 +88,9 @@ class Report:
         )
 
     def svg(self) -> str:
-        """Return an SVG plot of throughput by CPU count, or "" if there is too little data.
+        """Return an SVG plot of throughput by CPU count, or "" if there are fewer than two counts.
 
-        A plot needs results for at least two CPU counts. Results from real CPUs are preferred. If
-        there are too few, results from emulated CPUs (bench/macro/virtual_cores.py) are used.
+        It shows the results from real CPUs if there are enough, and otherwise the emulated ones.
         """
         if len(sizes := sorted(_distinct(self._measured, "cpus"))) > 1:
             samples, rows, method, title = self._measured, list(self._labels), "measured", ""
@@ -155,10 +154,9 @@ class Report:
         return f"{ratio:.2f}{'†' * cell['is_capped']} ({cell['shape']})"
 
     def _ratio(self, row: str, cpus: int, clients: int, workload: str) -> float:
-        """Return shardis's throughput divided by Redis's, or 0 if either run failed.
+        """Return shardis's throughput on `cpus` emulated CPUs, divided by Redis's.
 
-        Both rates come from runs on emulated CPUs (see virtual_cores.py). `row` selects how shardis
-        was configured: "default" for `shards auto`, or "fixed" for a fixed shard count.
+        `row` is the shardis configuration, "default" or "fixed". Return 0 if either run failed.
         """
         cells = _where(self._emulated, clients=clients, workload=workload)
         ours, redis = _where(cells, row=row, cpus=cpus), _where(cells, row=REFERENCE)
@@ -175,13 +173,12 @@ class Report:
         return [name for name in self._workloads if not name.endswith(BACKGROUND)]
 
     def _ratios(self, row: str, cpus: int, clients: int) -> list[float]:
-        """Return the throughput of the server setup `row` as a ratio to Redis's, per workload.
+        """Return shardis's throughput divided by Redis's for each workload, ready for averaging.
 
-        Only workloads that count towards the report's means are included (`_averaged`). Return an
-        empty list if any of them failed, since leaving it out would inflate the mean.
+        `row` is the shardis configuration, "default" or "fixed". Return [] if any run failed.
         """
         ratios = [self._ratio(row, cpus, clients, name) for name in self._averaged()]
-        return ratios if all(ratios) else []
+        return ratios if all(ratios) else []  # leaving out a failure would inflate the mean
 
     def _check(self) -> str:
         samples, rows = self._swept["check"], []

@@ -1,8 +1,10 @@
 """Measures how throughput scales with the number of CPUs, compared with Redis and Valkey.
 
-To measure N real CPUs, the machine needs at least 2N: the servers are pinned to N of them, and the
-load runs on the others. In these runs, Redis and Valkey are also measured with I/O threads.
-emulation.py runs the same workloads on virtual cores.
+The servers are pinned to N CPUs, and the load generators run on the rest, so the machine needs at
+least 2N. Redis and Valkey are also measured with I/O threads.
+
+To cover CPU counts that the machine is too small for, emulation.py repeats the workloads on
+emulated CPUs.
 """
 
 from __future__ import annotations
@@ -57,11 +59,10 @@ class Point:
 
 
 def points(cpus: Sequence[int], wanted: Sequence[int] = ()) -> list[Point]:
-    """Return the ways to split `cpus` between the server and the load generator.
+    """Split the CPU IDs in `cpus` between server and load generators, once per server size.
 
-    `wanted` lists how many CPUs to give the server, with one Point for each count. The default is
-    CPU_COUNTS, and also `len(cpus) // 2`. A count is skipped if it is below 2 or above `len(cpus)
-    // 2`.
+    `wanted` lists the numbers of CPUs to give the server, or is empty for a default series. A
+    number is skipped if it is below 2, or more than half of the CPUs.
     """
     half = len(cpus) // 2
     counts = sorted(wanted or {*CPU_COUNTS, half})
@@ -89,10 +90,9 @@ def sweep(
     cpu_counts: Sequence[int] = (),
     client_counts: Sequence[int] = (),
 ) -> dict[str, Any]:
-    """Measure how throughput scales with the number of CPUs, and return the results.
+    """Measure each workload's throughput at each CPU count, and return the results.
 
-    Each CPU count is measured on emulated CPUs (see emulation.py), and also on real ones if this
-    machine has enough. The emulation's accuracy is checked against a run on real CPUs.
+    Every count runs on emulated CPUs, and also on real ones if this machine has enough.
     """
     cpus = usable_cpus()
     releases = [release for release in THREADED if oracles.find(release)]
@@ -130,11 +130,10 @@ def measure(
     reference: str,
     threaded: Sequence[str],
 ) -> tuple[list[dict[str, Any]], dict[str, str]]:
-    """Run the workloads at one CPU count, on real rather than emulated CPUs.
+    """Run the workloads on the real CPUs in `point`. Return (samples, {failed server: error}).
 
-    `point` says which CPUs the servers and the load generators may use. `reference` is the Redis
-    release to compare with. The releases in `threaded` run with I/O threads. Return the samples,
-    and the error of each server that failed.
+    shardis is compared with the Redis release `reference`, such as "redis8". It is also compared
+    with each Redis or Valkey release in `threaded`, which runs with I/O threads.
     """
     with (
         tempfile.TemporaryDirectory() as folder,
@@ -168,10 +167,9 @@ class Run:
         self._generator = servers.compiled("scripted_load.c", folder)
 
     def start(self, threaded: Sequence[str]) -> None:
-        """Start the Redis and Valkey servers, and shardis with a fixed number of shards.
+        """Start the servers that all workloads share: Redis, Valkey and fixed-size shardis.
 
-        The releases in `threaded` run with I/O threads. shardis with default settings is not
-        started here, because `measure` starts it anew for each workload.
+        `threaded` lists the Redis and Valkey releases to run with I/O threads.
         """
         cpus, prefix = self._point.cpus, self._point.pinning
         self._releases |= {release: release for release in threaded}
@@ -185,6 +183,8 @@ class Run:
     def measure(self, workload: Workload) -> Iterator[dict[str, Any]]:
         point, session, seconds = self._point, self._session, self._options.seconds
         scenarios.say(f"measuring: {point.cpus} CPUs, {workload.name}")
+        # Restart the default server for each workload, because `shards auto` adapts to earlier
+        # load.
         session.stop(DEFAULT)
         start = partial(servers.start_shardis, 0, 0, *NO_SYNC_DELAY, prefix=point.pinning)
         if session.start(Variant(DEFAULT, "", start)):

@@ -265,12 +265,11 @@ def start_shardis(
 
 
 def start_fixed(cpus: int = 0, *options: str, prefix: tuple[str, ...] = ()) -> Server:
-    """Start shardis with a fixed number of shards, enough to use `cpus` CPUs.
+    """Start shardis with a fixed shard count that suits a machine with `cpus` CPUs.
 
-    That number is the one that `shards auto` would grow to, but at least two. If `cpus` is 0, all
-    of this machine's CPUs count. `prefix` is put in front of the server's command line, to run it
-    under another program.
+    If `cpus` is 0, use this machine's CPU count. `prefix` is a wrapper command, such as taskset.
     """
+    # Use the count that `shards auto` would grow to, but at least two.
     return start_shardis(0, max(default_shards(cpus=cpus), 2), *options, prefix=prefix)
 
 

@@ -1,7 +1,8 @@
-"""CPU time per command as the number of workers and shards grows.
+"""Measures how the CPU time per command grows with the number of workers and shards.
 
-A client's pipeline is split among the shards, so each message between processes carries fewer
-commands. With more processes than CPUs, throughput hides this cost, but CPU time shows it.
+A client's pipeline is split among the shards. More shards therefore mean smaller messages between
+processes, and more overhead per command. The benchmark compares CPU time, because throughput does
+not show this overhead when there are more processes than CPUs.
 """
 
 from __future__ import annotations
@@ -72,10 +73,9 @@ def render(result: dict[str, Any]) -> str:
         return statistics.median(values) if values else None
 
     def ratio(row: str, base: str, clients: int) -> float | None:
-        """Return the CPU time of the server named `row`, divided by that of `base`.
+        """Return the CPU time of server `row` divided by that of server `base`, or None if unknown.
 
-        Take each command's median ratio over the rounds, then the geometric mean over the commands.
-        Return None if a command has no samples with this many `clients`.
+        The result is the geometric mean for SET and GET, with `clients` connections.
         """
         ratios = []
         for test in TESTS:

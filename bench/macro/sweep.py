@@ -1,7 +1,7 @@
-"""The command sweep: CPU time per call of every command, pipelined, as a ratio to Redis 8.
+"""Measures the CPU time per call of every command, pipelined, as a ratio to Redis 8.
 
-Hundreds of cases leave only milliseconds for each run. The connections therefore stay open, and
-both servers get the same prepared requests.
+There are hundreds of commands to measure, so each run lasts only milliseconds. To make such short
+runs comparable, the connections stay open and all servers get the same pre-encoded requests.
 """
 
 from __future__ import annotations

@@ -68,18 +68,16 @@ class Throughput:
         return statistics.median(ratios) if ratios else None
 
     def mean_ratio(self, row: str, depth: int, field: str = "rps") -> float | None:
-        """Return a server's result divided by redis-server's, averaged over SET, GET and INCR.
+        """Return the geometric mean of server `row`'s ratios to Redis for SET, GET and INCR.
 
-        `row` names the server, `depth` is the pipeline depth, and `field` is the metric. The mean
-        is geometric. Return None if one of the three commands has no result.
+        `field` is the metric, and `depth` the pipeline depth. Return None if a result is missing.
         """
         return geometric_mean([self.ratio(row, depth, test, field) for test in TESTS])
 
     def verdicts(self) -> list[str]:
-        """Return a Markdown line for each performance goal, with its verdict.
+        """Return a Markdown line for each performance goal, saying whether it was met.
 
-        The verdict is "target" if the target was reached, "must" if only the required minimum was,
-        and otherwise "missed". A server that failed misses all of its throughput goals.
+        Each line ends in "target" (met), "must" (only the required minimum was met) or "missed".
         """
         lines = []
         for row, goals in THROUGHPUT.items():

@@ -1,8 +1,8 @@
-"""Throughput and wake-up latency of transactions and blocking commands, compared with redis-server.
+"""Benchmarks transactions and blocking commands against redis-server, in two scenarios.
 
-The `transactions` scenario measures rates in interleaved rounds, as `throughput` does. The
-`blocked` scenario blocks ten thousand clients on a thousand keys. It measures the memory per client
-and the time for a push to wake the right client, then whether a million timeouts leak memory.
+transactions   Measures the throughput of MULTI/EXEC, and of clients that use BLPOP and RPUSH.
+blocked        Blocks 10,000 clients on 1,000 keys, and measures the memory per client and how fast
+               a push wakes one. Then checks whether a million BLPOPs with timeouts leak memory.
 """
 
 from __future__ import annotations
@@ -64,10 +64,10 @@ class Rate:
 def drawn(
     request: Callable[[random.Random], bytes], lines: int, times: int
 ) -> Callable[[list[socket.socket]], list[Connection]]:
-    """Return a function that turns sockets into clients, each with its own random pipeline.
+    """Return a function that gives each socket its own random pipeline to send repeatedly.
 
-    A pipeline has `times` requests. It is generated once, and the client then repeats it. `request`
-    builds one request on random keys, and `lines` is the number of RESP lines in its reply.
+    Each pipeline is built by calling `request` `times` times. `lines` is the number of RESP lines
+    in the reply to one such request.
     """
 
     def make(sockets: list[socket.socket]) -> list[Connection]:
@@ -241,10 +241,10 @@ def measure_blocked(server: Server, options: Options) -> dict[str, float]:
 def measure_wakes(
     load: Load, clients: list[Connection], pusher: socket.socket, draw: random.Random
 ) -> list[float]:
-    """Push to lists that `clients` are blocked on, and return each wake-up latency in seconds.
+    """Wake blocked `clients` one at a time with RPUSH, and return each latency in seconds.
 
-    `draw` picks each list, `pusher` sends the RPUSH, and `load` reads the clients' replies. Raises
-    ServerFailed unless each push wakes the client that has waited longest.
+    The pushes are sent on `pusher`, to random lists. Raises ServerFailed unless each one wakes the
+    client that has waited longest on that list.
     """
     waiting: dict[int, list[Connection]] = {key: [] for key in range(BLOCKED_KEYS)}
     for number, client in enumerate(clients):
@@ -270,10 +270,10 @@ def measure_wakes(
 
 
 def expire(server: Server, sockets: list[socket.socket]) -> dict[str, float]:
-    """Run a million BLPOPs with timeouts, to look for memory leaks.
+    """Look for memory leaks by running a million BLPOPs that time out or are woken by a push.
 
-    First close `sockets`, the clients still blocked from the previous measurement. Some BLPOPs time
-    out, and the others are served by a push. Return the elapsed time and the memory growth.
+    Return the elapsed time and the memory growth. `sockets` are leftover blocked clients, which are
+    closed first.
     """
     for one in sockets:
         one.close()

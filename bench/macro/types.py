@@ -56,10 +56,9 @@ def types_memory(variants: Sequence[Variant], options: Options) -> dict[str, Any
 
 
 class Comparison:
-    """Runs the same benchmark cases on several servers, and records the samples and failures.
+    """Runs the same benchmarks on several servers, and collects the samples and failures.
 
-    If a case fails on a server, it is not run on that server again. The other cases still are,
-    unless the server has died.
+    A benchmark that fails on a server is skipped on that server from then on.
     """
 
     def __init__(self, opened: Session, options: Options) -> None:
@@ -87,10 +86,9 @@ class Comparison:
                 self._broke(name, case, failure)
 
     def calibrate(self, case: Case, depth: int) -> None:
-        """Choose how many requests of `case` to send per run, at pipeline depth `depth`.
+        """Choose the number of requests per run of `case`, and warm up the servers.
 
-        The count is chosen so that a run on redis-server takes about `options.seconds`. The other
-        servers are then warmed up with a short run.
+        At pipeline depth `depth`, that many requests take redis-server about `options.seconds`.
         """
         baseline = self.opened.servers.get(BASELINE)
         if baseline is None:
@@ -154,11 +152,11 @@ def rounds_of_all(
     cases: Sequence[Case],
     prepare: Callable[[Server], object] | None = None,
 ) -> dict[str, Any]:
-    """Benchmark `cases` on each server in `variants`. Return the samples and failures in a dict.
+    """Benchmark `cases` on each server in `variants`, and return the samples and failures.
 
-    Each case is measured `options.rounds` times at every pipeline depth. This is precise but slow,
-    so it suits a small number of cases. All cases' data is loaded up front, so cases with different
-    data must use different keys. `prepare` is then called once for each server.
+    Every round runs every case at every pipeline depth, so this is slow with many cases. All data
+    is loaded first, so cases with different data must use different keys. `prepare` is called on
+    each server after loading.
     """
     with session() as opened:
         comparison = Comparison(opened, options)

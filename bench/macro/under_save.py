@@ -33,16 +33,11 @@ VALUE: Final = "".join(f"{n * n % 65521:04x}" for n in range(1, 251))
 
 @dataclass(frozen=True, slots=True)
 class Data:
-    """A benchmark dataset, and the write `command` to run against it.
+    """A dataset to save with BGSAVE, and the command that clients send during the save."""
 
-    `items` scales the dataset: 0.5 means half as many keys or elements as --memory-keys. `fill` is
-    the command that loads the data, such as "RPUSH list". For a collection, the arguments in `item`
-    are appended to that command once per element.
-    """
-
-    items: float
-    fill: str
-    item: str
+    items: float  # the number of keys or elements, as a multiple of --memory-keys
+    fill: str  # the command that loads the data, such as "RPUSH list"
+    item: str  # for a collection, the arguments to append to `fill` for each element
     command: str
 
 
@@ -182,10 +177,10 @@ def measure(server: Server, name: str, options: Options) -> dict[str, float]:
 def for_each(
     kinds: Iterable[str], measure: Callable[[Server, str, Options], dict[str, float]]
 ) -> Callable[[Sequence[Variant], Options], dict[str, Any]]:
-    """Return a benchmark function that runs `measure` for each dataset name in `kinds`.
+    """Return a benchmark that calls `measure` for every pair of server and dataset.
 
-    The function measures every dataset on every server configuration (Variant) that it is given.
-    Each measurement gets a fresh server, and only one server runs at a time.
+    `kinds` has the names of the datasets. Each call gets a fresh server, and only one server runs
+    at a time.
     """
 
     def scenario(variants: Sequence[Variant], options: Options) -> dict[str, Any]:
@@ -207,10 +202,9 @@ def for_each(
 
 
 def rendered(fields: Mapping[str, str]) -> Callable[[dict[str, Any]], str]:
-    """Return a function that formats a benchmark result as a Markdown table.
+    """Return a function that formats results as a Markdown table, a row per dataset and server.
 
-    The table has a row for each combination of data kind and server. `fields` maps the names of the
-    measurements to show to their column titles.
+    `fields` maps each measurement to show to its column title.
     """
 
     def render(result: dict[str, Any]) -> str:

@@ -74,16 +74,11 @@ class Tools:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of one benchmark run on emulated CPUs.
+    """The throughput and CPU use of one benchmark run on emulated CPUs, in emulated time."""
 
-    `rate` and `background_rate` are the operations per second of the main and background clients.
-    `cpus_used` is the average number of CPUs that the server kept busy. All use emulated time,
-    which passes as if each process had a CPU of its own.
-    """
-
-    rate: float
-    background_rate: float
-    cpus_used: float
+    rate: float  # operations per second of the main clients
+    background_rate: float  # operations per second of the background clients
+    cpus_used: float  # the average number of CPUs that the server kept busy
 
 
 @contextmanager
@@ -92,9 +87,8 @@ def emulated(
 ) -> Iterator[Machine]:
     """Start a server on `cpus` emulated CPUs, and yield a Machine that runs workloads on it.
 
-    `start(prefix)` must launch the server with `prefix` before its command line. The prefix is an
-    `env` command that turns the emulation on. `keys` is the number of distinct keys that the
-    workloads use.
+    `start` launches the server. It is passed a wrapper command that turns the emulation on, and
+    must run the server under it. `keys` is the number of keys that the workloads use.
     """
     with tempfile.NamedTemporaryFile(prefix="virtual-cores-", dir="/dev/shm") as shared:
         preload = " ".join([*os.environ.get("LD_PRELOAD", "").split(), str(tools.library)])
@@ -108,13 +102,10 @@ def emulated(
 
 
 class Machine:
-    """Runs workloads against a server on emulated CPU cores (see virtual_cores.c).
+    """Runs benchmark workloads against a server on emulated CPUs.
 
-    Any method may raise ServerFailed or OSError.
-
-    Automatic resharding (`shards auto`) is kept off except during `adapt`. If left on, it would
-    reshard while the data is being loaded. Its sampling would also distort the results, because it
-    runs far more often under emulation.
+    The server's shard count changes only during `adapt`. Any method may raise ServerFailed or
+    OSError.
     """
 
     def __init__(self, server: Server, generator: Path, prefix: Prefix, keys: int) -> None:
@@ -123,6 +114,8 @@ class Machine:
         self._prefix = prefix
         self._keys = keys
         self._is_adaptive = bool(overview.shape(server)) and self._policy()["mode"] == "auto"
+        # Turn `shards auto` off, or it would reshard while the data is loading. Its sampling would
+        # also distort the results, because it runs far more often under emulation.
         if self._is_adaptive:
             self._hold_shape()
 
@@ -194,11 +187,11 @@ class Machine:
         *,
         until: Callable[[], bool] | None = None,
     ) -> Outcome | None:
-        """Run the load generator on virtual (emulated) cores, and return the measurements.
+        """Send the commands in `script` repeatedly on emulated CPUs, and return the measurements.
 
-        Each of `clients` connections sends the commands in `script`, at pipeline depth `depth`. The
-        run lasts for at least `seconds` seconds and at least `pipelines` pipelines. Return None if
-        it ended early, because `until` returned true or a server process started or stopped.
+        The run continues until `seconds` have passed and `pipelines` pipelines of depth `depth`
+        have completed. It stops early and returns None if `until()` becomes true, or if a server
+        process starts or exits.
         """
         roles = overview.roles(self.server)
         pids = [*self.server.roots, *(pid for pid, role in roles.items() if role != "other")]

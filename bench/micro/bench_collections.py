@@ -2,12 +2,11 @@
 
     python -m bench.micro.bench_collections [elements [redis-server]]        (default: 1000000)
 
-It covers a set, a hash, a sorted set, and the tree that indexes stream IDs. The loops are in Cython
-(collection_loops.pyx, built into a temporary folder). Memory is reported both as bytes allocated
-and as RSS growth.
+It calls the data structures directly, from the Cython loops in collection_loops.pyx. It covers a
+set, a hash, a sorted set, and the tree that indexes stream IDs.
 
-For the set, hash and sorted set, it also reports redis-server's memory for the same data, and our
-slowest single insert and removal. Those two times are thread CPU time, and the best of three runs.
+For the first three, it also reports the slowest single insert and removal, and how much memory
+redis-server needs for the same data.
 """
 
 from __future__ import annotations
@@ -82,10 +81,9 @@ def figures(name: str, unit_ns: dict[str, Callable[[], tuple[float, float]]]) ->
 
 
 def longest(name: str, make: Callable[[], Any]) -> None:
-    """Print the time of the slowest insert and removal while a collection is filled and emptied.
+    """Fill and empty a collection, and print the CPU time of its slowest insert and removal.
 
-    `make` returns a new object whose `fill` and `empty` methods do the work and time it. Each
-    printed time is the lowest of several runs.
+    `make` creates the collection's benchmark object. Each time is the best of ROUNDS runs.
     """
     growing, shrinking = [], []
     for _ in range(ROUNDS):

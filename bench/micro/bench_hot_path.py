@@ -1,11 +1,15 @@
-"""Measures the user-mode cost of the hot path through a session, a dispatcher and an executor.
+"""Measures the time that a simple command spends in the server's own code, without any I/O.
 
     python -m bench.micro.bench_hot_path [pipeline depth]
 
-Prints nanoseconds per command for the worker's input side (scan, route, batch), the shard (execute,
-reply) and the worker's output side (demultiplex, order). All run in one process and exchange
-messages in memory, without system calls or ZeroMQ. The results are therefore comparable only with
-other runs of this benchmark, not with a real server.
+It prints nanoseconds per command for three stages:
+
+1. worker in: parse the requests, and batch them for the shard.
+2. shard: run the commands, and encode the replies.
+3. worker out: hand the replies to their clients, in order.
+
+All stages run in one process and pass messages in memory. Compare the results only with other runs
+of this benchmark, not with a real server.
 """
 
 from __future__ import annotations

@@ -2,11 +2,10 @@
 
     python -m bench.micro.bench_keyspace [keys ...]        (default: 100000 2000000)
 
-The loops are in Cython (keyspace_loops.pyx, built into a temporary folder). Lookups and overwrites
-report the best of several rounds. RSS is read before and after filling an empty keyspace.
+It calls the keyspace directly, from the Cython loops in keyspace_loops.pyx.
 
-A final test inserts and deletes a million keys in one slot, and prints the CPU time of the slowest
-operations. This shows whether resizing the hash table causes a latency spike, which it must not.
+It also checks that resizing a hash table causes no latency spike. To do so, it inserts and deletes
+a million keys in one slot, and prints the CPU time of the slowest operations.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Measures round trips between two processes, over libzmq and over our own ZMTP implementation.
+"""Compares libzmq with our own implementation of its wire protocol, ZMTP.
 
     python -m bench.micro.bench_links [rounds]        (default: 3)
 
-Prints the latency, the CPU time of both processes and the context switches per round trip. The two
-transports take turns, because the machine's speed varies.
+Two processes send a message back and forth. The benchmark prints the latency, CPU time and context
+switches per round trip.
 """
 
 from __future__ import annotations
@@ -81,6 +81,7 @@ def measure(kind: str, size: int) -> str:
 def main() -> None:
     for _ in range(int(sys.argv[1]) if len(sys.argv) > 1 else 3):
         for size in SIZES:
+            # Alternate between the two, because the machine's speed varies over time.
             for kind in KINDS:
                 print(measure(kind, size), flush=True)
 

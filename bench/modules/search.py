@@ -220,10 +220,10 @@ class Server:
 
     @contextlib.contextmanager
     def watched(self, pause: float) -> Iterator[list[float]]:
-        """Measure how long the server stalls, with a GET every `pause` seconds during the block.
+        """Send a GET every `pause` seconds during the `with` block, to detect server stalls.
 
-        Yield a list that grows by one stall per GET. A stall is the most CPU time, in ms, that any
-        one server process used while the GET waited.
+        Yield a list that gains one number per GET: the CPU time, in ms, that the busiest server
+        process used while that GET waited.
         """
         stalls, done, link = [0.0], threading.Event(), self.connect()
         link.connect()
@@ -334,10 +334,9 @@ def query_rows(server: Server, corpus: Corpus) -> Rows:
 
 
 def restart_rows(server: Server, corpus: Corpus) -> Rows:
-    """Yield report rows for the CPU time from a restart until a query finds all documents.
+    """Wait until a restarted server finds all documents, and yield the CPU time that it used.
 
-    One row has the total, and the other has the busiest process's time. The latter approximates the
-    elapsed time on a machine with one core per process.
+    One report row has the total for all processes, and another has the busiest process's time.
     """
     failures = 0
     while True:
@@ -348,6 +347,7 @@ def restart_rows(server: Server, corpus: Corpus) -> Rows:
         time.sleep(0.5)
     note = f"{failures} queries failed after loading had ended" if failures else ""
     yield "restart to first answer", cell(server.clocks().sum(), "s", note=note)
+    # This approximates the elapsed time on a machine with one core per process.
     yield "restart, busiest process", cell(server.clocks().max(), "s")
 
 

@@ -12,11 +12,11 @@ from bench.macro.servers import Server, start_redis, start_shardis
 def with_reference(
     name: str, release: str, module: str | None, shards: int = 0
 ) -> Iterator[dict[str, Server]]:
-    """Start shardis and optionally a server to compare with, and yield {name: server}.
+    """Start shardis and an optional second server to compare with, and yield them by name.
 
-    `shards` is shardis's shard count, or 0 for the default. The second server starts only if
-    `module`, the path of a module to load, is given. It runs the Redis or Valkey version `release`,
-    and its key in the dict is `name`.
+    The second server starts only if `module` is the path of a module for it to load. It runs
+    `release`, such as "redis8", and is listed as `name`. `shards` is shardis's shard count, or 0
+    for the default.
     """
     with ExitStack() as stack:
         servers = {"shardis": start_shardis(0, shards)}

@@ -2,9 +2,8 @@
 
     python -m bench.modules.vector_sets [--count N] [--dimension N] [--quantization Q8|NOQUANT|BIN]
 
-Searches use NOTHREAD, which saves Redis a thread per query. Recall is relative to the exact results
-of VSIM's TRUTH option. On shardis, the benchmark also measures how long a GET waits during slow
-operations on a large vector set.
+Recall is the fraction of the true nearest neighbours that VSIM finds. On shardis, the benchmark
+also measures how long a GET waits during slow operations on a large vector set.
 """
 
 from __future__ import annotations
@@ -85,6 +84,7 @@ def measure(server: Server, vectors: list[bytes], quantization: bytes) -> dict[s
         options = [quantization, b"SETATTR", b'{"id":%d,"group":%d}' % (name, name % 10)]
         return [b"VADD", KEY, b"FP32", vector, b"item:%d" % name, *options]
 
+    # NOTHREAD saves Redis the cost of a thread per query.
     searches = [[b"VSIM", KEY, b"FP32", one, b"NOTHREAD"] for one in vectors[:QUERIES]]
     stored = vectors[QUERIES:]
     empty = server.used_memory()

@@ -1,7 +1,7 @@
 """Tracks, on a replica, the slot migrations of its Redis 8 or Valkey 9 primary.
 
-The replica needs to know about them if it is promoted. They arrive as CLUSTER commands in the
-replication stream, and replication/replica/cluster_commands.py forwards each one (a `notice`) here.
+The replica needs to know about them in case it is promoted. The primary announces them as CLUSTER
+commands in the replication stream, and `follow` applies each such command.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ FINAL_STATES: Final = (b"completed", b"failed", b"canceled")
 
 
 def follow(state: State, notice: list[bytes]) -> None:
+    """Apply a CLUSTER command from the primary. `notice` has the arguments after CLUSTER."""
     if not state.myself.is_replica:
         return
     try:
@@ -58,16 +59,16 @@ def _set_slot(state: State, slot: int, action: bytes, rest: list[bytes]) -> None
 def _track_import(state: State, step: bytes, args: list[bytes]) -> None:
     """Record that this replica's primary has started or finished importing slots.
 
-    The primary announces an atomic slot migration with CLUSTER SYNCSLOTS, and `step` is the
-    subcommand. Valkey uses ESTABLISH and FINISH. Redis uses CONF ASM-TASK with a task description.
+    `step` and `args` come from the primary's command `CLUSTER SYNCSLOTS <step> <args>`.
     """
-    if step == b"ESTABLISH":
+    if step == b"ESTABLISH":  # Valkey: an atomic slot migration has started
         ends = list(takewhile(bytes.isdigit, _after(args, b"SLOTSRANGE")))
         pairs = zip(ends[::2], ends[1::2], strict=True)
         _begin(state, b"".join(_after(args, b"NAME")[:1]), [list(pair) for pair in pairs])
-    elif step == b"FINISH":
+    elif step == b"FINISH":  # Valkey: it has ended
         state.atomic_imports.pop(b"".join(_after(args, b"NAME")[:1]), None)
     elif step == b"CONF" and len(args) == 2 and args[0].upper() == b"ASM-TASK" and args[1]:
+        # Redis reports both events with a description of the migration task.
         name, _, _, operation, progress, ranges = args[1].split(b":")
         if progress in FINAL_STATES:
             state.atomic_imports.pop(name, None)

@@ -26,10 +26,9 @@ class Assignment(NamedTuple):
 
 
 def take(state: State) -> Assignment:
-    """Return the role, cluster view and key deletions that the server should apply now.
+    """Return the role, routing table and key deletions that the local server should apply now.
 
-    Pending deletions are cleared from `state`, so each is returned only once. The other fields
-    describe the desired state, and are repeated on every call.
+    The deletions are removed from `state`, so each is returned only once.
     """
     primary, settings = state.myself.primary, state.settings
     assignment = Assignment(
@@ -46,18 +45,13 @@ def take(state: State) -> Assignment:
 
 
 def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: bool) -> bool:
-    """Return whether the router must act when this node's state goes from `applied` to `wanted`.
+    """Return whether a cluster change from `applied` to `wanted` needs the router process to act.
 
-    If not, it is enough to publish the new routing table, `wanted.view`, in shared memory. The
-    caller must have checked that the server loses none of the slots that it owns or replicates.
+    If not, the caller can simply publish the new routing table in shared memory. The caller must
+    already have checked that this node loses no slot that it owns or replicates.
 
-    Most changes need the router. If only slot owners or slot migrations have changed, it is needed
-    in just two cases:
-
-    - This node was importing a slot, but the import was cancelled or a third node took the slot.
-      Clients blocked on that slot must be redirected.
-    - A slot changes owner, and `asked_for_channel` is true. That flag means that a client may have
-      used ASKING to subscribe to a channel in another node's slot, and may need unsubscribing.
+    `asked_for_channel` says whether a client may have used ASKING to subscribe to a channel in
+    another node's slot.
     """
     old, new = applied.view, wanted.view
     importing = dict(new.importing)
@@ -71,7 +65,10 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
         applied[1:] != wanted[1:]
         or (old.ok, old.myself, old.primary) != (new.ok, new.myself, new.primary)
         or old.nodes != new.nodes
+        # A client that subscribed with ASKING may need unsubscribing when a slot changes owner.
         or (asked_for_channel and old.owners != new.owners)
+        # Clients that are blocked on an importing slot must be redirected if the import is
+        # cancelled, or if a third node takes the slot.
         or not all(keeps_clients(slot) for slot, _ in old.importing)
     )
 
@@ -79,8 +76,7 @@ def needs_router(applied: Assignment, wanted: Assignment, *, asked_for_channel: 
 def give_back(state: State, failed: Assignment) -> None:
     """Requeue the key deletions in `failed`, an update that the server could not apply.
 
-    The update may delete all keys, or those in the slots that this node has lost. The next update,
-    which `take` builds, retries these deletions. Do nothing if this node is no longer a primary.
+    The next `take` returns them again. Do nothing if this node is no longer a primary.
     """
     if state.myself.is_primary:
         state.lost_slots |= bitmap.of(failed.lost_slots) & ~state.myself.slots

@@ -28,10 +28,10 @@ INHERITED_FLAGS: Final = PRIMARY | REPLICA | FAILING | WANTS_REPLICA | NO_FAILOV
 
 
 def identify(state: State, link: Link, packet: Packet) -> Node | None:
-    """Return the known node that sent a packet, or None if the sender is unknown or unexpected.
+    """Return the known node that sent `packet`, or None if the sender is unknown or unexpected.
 
-    Also binds a new inbound connection to its sender, completes a pending handshake, and closes a
-    connection on which the wrong node answers.
+    This also acts on what it learns. For example, it completes a pending handshake, or closes
+    `link` if the wrong node is on the other end.
     """
     sender, expected = state.nodes.get(packet.sender), link.node
     if sender and sender.flags & HANDSHAKE:

@@ -118,12 +118,13 @@ def on_pong(state: State, node: Node) -> None:
 
 
 def assess(state: State) -> None:
-    """Update `State.ok`, which says whether this node considers the cluster up and may serve.
+    """Decide whether this node sees the cluster as up, and store the answer in `state.ok`.
 
-    A primary may have been replaced while it was partitioned, unhealthy or not running. After such
-    an outage, it waits a while before it serves again, so that it can learn of any failover.
+    This is the `cluster_state` of CLUSTER INFO.
     """
     now, settings = state.now, state.settings
+    # A primary may have been replaced while it was down, unhealthy or partitioned. It therefore
+    # waits a while before it serves again, so that it can learn of any failover.
     if now - state.active_at > max(settings.node_timeout_ms, settings.lease_ms):
         state.writable_at = max(state.writable_at, now + STARTUP_DELAY_MS)
     if not state.has_majority:

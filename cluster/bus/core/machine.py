@@ -119,21 +119,17 @@ def publish(state: State, channel: bytes, message: bytes, sharded: bool) -> None
 
 
 def commit(state: State) -> None:
-    """Finish a batch of events: update the cluster state, save it, then send queued packets.
-
-    The update advances failovers and reassesses the cluster's health. Packets are sent only after
-    any changes have been saved to the nodes file.
-    """
+    """Finish a batch of events: advance failovers, save any changes, then send queued packets."""
     if prepare_commit(state):
         save(state)
     finish_commit(state)
 
 
 def prepare_commit(state: State) -> bool:
-    """Update failovers and cluster health, and return whether the nodes file must be saved.
+    """Advance failovers and recheck cluster health. Return whether to save the nodes file.
 
-    Call this after each batch of events. Then save the file if needed, and call `finish_commit` to
-    send the queued packets. Process no event in between. `commit` runs all three steps.
+    This is the first step of `commit`, for callers that save the file themselves. They must then
+    call `finish_commit`, and handle no event in between.
     """
     manual.advance(state)
     election.campaign(state)
