@@ -1,7 +1,7 @@
-"""Keeps the node IDs of the shards in a file, for the cluster mode in which each shard is a node.
+"""Reads and writes nodes.conf for the cluster mode in which each shard is a cluster node.
 
-The file (`cluster-config-file` in `dir`) has the format of redis-server's nodes.conf. All nodes
-belong to one server, so it has one line per shard, in shard order:
+The file lets the nodes keep their IDs across restarts. It is named by `cluster-config-file`, and
+has redis-server's format, with one line per shard in shard order:
 
     <id> :<port>@<bus port>,,shard-id=<id> master - 0 0 <epoch> connected <first>-<last> ...
         [<first>-<last>] ...        slots that this node owns but has dropped (DELSLOTS)
@@ -9,18 +9,16 @@ belong to one server, so it has one line per shard, in shard order:
         [goes]                      the node to remove if the server starts with one shard fewer
     vars currentEpoch <epoch> lastVoteEpoch 0
 
-A node's ports are the server's ports plus the node's port offset. The offset is normally the line
-number, counting from 1. Otherwise `,port-offset=<n>` follows the shard ID.
+A node's ports are the server's ports plus an offset, which is normally the line number, counting
+from 1. Any other offset follows the shard ID, as `,port-offset=<n>`.
 
-Guarantees
-1. The file is replaced atomically (write, fsync, rename), so a crash leaves the old or the new one.
-2. It is locked while the server runs, because two servers sharing it would have the same node IDs.
-3. Ports and slot owners are written but not read back. Node IDs, shard IDs and port offsets are
-   read back, and given to the shards in line order. Extra shards get new IDs. If there is one line
-   too many, the node marked [goes] is removed, and the last node takes its place.
-4. Migrating and importing slots are read back, because they explain keys in slots that a node does
-   not own. While any exist, a server with an AOF cannot change its shard count or cluster mode.
-5. Dropped slots are read back, and stay dropped if the node still owns them.
+Startup ignores the ports and slot owners in the file. It reads back only:
+
+- The node IDs, shard IDs and port offsets, which go to the shards in line order.
+- The migrating and importing slots, which explain why a node has keys in slots that it does not
+  own. While there are any, a server with an AOF cannot change its shard count or cluster mode.
+- The dropped slots, which stay dropped if the node still owns them.
+- The [goes] mark.
 """
 
 from __future__ import annotations
@@ -63,18 +61,16 @@ class Identity:
 
 
 def resized(identities: Sequence[Identity], size: int, going: int | None = None) -> list[Identity]:
-    """Return the shards' cluster node identities (IDs and ports) after a resize to `size` shards.
+    """Return the node identities for `size` shards, by adding or dropping nodes at the end.
 
-    Identities are normally added or dropped at the end. When exactly one is dropped, `going` may
-    choose it by index, and the last identity fills the gap. For example, [A, B, C, D] with
-    `going=1` becomes [A, D, C].
-
-    A node's ports are the server's ports plus an offset. A new node gets the lowest unused offset.
+    When exactly one node is dropped, `going` may give its index. The last node then fills the gap.
+    For example, [A, B, C, D] with `size=3` and `going=1` becomes [A, D, C].
     """
     found = list(identities[:size])
     if going is not None and size == len(identities) - 1 > going:
         found[going] = identities[-1]
     taken = {one.port_offset for one in found}
+    # A new node gets the lowest unused port offset.
     free = (offset for offset in count(1) if offset not in taken)
     while len(found) < size:
         found.append(Identity(secrets.token_hex(20), secrets.token_hex(20), next(free)))
@@ -82,15 +78,15 @@ def resized(identities: Sequence[Identity], size: int, going: int | None = None)
 
 
 def read_port_offsets(path: str, size: int) -> list[int]:
-    """Return the port offset that `NodesFile.open` will assign to each of `size` nodes.
+    """Return how far each node's port will be from the server's port, with `size` shards.
 
-    A node's ports are the server's ports plus its offset. If the nodes file at `path` is unreadable
-    or invalid, it counts as empty here; `NodesFile.open` reports the error.
+    The offsets are those that `NodesFile.open` will assign, given the nodes file at `path`. An
+    unreadable or invalid file counts as empty.
     """
     try:
         text = Path(path).read_text("utf-8", "replace")
         identities = parse(text)
-    except (OSError, NodesFileError):
+    except (OSError, NodesFileError):  # `NodesFile.open` reports the error
         text, identities = "", []
     return [one.port_offset for one in resized(identities, size, parse_going(text, identities))]
 
@@ -118,11 +114,10 @@ def parse(text: str) -> list[Identity]:
 
 
 def parse_open(text: str, identities: Sequence[Identity]) -> list[State]:
-    """Parse the text of nodes.conf, and return the slots that are migrating or importing.
+    """Return the migrating and importing slots in `text`, the contents of nodes.conf.
 
-    Each item is (node, slot, peer, migrating), where `node` and `peer` are indexes into
-    `identities`. `migrating` is 1 if `node` sends the slot to `peer`, and 0 if it imports the slot
-    from `peer`.
+    Nodes are given by their index in `identities`. For example, (0, 42, 3, 1) means that node 0 is
+    migrating slot 42 to node 3, and (3, 42, 0, 0) that node 3 is importing it from node 0.
     """
     numbers = {identity.id: number for number, identity in enumerate(identities)}
     return [
@@ -150,10 +145,9 @@ def parse_dropped(text: str, identities: Sequence[Identity]) -> dict[int, int]:
 
 
 def parse_going(text: str, identities: Sequence[Identity]) -> int | None:
-    """Return the index in `identities` of the node that the nodes file marks for removal.
+    """Return the index of the node that nodes.conf marks for removal, or None.
 
-    `text` is the file's contents. Return None if no node is marked. In that case, reducing the
-    shard count removes the last node.
+    `text` is the file's contents, and the index refers to `identities`.
     """
     going = {line[:40] for line in text.splitlines() if GOES in line.split()}
     return next((place for place, one in enumerate(identities) if one.id in going), None)
@@ -177,17 +171,15 @@ def require_closed(path: str) -> None:
 
 def render(
     identities: Sequence[Identity],
-    ports: Sequence[tuple[int, int]],
+    ports: Sequence[tuple[int, int]],  # each node's (port, bus port)
     slots: Slots,
-    open_slots: Iterable[State],
-    dropped: Mapping[int, int],
-    going: int | None = None,
+    open_slots: Iterable[State],  # the migrating and importing slots
+    dropped: Mapping[int, int],  # slot removed by DELSLOTS -> the node that had it
+    going: int | None = None,  # the node marked for removal
 ) -> str:
-    """Return the text of the nodes file, in the format of Redis's nodes.conf.
+    """Return the text of nodes.conf, with a line for each node in `identities`.
 
-    `ports` has each node's (port, bus port). `slots` has each slot range's (first, last, node).
-    `open_slots` lists the migrating and importing slots. `dropped` maps each slot removed by
-    DELSLOTS to the node that had it. `going` is the index of the node marked for removal, or None.
+    The other arguments refer to a node by its index in `identities`.
     """
     owners = owners_of(slots)
     for slot, node in dropped.items():
@@ -216,9 +208,10 @@ def render(
 
 
 class NodesFile:
-    """A running server's nodes.conf, which stays locked from `open` until `close`.
+    """A running server's nodes.conf, which is saved whenever the nodes or slots change.
 
-    It is loaded and rewritten at startup, and saved again when the nodes or slots change.
+    Each save replaces the file atomically. The file stays locked from `open` until `close`, because
+    two servers that shared it would have the same node IDs.
     """
 
     def __init__(self, path: str) -> None:
@@ -237,13 +230,11 @@ class NodesFile:
         *,
         logged: bool = False,
     ) -> list[Identity]:
-        """Lock and load the nodes file, update it, and return the identity of each node.
+        """Lock and load the file, and return each shard's node identity. Raises NodesFileError.
 
-        Each shard is one node. `ports` lists each node's (port, bus port), and `slots` lists the
-        slot ranges as (first, last, node). The file is updated to match both.
-
-        Pass `logged=True` if an AOF may exist. In that case, the shard count must not differ from
-        the file's while a slot migration is unfinished. Raises NodesFileError.
+        The file is then saved with the given `ports` and `slots`, as in `resize`. Pass
+        `logged=True` if the server may have an AOF. It is then an error to change the shard count
+        while a slot migration is unfinished.
         """
         try:
             text = self._file.open()
@@ -270,13 +261,10 @@ class NodesFile:
         return self.identities
 
     def resize(self, ports: Sequence[tuple[int, int]], slots: Slots) -> None:
-        """Change the number of nodes to `len(ports)`, and save the file. Raises OSError.
+        """Add or remove nodes until there are `len(ports)`, and save the file. Raises OSError.
 
-        `ports` has each node's (port, bus port), and `slots` has the slot owners to save.
-
-        Nodes are normally added or removed at the end of the list. But when the count drops by one,
-        a node that was marked for removal (see `let_go`) is removed instead. The last node then
-        takes its index.
+        `ports` has each node's (port, bus port), and `slots` has the slot owners. Nodes are added
+        or removed at the end, unless `let_go` has chosen the one to remove.
         """
         self.identities = resized(self.identities, len(ports), self.going)
         self.going = None
@@ -284,10 +272,10 @@ class NodesFile:
         self.save(slots, self.open_slots, self.dropped)
 
     def let_go(self, place: int | None, slots: Slots) -> None:
-        """Record in the nodes file which node is about to be removed. Raises OSError.
+        """Mark the node at index `place` for removal, and save the file. Raises OSError.
 
-        `place` is the node's index, or None to cancel. `slots` has the slot owners to write to the
-        file. The record lets a server that restarts with one shard fewer finish the removal.
+        That node is removed when the shard count next drops by one, even if that happens at a
+        restart. Pass None to clear the mark. `slots` has the slot owners to save.
         """
         self.going = place
         self.save(slots, self.open_slots, self.dropped)

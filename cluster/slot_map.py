@@ -41,11 +41,10 @@ def first_slots(directory: Path, shards: int) -> Slots:
 
 
 def store_if_unusable(directory: Path, slots: Slots, shards: int, began: int) -> None:
-    """Write `slots` to the slot map file, unless it already holds a valid map for `shards` shards.
+    """Write `slots` to the slot map file, unless it has a valid map for `shards` shards.
 
-    Called when a server resumes after a failed upgrade to a new version. `shards` is its current
-    shard count. `began` is the count that it started with, which appears in the AOF file names.
-    Raises OSError.
+    `began` is the shard count that the server started with. The file records it because the AOF
+    paths depend on it. Raises OSError.
     """
     with contextlib.suppress(layout.LayoutError):
         if len(slot_files.read_slot_map(directory) or ()) == shards:

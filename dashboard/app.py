@@ -6,8 +6,8 @@
                         POST: actions, which require the session's CSRF token
     /metrics, /healthz  for monitoring systems
 
-Pages are static. Scripts insert all values as text, so a key or client name can never become
-markup, and the content security policy forbids all other scripts.
+To prevent cross-site scripting, the HTML is static, and its JavaScript inserts values such as key
+names only as text. The content security policy forbids all other scripts.
 """
 
 from __future__ import annotations

@@ -61,15 +61,14 @@ class Credentials:
 
 @dataclass(frozen=True, slots=True)
 class Polls:
-    """Counts the dashboard's own polling commands, such as INFO, across all its connections.
+    """Counts the commands that the dashboard sends to poll the server, by command name.
 
-    The counts are used to leave those calls out of the list of busiest commands. `sent` is
-    incremented before a command is sent, and `finished` once it has completed or failed. Both are
-    keyed by the command's name in INFO commandstats.
+    The list of busiest commands subtracts these calls, so that it shows only the clients' load.
     """
 
-    sent: Counter[str] = field(default_factory=Counter)
-    finished: Counter[str] = field(default_factory=Counter)
+    # Both use the command names of INFO commandstats.
+    sent: Counter[str] = field(default_factory=Counter)  # counted just before sending
+    finished: Counter[str] = field(default_factory=Counter)  # counted on completion or failure
 
 
 @dataclass(frozen=True, slots=True)

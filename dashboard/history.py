@@ -117,11 +117,10 @@ class SlotHistory:
         self._minutes[-1].add(columns)
 
     def rows(self, at: float, measure: int) -> bytes:
-        """Return per-slot stats for the hour before Unix time `at`, packed as 32-bit floats.
+        """Return one slot stat for the hour before Unix time `at`, as rows of 32-bit floats.
 
-        There is one row for each minute that has data. A row holds its age in minutes, then one
-        value for each group of SLOTS_TOGETHER adjacent slots. `measure` selects keys (0), bytes (1)
-        or ops per second (2).
+        `measure` selects keys (0), bytes (1) or ops per second (2). Each minute with data has one
+        row: its age in minutes, then the sum for each group of SLOTS_TOGETHER adjacent slots.
         """
         now = int(at // 60)
         found = []

@@ -1,12 +1,11 @@
-"""Computes the headline latency that the dashboard displays.
+"""Computes the single latency figure that the dashboard shows for the whole server.
 
-That latency is the larger of two values:
+It is the larger of two values:
 
-- The highest recent p99 of any command. One percentile over all calls would hide a slow command
-  behind a frequent fast one. The shards' own histograms are not enough here, because they miss the
-  time that a cross-shard command waits for locks and for other shards.
-- The time that commands wait in a shard's queue. No histogram includes this for single-shard
-  commands, so the workers measure it by timing round trips to the shards.
+- The recent p99 of the slowest command. One p99 over all commands would hide a slow command behind
+  a frequent fast one.
+- The time that commands wait in a shard's queue. The p99 of a single-shard command leaves this out,
+  so the I/O workers measure it by timing round trips to the shards.
 """
 
 from __future__ import annotations
@@ -42,6 +41,8 @@ class CommandLatency:
 
     def add(self, look: InfoSample) -> None:
         """Record the latency histograms from an INFO sample that has the commandlatency section."""
+        # The per-shard histograms would not do, because they miss the time that a cross-shard
+        # command waits for locks and for other shards.
         histograms = {
             name.removeprefix(FIELD): parse_histogram(text)
             for name, text in look.info.items()
@@ -54,13 +55,10 @@ class CommandLatency:
             samples.popleft()
 
     def totals(self) -> dict[str, Any]:
-        """Return the recent p99 latency of the slowest command, and that command's name.
+        """Return {"latency": the highest p99 in microseconds, "slowest_command": its command}.
 
-        The dict's keys are "latency", in microseconds, and "slowest_command". Both values are None
-        if there is no data.
-
-        INFO's queue_wait_usec, the longest recent round trip to a shard, may exceed every command's
-        p99. It is then returned as "latency", and "slowest_command" is None.
+        If the wait in a shard's queue is longer than every p99, that wait is the latency, and the
+        command is None. Both are None if there is no data.
         """
         latency: float | None = self._queue_wait
         slowest = None

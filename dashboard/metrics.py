@@ -1,8 +1,8 @@
-"""Builds the /metrics response: the server's stats, under redis_exporter's metric names.
+"""Builds the /metrics response: the server's stats in the Prometheus format.
 
-The `redis_` metrics cover the whole server and keep redis_exporter's labels, so existing alerts and
-aggregations still work. Metrics with no Redis equivalent, mainly per shard and per worker, start
-with `shardis_`. Until a process has reported its stats, only its state and restart count appear.
+The `redis_` metrics cover the whole server. They have redis_exporter's names and labels, so that
+existing alerts and queries still work. Metrics that Redis lacks, such as those per shard, start
+with `shardis_`.
 """
 
 from __future__ import annotations
@@ -422,6 +422,7 @@ class Scrape(Collector):
 
     def _processes(self) -> Iterator[Metric]:
         status = self._look.status
+        # Until a process has reported its stats, only its state and restart count appear.
         shards = [shard for shard in status.shards if is_known(shard)]
         for name, field, help_text in OF_SHARDS:
             family = family_of(f"shardis_shard_{name}", help_text, ["shard"])
@@ -521,10 +522,10 @@ def family_of(name: str, help_text: str, labels: list[str]) -> Any:
 
 
 async def scrape(target: Target, credentials: Credentials | None) -> bytes:
-    """Fetch the server's stats with the scraper's credentials, and return them as Prometheus text.
+    """Log in to the server, fetch its stats, and return them as Prometheus text.
 
-    `credentials` may be None if the server has no password. If the server is unreachable, the text
-    reports redis_up 0. Raises Refusal if the server rejects the credentials or INFO.
+    If the server is unreachable, the text reports redis_up 0. Raises Refusal if the server rejects
+    the login or INFO. With `credentials=None`, no password is sent.
     """
     began = time.monotonic()
     try:

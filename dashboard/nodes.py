@@ -13,11 +13,7 @@ from shardctl.common.nodes import parse_cluster
 
 
 async def cluster_nodes(request: Request, session: Session) -> Response:
-    """Return the role and health of every cluster node, as this server sees them.
-
-    The JSON response also has a field "served", with the slot ranges of this node, or of its
-    primary if it is a replica.
-    """
+    """Return the role and health of every cluster node as JSON, as this server sees them."""
     info, nodes = [await session.call("CLUSTER", part) for part in ("INFO", "NODES")]
     try:
         cluster = parse_cluster(info.decode(errors="replace"), nodes.decode(errors="replace"))
@@ -37,6 +33,7 @@ async def cluster_nodes(request: Request, session: Session) -> Response:
         }
         for node in cluster.nodes
     ]
+    # `served` is the slot ranges of this node, or of its primary if it is a replica.
     owner = next((node.primary or node.id for node in cluster.nodes if node.myself), "")
     served = next((node.slots for node in cluster.nodes if node.id == owner), [])
     return JSONResponse(

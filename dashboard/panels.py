@@ -110,14 +110,13 @@ async def _in_database(session: Session, database: int, *commands: Sequence[Word
 
 
 async def _scan(session: Session, database: int, slot: int, groups: KeyGroups) -> list[bytes]:
-    """Scan one slot of a database, and return the keys found. Raises Refusal.
+    """Return keys from one slot of a database, using SCAN. Raises Refusal.
 
-    The server's SCAN visits the slots in order, and cursor N starts at slot N. The scan stops early
-    after KEYS_SHOWN keys or SCAN_STEPS_MAX calls. `groups` holds the server's key group rules,
-    which affect the slot that a key hashes to.
+    The scan stops once it has KEYS_SHOWN keys, or after SCAN_STEPS_MAX calls. `groups` has the
+    server's hashing rules, which are needed to compute a key's slot.
     """
     found: list[bytes] = []
-    cursor = slot
+    cursor = slot  # the server's SCAN visits the slots in order, and cursor N starts at slot N
     for _ in range(SCAN_STEPS_MAX):
         (reply,) = await _in_database(session, database, ("SCAN", cursor, "COUNT", KEYS_SHOWN))
         if isinstance(reply, Refusal):
@@ -180,11 +179,7 @@ async def clients(request: Request, session: Session) -> Response:
 
 
 async def configuration(request: Request, session: Session) -> Response:
-    """List the directives that CONFIG GET shows this user, with their values and defaults.
-
-    Passwords are masked. In each entry, "fixed" means that a change needs a restart, and "idle"
-    that the directive has no effect in shardis.
-    """
+    """List the directives from CONFIG GET with their values and defaults, masking passwords."""
     words = await session.call("CONFIG", "GET", "*")
     found = []
     for name, value in zip(words[::2], words[1::2], strict=True):
@@ -198,9 +193,9 @@ async def configuration(request: Request, session: Session) -> Response:
                 "name": name.decode(),
                 "value": HIDDEN if secret and value else readable(value),
                 "default": default,
-                "fixed": Mark.IMMUTABLE in directive.marks,
+                "fixed": Mark.IMMUTABLE in directive.marks,  # a change needs a restart
                 "secret": secret,
-                "idle": directive.name in NOT_ACTED_ON,
+                "idle": directive.name in NOT_ACTED_ON,  # it has no effect in shardis
             }
         )
     return JSONResponse(sorted(found, key=lambda one: str(one["name"])))

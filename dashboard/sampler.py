@@ -44,9 +44,8 @@ logger = logging.getLogger("shardis")
 class Sampler:
     """Polls the server with INFO, and delivers the resulting stats to open browser pages.
 
-    The stats from one poll are called a frame. `target` is the server's address, and may be
-    replaced at any time. `credentials` is a callback that returns the logins to try, starting with
-    the dashboard's own. If none works, the pages show the error.
+    `target` is the server's address, and may be replaced at any time. `credentials()` returns the
+    logins to try, in order. If none works, the pages show the error.
     """
 
     def __init__(self, target: Target, credentials: Callable[[], Iterable[Credentials]]) -> None:
@@ -56,7 +55,7 @@ class Sampler:
         self.slot_history = SlotHistory()
         self.timelines = {seconds: Timeline(seconds, step) for seconds, step in RANGES.items()}
         self.replication = ReplicationHistory()
-        self.frame: dict[str, Any] = {}  # the latest frame; empty before the first sample
+        self.frame: dict[str, Any] = {}  # the stats from the latest sample; empty before the first
         self.look: InfoSample | None = None
         self.problem = "Connecting to the server."  # "" if the last sample succeeded
         self.is_refused = False  # the server is up, but refuses INFO
@@ -142,14 +141,11 @@ class Sampler:
         return reply.decode("utf-8", "surrogateescape")
 
     async def _survey(self) -> None:
-        """Sample the per-slot stats, if a sample is due. Raises Refusal, OSError.
-
-        Shards collect these stats only during the minute after an INFO slotstats request. A sample
-        therefore takes two calls: the first starts the collection, and the second reads the
-        results.
-        """
+        """Start or finish a sample of the per-slot stats, if due. Raises Refusal, OSError."""
         if time.monotonic() - self._slots_at < SURVEY_SECONDS:
             return
+        # Shards collect these stats only for a minute after an INFO slotstats request. So one call
+        # starts the collection, and the next reads the results.
         self._is_surveyed = not self._is_surveyed
         if self._is_surveyed:
             await self.text("slotstats")

@@ -64,16 +64,16 @@ class Session:
         self.seen_at = time.monotonic()
 
     async def check(self) -> None:
-        """Check that the credentials still work, at most once every CHECK_SECONDS.
+        """Check that this session's user can still log in and run INFO.
 
-        This logs in on a new connection and runs INFO, because an open connection would survive a
-        password change. Raises Refusal if the server rejects either step, and OSError if it is
-        unreachable.
+        Raises Refusal if not, and OSError if the server is unreachable. Within CHECK_SECONDS of the
+        last check, this does nothing.
         """
         now = time.monotonic()
         if now - self._checked_at < CHECK_SECONDS:
             return
         self._checked_at = now
+        # Use a new connection, because an open one would survive a password change.
         connection = await Connection.open(self._target(), self.credentials)
         try:
             await connection.call("INFO", "server")
@@ -83,8 +83,8 @@ class Session:
     async def run(self, *commands: Sequence[Word]) -> list[Any]:
         """Pipeline commands as this session's user, and return their replies.
 
-        An error reply is returned as a Refusal, not raised. If the connection is lost, reconnect
-        and retry once. Raises Refusal if the server rejects a new connection, and OSError if it is
+        A command's error is returned as a Refusal, not raised. If the connection breaks, the
+        pipeline is sent once more. Raises Refusal if the login fails, and OSError if the server is
         unreachable.
         """
         self.seen_at = self.used_at = time.monotonic()
@@ -190,9 +190,8 @@ class Sessions:
     ) -> tuple[str, Session]:
         """Sign in, and return the cookie secret and the new session. Raises Refusal, OSError.
 
-        The user must be allowed to run INFO. Their other permissions are looked up with ACL DRYRUN,
-        preferably through `ask`, which runs a command on the dashboard's own connection. The user's
-        connection is only the fallback, because a denied ACL DRYRUN adds an entry to ACL LOG.
+        The user must be allowed to run INFO. `ask` runs a command on the dashboard's own
+        connection, and is used to look up the user's other permissions.
         """
         async with self._attempts:
             session = Session(credentials, self._target)
@@ -216,6 +215,7 @@ class Sessions:
         rights = dict.fromkeys(RIGHTS, False)
         for name, words in RIGHTS.items():
             call = "ACL", "DRYRUN", session.credentials.name, *words
+            # Try the user's own connection last, because a denied ACL DRYRUN shows up in ACL LOG.
             for asked in (ask, session.call):
                 if asked is None:
                     continue

@@ -74,11 +74,9 @@ class Timeline:
         self._weights: list[float] = []  # seconds sampled so far for each value of the last point
 
     def add(self, at: float, seconds: float, shards: Sample) -> None:
-        """Record a sample that covers the `seconds` before the Unix time `at`. O(shards * series)
+        """Record a sample that covers the `seconds` before Unix time `at`. O(shards * series)
 
-        `shards` has one dict of stats per shard, or per replication peer if this timeline charts
-        those. Averages are weighted by time, because sampling speeds up while a dashboard page is
-        open.
+        `shards` has one dict of stats for each line of the chart: a shard or a replication peer.
         """
         values = self._point_at(at).values
         missing = len(shards) * len(self._series) - len(values)
@@ -88,6 +86,7 @@ class Timeline:
         for index, (series, value) in enumerate(sampled):
             if value is None:
                 continue
+            # Averages are weighted by time, because sampling speeds up while a page is open.
             self._weights[index] += seconds
             if math.isnan(values[index]):
                 values[index] = value

@@ -155,9 +155,9 @@ def shown(
 ) -> dict[str, Any]:
     """Return the stats that the page displays for the INFO sample `look`.
 
-    `before` is the previous sample, used for rates. `window` is an older one, used for stats that
-    are too noisy over one second: latency percentiles, the hit rate and the busiest commands.
-    `percentiles` holds the fields of INFO latencystats, which is fetched less often.
+    Rates are measured since `before`, the previous sample. Noisier stats, such as latency and the
+    hit rate, are measured since `window`, an older sample. `percentiles` has the fields of the
+    latest INFO latencystats.
     """
     status = look.status
     add_rates(status, before.status)

@@ -1,8 +1,8 @@
-"""Runs Lua 5.1 for scripts and functions. Importing this package loads the Lua library.
+"""Runs Lua 5.1 for scripts and functions, using the interpreter in the lupa package.
 
-The interpreter comes from lupa's wheel, whose extension module exports the C API
-(docs/decisions/lua-from-lupa.md). Our extension modules are not linked against that module. They
-resolve its symbols at load time, so this package must make the symbols global first.
+Our extension modules call Lua's C API, but are not linked against it. Importing this package loads
+lupa's library with global symbols, so that they can find the API when they are loaded. See
+docs/decisions/lua-from-lupa.md.
 """
 
 import ctypes

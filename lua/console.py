@@ -1,7 +1,8 @@
-"""Implements the commands and output of the Lua debugger (SCRIPT DEBUG), which match Redis's.
+"""Implements the commands and output of the Lua debugger (SCRIPT DEBUG), as in Redis.
 
-lua/debugger calls the `Console` at each line of the script, and provides the `Frame` to inspect.
-Output is buffered, and sent to the client when the script stops to wait for a command.
+At each line of the script, lua/debugger.pyx asks the `Console` whether to stop. When the script
+stops, the console sends its buffered output to the client. It then runs the client's commands,
+until one resumes or aborts the script.
 """
 
 from __future__ import annotations
@@ -138,12 +139,10 @@ class Frame(Protocol):
 
 
 class Console:
-    """Holds the state of one debugging session, and runs the client's debugger commands.
+    """Holds the state of one Lua debugging session, and runs the client's debugger commands.
 
-    `script` is the Lua source. `ask` sends output to the client and returns the client's next
-    command, or [] if the client has disconnected. `busy_ms` is the busy-reply-threshold. If the
-    script runs uninterrupted for that long, the debugger pauses it and reports a possible infinite
-    loop.
+    `ask` sends output to the client and returns its next command, or [] if it has disconnected. A
+    script that runs for `busy_ms` without stopping is paused as a possible infinite loop.
     """
 
     def __init__(self, script: bytes, ask: Callable[[bytes], list[bytes]], busy_ms: int) -> None:
@@ -163,11 +162,10 @@ class Console:
     # Events from the script
 
     def stops(self, late: bool) -> bool:
-        """Return whether the debugger should stop the script at the current line.
+        """Return whether to stop at the current line, because of stepping or a breakpoint.
 
-        It stops when stepping and at breakpoints. `late` turns on a timeout check as well: stop if
-        the script has run for `wait_seconds` since the last stop. Lua's instruction count hook,
-        which fires periodically, passes `late=True`.
+        With `late`, also stop if the script has run too long since the last stop. Lua's periodic
+        instruction count hook passes `late=True`.
         """
         if late and not self.steps and not self._is_at_breakpoint():
             return time.monotonic() - self.since >= self.wait_seconds

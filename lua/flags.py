@@ -56,11 +56,10 @@ def script_flags(text: bytes) -> tuple[ScriptFlags, int]:
 
 
 def flags_of_call(args: list[bytes], look_up: Callable[[bytes, bytes], int | None]) -> ScriptFlags:
-    """Return the flags of the script or function that an EVAL, EVALSHA or FCALL calls.
+    """Return the flags of the script or function that the EVAL, EVALSHA or FCALL `args` runs.
 
-    If it is unknown or has no valid shebang, return COMPATIBLE, which means "no declared flags".
-    `look_up(b"EVALSHA", digest)` and `look_up(b"FCALL", name)` must return the stored flags, or
-    None if there are none.
+    Return COMPATIBLE (no declared flags) if it is unknown or has no valid shebang. `look_up`
+    returns a stored script's flags or None, given (b"EVALSHA", digest) or (b"FCALL", name).
     """
     how = args[0].upper().removesuffix(b"_RO")
     try:
@@ -71,11 +70,10 @@ def flags_of_call(args: list[bytes], look_up: Callable[[bytes, bytes], int | Non
 
 
 def command_flags(scripts: Iterable[ScriptFlags]) -> F:
-    """Return the command flags that decide whether the server may run these scripts now.
+    """Convert the flags of one or more scripts, as in an EXEC, to one set of command flags.
 
-    There are several scripts when an EXEC contains several calls. WRITE and DENYOOM are set if any
-    script needs them, and STALE only if every script allows stale data. Scripts without a shebang
-    add no restriction.
+    The strictest script wins: WRITE and DENYOOM are set if any script needs them, and STALE only if
+    all allow stale data. Scripts without a shebang are ignored.
     """
     flags = F.STALE
     for declared in scripts:

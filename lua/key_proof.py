@@ -1,11 +1,12 @@
-"""Tries to prove from a script's text that it uses only its KEYS, and no server-wide state.
+"""Checks from a script's source that it uses only its KEYS, and no server-wide state.
 
-The proof is conservative. Every call must have the form `redis.call("NAME", ...)`, or the same with
-`pcall`. Each key argument must be `KEYS[i]`, or a local variable that is initialized to `KEYS[i]`
-and never reassigned.
+The check is conservative, so it rejects some harmless scripts. A script passes only if:
 
-The proof looks only at tokens, so it assumes valid Lua. That is safe, because a script that does
-not compile uses no keys.
+- Every call has the form `redis.call("NAME", ...)` or `redis.pcall("NAME", ...)`.
+- Every key argument is `KEYS[i]`, or a local variable that is set to `KEYS[i]` and never changed.
+
+The check looks only at tokens, and assumes valid Lua. That is safe, because a script that does not
+compile uses no keys.
 """
 
 from __future__ import annotations
@@ -52,8 +53,8 @@ PADDING: Final = 4  # empty tokens at both ends, so that lookaround needs no bou
 def uses_only_keys(text: bytes, key_range: Callable[[bytes], KeyRange | None]) -> bool:
     """Return whether the script `text` provably uses only the keys in KEYS. O(text)
 
-    `key_range` maps a command name to its key positions. It returns None for a command that the
-    script must not call, and the proof then fails.
+    `key_range` returns the key positions of a command, given its name. If it returns None for a
+    command that the script calls, the result is False.
     """
     if text.startswith(b"#!"):
         text = text.partition(b"\n")[2]

@@ -28,11 +28,10 @@ class ScriptSession:
         self.server_cluster: Any = None  # the Cluster to use if the whole server is a cluster node
 
     def come_by(self, client: Any) -> None:
-        """Make a script's commands see the same connection details as the client that runs it.
+        """Copy the cluster view, local address and transport of the client that runs a script.
 
-        This copies the client's view of the cluster, its local address, and its transport (such as
-        "tcp" or "tls"). `client` is the client's session, or None if a worker sent the script to
-        this shard. With None, only the view of the cluster is set, to `self.server_cluster`.
+        `client` is None if the client is connected to another process. Only the cluster view is
+        then set, to `self.server_cluster`.
         """
         self.cluster = self.server_cluster if client is None else client.cluster
         if client is not None:

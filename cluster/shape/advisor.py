@@ -29,8 +29,7 @@ REQUESTS_MAX: Final = 4096
 class Advisor:
     """Recommends a shard count, based on the load and on samples of the requests.
 
-    Call `step` once a second. Before each call, ask `wants_sample` whether to pass it a new sample
-    of requests. Only a one-shard server is sampled.
+    Call `step` once a second. Pass it a sample of the requests whenever `wants_sample` is true.
     """
 
     def __init__(self, machine: Machine) -> None:
@@ -54,9 +53,9 @@ class Advisor:
     ) -> Advice | None:
         """Evaluate one second of load. Return new advice, or None to keep the previous advice.
 
-        `sample` is None if no requests were sampled. `groups` has the current key group rules,
-        which keep keys with a common prefix in one slot. With `may_learn`, the advice may add rules
-        that are learned from the sampled requests, or drop rules that were learned earlier.
+        `sample` is None if no requests were sampled. `groups` has the current rules for keeping
+        related keys in one slot. With `may_learn`, the advice may add rules, or drop those that it
+        added earlier.
         """
         self._tick += 1
         if sample is None:
@@ -90,29 +89,26 @@ class Advisor:
             self._merges.append(self._tick)
 
     def _close_window(self) -> Sequence[Request]:
-        """End the sampling window, and return the sampled requests for choosing a shard count.
-
-        If the window has few requests, those of earlier windows are included too, so that a quiet
-        night does not erase the day's traffic.
-        """
+        """End the sampling window, and return the sampled requests to base a decision on."""
         window, self._window, self._sampled_ticks = self._window, [], 1
         if sum(request.weight for request in window) < REQUESTS_MIN:
+            # Keep the earlier requests too, so that a quiet night does not erase the day's traffic.
             window = [*self._evidence, *window]
         self._evidence = window[-REQUESTS_MAX:]
         return self._evidence
 
     def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
-        """Return `advice` if it has been steady for long enough, or else advice to change nothing.
+        """Hold back advice to resize until the need has lasted for at least STEADY_TICKS.
 
-        The advice must point in one direction (more shards, or fewer) for STEADY_TICKS seconds. The
-        wait for more shards is longer if the shard count was recently reduced more than once.
-        `shards` is the current count, and `ticks` is how many seconds of load `advice` is based on.
+        Return `advice` once it has, and until then advice to stay at the current count, `shards`.
+        `ticks` is the number of seconds of load that `advice` is based on.
         """
         direction = (advice.shards > shards) - (advice.shards < shards)
         if direction != self._direction:
             self._direction, self._since = direction, self._tick - ticks
         self._merges = [tick for tick in self._merges if self._tick - tick < RECENT_TICKS]
-        # The first merge adds no delay, since the next split can learn from what caused it.
+        # Recent merges delay the next split. The first does not, since that split can learn from
+        # what caused it.
         repeats = max(len(self._merges) - 1, 0) if direction > 0 else 0
         wait = min(STEADY_TICKS * BACKOFF**repeats, RECENT_TICKS) - (self._tick - self._since)
         if not direction or wait <= 0:

@@ -1,7 +1,7 @@
-"""Predicts what sampled traffic would cost on any number of shards.
+"""Predicts how much CPU time a sample of requests would take on any number of shards.
 
-Slots are assumed to land on shards at random, so a forecast does not depend on the slot map. The
-cost constants are rounded measurements; only their order of magnitude affects a decision.
+A request costs extra if its keys are on several shards. The forecast estimates how often that
+happens by assuming that each slot is on a random shard, so it needs no real slot assignment.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Final
 from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import KeyGroups
 
+# These costs are rounded measurements. Only their order of magnitude affects a decision.
 DEPENDENT_US: Final = 30.0
 """The extra CPU time of a Kind.DEPENDENT request, such as a script, that spans shards."""
 EXEC_US: Final = 8.0

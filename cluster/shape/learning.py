@@ -1,15 +1,16 @@
-"""Learns key groups by finding the keys that sampled requests use together.
+"""Infers rules that put keys in the same slot if requests use them together.
 
-Key groups are rules that give keys an implied hash tag by prefix, so that they share a slot. There
-are two kinds of candidate rule:
+A script or transaction is cheaper if all its keys are on one shard. A key group rule arranges that
+without renaming any key: it gives the keys with a certain prefix an implied hash tag. This module
+looks at sampled requests, and proposes two kinds of rule:
 
-- If a request's keys have a common prefix, as `user:7:cart` and `user:7:name` do, a rule can hash
-  only the part up to a separator (`user:7:`).
-- If they have different prefixes, such as `pending` and `working:`, rules can give all of those
+- If keys have a common prefix, as `user:7:cart` and `user:7:name` do, one rule hashes only that
+  prefix, `user:7`.
+- If they have different prefixes, such as `pending` and `working:`, several rules give those
   prefixes the same tag. The code calls such prefixes *stems*.
 
-Candidates are added greedily, best first. A rule also applies to future keys, so it is made as
-narrow as the sample allows.
+The best proposal is adopted, and the search repeats. Each rule is as narrow as the sample allows,
+because it will also apply to future keys.
 """
 
 from __future__ import annotations
@@ -54,10 +55,10 @@ Candidate = tuple[Rule, ...]
 
 
 def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
-    """Return `groups` plus new rules that put the keys of each sampled request in one slot.
+    """Return the hashing rules `groups`, plus new ones that keep a request's keys together.
 
-    A key group rule gives all keys with some prefix an implied hash tag. Requests that can be split
-    by key, such as MGET, are ignored.
+    The new rules put keys in one slot if requests in `sample` use them together. Requests that can
+    be split by key, such as MGET, are ignored.
     """
     counts = Counter(
         frozenset(request.keys)
@@ -75,10 +76,9 @@ def learn_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
 
 
 def prune_groups(sample: Sample, groups: KeyGroups) -> KeyGroups:
-    """Return `groups` without the learned rules that put most of the data into one slot.
+    """Return the hashing rules `groups`, minus any that put most of the data in one slot.
 
-    Each rule keeps the keys with some prefix in one slot. Learned rules are those that the server
-    has inferred from requests. Configured rules are always kept.
+    Only rules from `learn_groups` are dropped. Rules that the operator configured are kept.
     """
     kept = (rule for rule in groups.learned if not _gathers_data(groups, (rule.prefix,), sample))
     return groups.with_learned(kept)
@@ -90,16 +90,14 @@ def _limited(requests: list[tuple[Keys, int]]) -> dict[Keys, int]:
 
 
 def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> KeyGroups | None:
-    """Return the key group rules `groups` plus the best new rules, or None if none help enough.
+    """Return `groups` plus the new rules that make the most requests single-slot.
 
-    Candidates are ranked by how many multi-slot requests they turn into single-slot ones.
-    `requests` maps each set of keys to the number of requests that use it.
-
-    Rules that group keys with a common prefix are tried first. If none helps, the fallback is rules
-    that give several different prefixes the same hash tag.
+    Return None if no rules help enough. `requests` maps each set of keys to the number of requests
+    that use it.
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
+    # Give different prefixes one tag only if no rule for a common prefix helps.
     for propose in (_prefix_rules, _tag_rules):
         best, best_gain = None, SUPPORT_MIN - 1
         for candidate in propose(groups, movable)[:CANDIDATES_MAX]:
@@ -131,11 +129,9 @@ def _has_tag(key: bytes) -> bool:
 
 
 def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample) -> bool:
-    """Return whether the rules `groups` would put most sampled keys or bytes into one slot.
+    """Return whether the hashing rules `groups` put most sampled keys or bytes in one slot.
 
-    The rules give keys an implied hash tag by prefix. Only slots that hold a key starting with one
-    of `prefixes` are considered. The test on bytes applies only if the slot's estimated size,
-    scaled up from the sample, exceeds SMALL_BYTES.
+    Only the slots of keys that start with one of `prefixes` are checked.
     """
     fed = {groups.hashed_part(key) for key, _ in sample.stored if key.startswith(prefixes)}
     counts: Counter[bytes] = Counter()
@@ -151,11 +147,10 @@ def _gathers_data(groups: KeyGroups, prefixes: tuple[bytes, ...], sample: Sample
 
 
 def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
-    """Return candidate rules that give keys with a common prefix the same slot.
+    """Propose rules that hash keys by their common prefix, the most useful first.
 
-    For example, a rule can hash `user:7:cart` and `user:7:name` by `user:7` alone. `requests`
-    counts the requests for each set of keys. The candidates that cover the most requests come
-    first.
+    For example, if requests use `user:7:cart` with `user:7:name`, a rule can hash both as `user:7`.
+    `requests` maps each set of keys to the number of requests that use it.
     """
     # (separator, first word, depth) -> the number of requests for each shared key prefix
     families: defaultdict[tuple[bytes, bytes, int], Counter[bytes]] = defaultdict(Counter)
@@ -210,14 +205,12 @@ def _tag_component(
 ) -> Iterator[Rule]:
     """Yield rules that put all `keys` in one slot, by giving their prefixes one hash tag.
 
-    `keys` maps each key to its use count. `stems` maps each key to the prefix that a rule would
+    `keys` maps each key to its use count. `stems` maps each key to the prefix that its rule should
     match, such as `user:` for `user:7`.
-
-    To leave busy keys in their slot, reuse the most used of the tags that the keys already have. A
-    tag qualifies only if it is a prefix of its key's stem. For example, the untagged key `user:7`
-    acts as its own tag, but does not qualify: it names just one user of many. If no tag qualifies,
-    one of the stems becomes the tag.
     """
+    # Reuse the tag that these keys use most, so that the busiest keys stay in their slot. Only a
+    # tag that is a prefix of the stem qualifies. For example, the untagged key `user:7` is its own
+    # tag, but it names just one user of many.
     parts: Counter[bytes] = Counter()
     for key, count in keys.items():
         if stems[key].startswith(part := groups.hashed_part(key)):
@@ -228,11 +221,10 @@ def _tag_component(
 
 
 def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
-    """Map each key to its stem: its longest commonly used prefix, or b"" if it has none.
+    """Map each key to its longest prefix that many requests share, or to b"" if it has none.
 
-    For example, if requests name many different user IDs, the stem of `user:7:cart` is `user:`. A
-    stem ends at a word boundary. `requests` maps each set of keys to the number of requests that
-    use it.
+    For example, `user:7:cart` maps to `user:` if the requests name many different users. `requests`
+    maps each set of keys to the number of requests that use it.
     """
     uses: Counter[bytes] = Counter()
     for keys, count in requests.items():

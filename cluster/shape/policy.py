@@ -1,12 +1,15 @@
-"""Decides the shard count from the load, and from a sample of requests and keys.
+"""Decides how many shards a server with `shards auto` should have.
 
-One shard is split into several only if the gain outweighs the cost of cross-shard coordination. If
-there are spare CPUs and that cost is predicted to be small, the split happens while the load is
-still low. Otherwise it waits until the shard is the bottleneck, or until the dataset is so large
-that saves and restarts are slow.
+More shards use more CPUs, but requests that span shards cost extra. So a server with one shard
+splits only if the predicted gain outweighs that cost:
 
-The thresholds for splitting and for merging back are far apart, so that the count does not flap.
-All functions are pure; advisor.py keeps the state between decisions.
+- If the cost is small and there are spare CPUs, it splits while the load is still low.
+- Otherwise it waits until the shard is the bottleneck, or until the dataset is so large that
+  saves and restarts are slow.
+
+The shards merge again if the measured cost is too high. The thresholds for splitting and merging
+are far apart, so that the count does not flap. All functions here are pure; advisor.py keeps the
+state.
 """
 
 from __future__ import annotations
@@ -118,10 +121,9 @@ class Advice:
 
 
 def allowance(machine: Machine, load: Load) -> tuple[int, float]:
-    """Return (shard limit, overhead limit), the two bounds for choosing a shard count.
+    """Return the most shards that `load` can use, and the most overhead that it justifies.
 
-    The shard limit is the most shards that `load` can put to use on `machine`. Overhead is the time
-    spent on cross-shard coordination, divided by the time spent on useful work.
+    Overhead is the time spent on coordinating shards, divided by the time spent on useful work.
     """
     worker_us = load.round_trips * WORKER_ROUND_TRIP_US + load.commands * WORKER_COMMAND_US
     useful = math.ceil(HEADROOM * machine.workers * load.work * 1e6 / max(worker_us, 1))
@@ -146,11 +148,10 @@ def needs_sample(machine: Machine, load: Load) -> bool:
 def advise_split(
     machine: Machine, load: Load, sample: Sample, groups: KeyGroups, *, may_learn: bool
 ) -> Advice:
-    """Return advice on whether a single-shard server should split, and into how many shards.
+    """Advise a server with one shard on how many shards it should have. O(sample)
 
-    `groups` has the current key group rules, which keep keys with a common prefix in one slot. With
-    `may_learn`, the advice may infer new rules from `sample`, or drop rules that were inferred
-    earlier. O(sample)
+    `groups` has the current rules for keeping related keys in one slot. With `may_learn`, the
+    advice may add rules inferred from `sample`, or drop rules that were inferred earlier.
     """
     if not needs_sample(machine, load):
         return advise_quiet(machine)
@@ -203,11 +204,10 @@ def advise_quiet(machine: Machine) -> Advice:
 
 
 def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
-    """Return the advice to keep one shard, explaining why `shards` shards would not help.
+    """Return advice to stay at one shard, with the reason why `shards` would not help.
 
-    If the predicted cross-shard overhead exceeds `overhead_max`, the advice blames requests that
-    would span shards. Otherwise it blames a single key or key group for having too much of the data
-    or the load.
+    The reason is either that cross-shard overhead would exceed `overhead_max`, or that one slot has
+    too much of the data or the load.
     """
     if forecast.overhead(shards) > overhead_max:
         share = forecast.share(Kind.DEPENDENT, shards) + forecast.share(Kind.EXEC, shards)
@@ -222,13 +222,10 @@ def _objection(forecast: Forecast, shards: int, overhead_max: float) -> Advice:
 
 
 def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -> Advice:
-    """Advise whether a server with several shards should have fewer, more or the same number.
+    """Advise a server with several shards on how many it should have, given its load.
 
-    The advice is based on the measured cross-shard load.
-
-    `has_learned` is true if the server has created key groups by itself: rules that keep keys with
-    a common prefix in one slot. Such a rule can put most keys on one shard. The advice is then to
-    merge into one shard, if that is feasible, so that the rule can be reviewed.
+    `has_learned` says whether the server has inferred any rules for keeping related keys in one
+    slot.
     """
     shards = load.shards
     if shards > machine.shards_max:
@@ -242,6 +239,7 @@ def advise_several(machine: Machine, load: Load, *, has_learned: bool = False) -
             reason = f"{rate}, but the data is too large to merge automatically"
             return Advice(shards, reason, remedy, is_stuck=True)
         return Advice(1, f"{rate}, and one shard can take the load", "")
+    # A learned rule may have put most keys on one shard. Merging lets the next split review it.
     is_skewed = load.fullest_keys >= max(SKEW_SHARE * load.keys, SKEW_KEYS_MIN)
     if has_learned and is_skewed and load.work <= MERGE_WORK_MAX and load.can_merge:
         return Advice(1, "a learned key group holds most of the keys, and must be reviewed", "")

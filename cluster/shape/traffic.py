@@ -1,8 +1,4 @@
-"""Defines the samples of requests and keys from which the server picks its own shard count.
-
-They are used with the `shards auto` setting. Each request has a `Kind`, which says how much
-coordination it needs when its keys are on several shards.
-"""
+"""Defines the samples of requests and keys from which `shards auto` picks a shard count."""
 
 from __future__ import annotations
 

@@ -1,13 +1,12 @@
-"""Builds and decodes the infrequent comment lines of AOF format 4 (docs/formats.md).
+"""Builds and decodes two kinds of comment that crash recovery needs in a shard's AOF.
 
-There are two kinds:
+- A header marks a point at which all earlier writes were on disk, so recovery can start there.
+  Every shard's AOF gets one. The writes from one such point to the next are a *generation*.
+- A redo record (a *debt*) holds one shard's writes in a cross-shard transaction, so that they can
+  be replayed if that shard missed them.
 
-- A generation header is written to every shard's AOF, to mark a common point from which recovery
-  can start. A generation is the period from one header to the next.
-- A redo record (a "debt") holds one shard's part of a cross-shard transaction, so that the part can
-  be replayed if that shard missed it.
-
-All other comment lines are written by persistence/aof/log and read by persistence/aof/scanner.
+See "Format 4" in docs/formats.md for the syntax. The other comments are written by
+persistence/aof/log and read by persistence/aof/scanner.
 """
 
 from __future__ import annotations
@@ -61,11 +60,10 @@ class Generation(NamedTuple):
     def after(
         cls, number: int, positions: Iterable[Sequence[int] | None], *, is_start: bool
     ) -> Generation:
-        """Create the generation that follows generation `number`, with a new random ID.
+        """Create the generation (period of AOF writes) that follows generation `number`.
 
-        A generation is a period of writes in the shards' AOFs. `positions` says where each shard's
-        AOF currently ends, as (generation ID, sequence number). It has None for a shard whose AOF
-        begins with the new generation. `is_start` means that the server is starting up.
+        `positions` says where each shard's AOF ends now, as (generation ID, sequence number), or
+        None for a new AOF. `is_start` says whether the server is starting up.
         """
         id = FIRST_RANDOM_ID | int.from_bytes(os.urandom(7))
         checkpoint = (
@@ -82,12 +80,10 @@ class Generation(NamedTuple):
         return cls(number, id, is_start, tuple(Position(*position) for position in checkpoint))
 
     def header(self, sequence: int, stamps: tuple[int, int]) -> Iterator[bytes]:
-        """Yield the AOF comment lines that mark where this generation's writes start or resume.
+        """Yield the comment lines that start or resume this generation in one shard's AOF.
 
-        A generation is a period of writes, and `sequence` is the AOF's current sequence number.
-        `stamps` identifies two slot maps: the current one, and a new one that the router is about
-        to commit. Each stamp combines a map's version and checksum, or is 0 if there is no such
-        map.
+        `sequence` is the number of that shard's last write. `stamps` has the IDs of the current
+        slot map and of a proposed new one, with 0 for none.
         """
         for shard, position in enumerate(self.checkpoint):
             yield b"#CHECKPOINT %d %d %d" % (shard, *position)
@@ -103,13 +99,10 @@ def has_header(path: Path) -> bool:
 
 
 def debt_lines(tag: bytes, debt: Debt, assigned: int = 0) -> Iterator[bytes]:
-    """Yield the AOF comment lines for `debt`, a transaction's writes that one shard missed.
+    """Yield the AOF comment lines that store `debt`, the writes that a shard has missed.
 
-    That shard is `debt.shard`. Pass b"#REDO" as `tag` if the lines go into its own AOF, or b"#OWE"
-    if they go into another shard's.
-
-    With b"#OWE", `assigned` is the sequence number of the last write on `debt.shard`. If recovery
-    finds later writes there, it skips the redo, which would overwrite newer data.
+    `tag` is b"#REDO" if the lines go into that shard's own AOF, or b"#OWE" for another shard's.
+    With b"#OWE", `assigned` is the sequence number of the last write that `debt.shard` made.
     """
     size = 0
     for at in range(0, len(debt.commands), DATA_BYTES_MAX):
@@ -134,11 +127,10 @@ def joined(lines: Iterable[bytes]) -> bytes:
 
 
 def standalone(number: int) -> int:
-    """Turn a cross-shard transaction's `number` into that of a single-shard transaction.
+    """Return the transaction ID `number` with its count of participating shards set to 1.
 
-    The number's low bits count the participating shards, and are set to 1. A restarted shard needs
-    this to redo its part of a transaction on its own. That happens when the other shards logged
-    their parts in an earlier AOF generation (the period between two #ERA lines).
+    A shard logs a redone transaction under this ID if the other shards logged it before their
+    latest AOF header. Recovery does not look that far back, so it must not expect their writes.
     """
     return number >> PARTICIPANT_BITS << PARTICIPANT_BITS | 1
 

@@ -3,9 +3,8 @@
     check(directory)            verify that every file is present and complete
     cut_at(directory, second)   discard everything logged after that second
 
-A backup has the same layout as `dir` (persistence/aof/log_layout), so a server can start from a
-copy of it. The server switches to new AOF files when it takes a backup, so it never writes to the
-backup's files again.
+A backup has the same layout as the data directory, so a server can start from a copy of it. Taking
+a backup switches the server to new AOF files, so it never writes to the backup's files again.
 """
 
 from __future__ import annotations
@@ -136,12 +135,13 @@ def _rename_part(log: Path, part: Part, old: str, new: str) -> Part:
 
 
 def zero_tails(directory: Path) -> dict[Path, int]:
-    """Return {path: size without trailing zeros} for the incr files that end with zeros.
+    """Find the incr files that end with zero bytes, as they can after a power failure.
 
-    A power failure can leave such zeros. Return {} if `directory` is a backup, because a backup was
-    fsynced and zeros in it are corruption. Raises BackupError, OSError.
+    Return {path: size without the zeros}, or {} if `directory` is a backup. Raises BackupError,
+    OSError.
     """
     found: dict[Path, int] = {}
+    # A backup was fsynced, so zeros in it are corruption.
     for log, manifest in () if (directory / TIME_FILE).exists() else logs_in(directory):
         paths = [log / part.name for part in manifest.increments if (log / part.name).exists()]
         sizes = zip(paths, written_sizes(paths), strict=True)
@@ -211,8 +211,8 @@ def copy(source: Path, target: Path) -> None:
 def end_of(directory: Path) -> tuple[int, bool]:
     """Return the Unix time at which a backup ends, and whether that time is exact.
 
-    The time is exact if the backup has a TIME_FILE. Otherwise it is the latest timestamp in the AOF
-    files, or 0 if they have none. Raises BackupError, OSError.
+    If the backup does not record when it was taken, the time is estimated as the latest timestamp
+    in its AOFs, or 0. Raises BackupError, OSError.
     """
     path = directory / TIME_FILE
     taken = path.read_text("ascii", "replace").strip() if path.exists() else ""
@@ -261,11 +261,11 @@ def cut_at(directory: Path, second: int) -> None:
 
 
 def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
-    """Return the periods that a backup's AOFs cover, as ranges of Unix seconds.
+    """Return the ranges of Unix times to which a backup can be restored.
 
-    A moment is covered if each shard that owned slots at the time has an AOF going back that far.
-    `counts` is the history of the shard count, as {time of change: new count}. `begun` has the time
-    at which each shard's AOF begins. The last range ends at sys.maxsize.
+    At those times, every shard's AOF had already begun. `counts` maps the time of each change in
+    the shard count to the new count. `begun` has the start time of each shard's AOF in the backup.
+    A range that reaches the end of the backup stops at sys.maxsize.
     """
     periods: list[range] = []
     for (since, count), until in zip(counts.items(), [*counts, sys.maxsize][1:], strict=True):
@@ -277,18 +277,14 @@ def covered_periods(counts: dict[int, int], begun: list[int]) -> list[range]:
 
 
 def _require_covered(directory: Path, second: int) -> None:
-    """Raise BackupError if the backup cannot restore the data as of Unix time `second`.
-
-    That is the case if `second` is before the AOFs begin. It is also the case if a shard that owned
-    slots at that time was later removed, because its AOF was deleted with it. Adding a new shard
-    with the same number does not help.
-    """
+    """Raise BackupError if the backup cannot restore the data as of Unix time `second`."""
     begun = [_begun(*log) for log in logs_in(directory)]
     periods = covered_periods(shard_counts(directory), begun)
     if not periods or any(second in period for period in periods):
         return
     reason = "the AOF begins later"
     if second >= begun[0]:
+        # Adding a shard with the same number later does not bring a removed shard's AOF back.
         reason = "a shard that had slots then was removed, and its AOF with it"
     shown = (
         f"{_local_time(one.start)} to "
@@ -306,10 +302,9 @@ def _local_time(second: int) -> str:
 
 
 def _drop_later_shards(directory: Path, second: int) -> None:
-    """Delete the AOFs of shards that were added at or after the Unix time `second`.
+    """Delete the AOFs of the shards that were added at or after the Unix time `second`.
 
-    Work down from the highest-numbered shard, and stop at the first that owns slots or has an older
-    AOF. The slot map must already have been rolled back to `second`.
+    The slot map must already have been rolled back to `second`.
     """
     logs, slots = logs_in(directory), read_slot_map(directory) or ()
     count = len(slots)

@@ -32,10 +32,9 @@ class Choice:
     has_map: bool = True  # False if no slot map fits, so keys on the wrong shard will be dropped
 
     def apply(self, root: Path) -> Path | None:
-        """Carry out this recovery option: apply `self.repairs` to the shards' AOFs in `root`.
+        """Repair the AOFs in the data directory `root`, and store any new slot map.
 
-        If `self.slots` is set, also replace the slot map, the file that says which shard owns each
-        slot. Return the folder in which the discarded data was saved, or None if nothing changed.
+        Return the folder in which the discarded data was saved, or None if nothing was saved.
         Raises LogError, OSError.
         """
         folder = apply_repairs(root, self.repairs)
@@ -77,13 +76,13 @@ def keep_all(root: Path, logs: Sequence[ScannedLog]) -> Choice:
 
 
 def append_unchecked_generation(repairs: Sequence[Repair]) -> None:
-    """Make each repair append a header to its AOF, so that startup accepts the repaired AOFs.
+    """Make each repair append a header that tells startup to accept the AOF as it is.
 
-    Such a header begins a new generation (period of writes). Normally it has a checkpoint, with
-    which startup checks that the shards' AOFs agree with each other. It also names a slot map,
-    which must match the stored one. This header has neither, so startup skips both checks.
+    Startup then skips checking that the earlier writes agree with the other shards' AOFs and with
+    the slot map.
     """
     newest = newest_generation([repair.log for repair in repairs])
+    # The header has no checkpoint and names no slot map, so startup has nothing to check against.
     generation = Generation.after(newest.number, (), is_start=True)
     for repair in repairs:
         header = generation.header(repair.log.position.sequence, (0, 0))

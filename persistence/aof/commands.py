@@ -1,8 +1,8 @@
-"""Converts an RDB base file to commands, for `aof-use-rdb-preamble no`; see `commands_of`.
+"""Converts an RDB file to commands, to make an AOF base for `aof-use-rdb-preamble no`.
 
-The file is loaded a few keys at a time into a private keyspace. Clients are served meanwhile, but
-they cannot change the values there. Some types, such as streams and module types, have no hook that
-converts them to commands, and are written as RESTORE.
+The file is loaded a few keys at a time into a private keyspace, and each key is written out as the
+commands that recreate it. The server can serve clients between these steps, since they cannot
+change that keyspace. Some types, such as streams and module types, are written as RESTORE.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ FOOTER_BYTES: Final = 10
 
 
 def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
-    """Yield RESP commands that recreate the RDB file `data`, in small chunks. Raises RdbError.
+    """Yield RESP commands that recreate the RDB file `data`, in small chunks.
 
-    `databases` is the number of databases. While a large value is being decoded, the chunks are
-    empty, so that the caller can do other work.
+    A chunk may be empty, to let the caller do other work while a large value is decoded.
+    `databases` is the number of databases. Raises RdbError.
     """
     keyspace = Keyspace(databases, bytes(16), 1)
     context = Context(keyspace, Settings({}), None, databases)  # type: ignore[arg-type]
@@ -70,10 +70,10 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
 def restoring(
     key: bytes, expire_ms: int, data: bytes | mmap, span: tuple[int, int], version: int
 ) -> Iterator[bytes]:
-    """Yield, in chunks, a RESTORE command for a large module value in an RDB file.
+    """Yield, in chunks, a RESTORE command for a large module value in the RDB file `data`.
 
-    The value is copied straight from `data`, between the two offsets in `span`. `expire_ms` is the
-    key's expiry in Unix milliseconds, or 0 for none. `version` is the file's RDB version.
+    `span` is the value's (start, end) in the file, and `version` is the file's RDB version.
+    `expire_ms` is in Unix milliseconds, or 0 for no expiry.
     """
     start, end = span
     head = [b"RESTORE", key, b"%d" % expire_ms]

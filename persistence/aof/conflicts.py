@@ -1,8 +1,8 @@
 """Detects whether the shards' AOFs and the slot map file were copied at different times.
 
-A mismatch is reported only if a crash could not have caused it. Each AOF records how far the other
-shards' AOFs had been fsynced. A crash cannot lose an fsynced write, so an AOF that lacks one must
-be an older copy. How much data is missing does not matter.
+A crash also leaves AOFs that end at different times, and that must not count as a conflict. The
+difference is that a crash cannot lose an fsynced write. Each AOF records how far the other shards'
+AOFs had been fsynced. If one of those lacks even one such write, it must be an older copy.
 """
 
 from __future__ import annotations
@@ -57,15 +57,11 @@ def log_conflicts(logs: Sequence[ScannedLog]) -> Iterator[Conflict]:
 
 
 def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
-    """Return whether `log`, the AOF of a restarting shard, is consistent with the other AOFs.
+    """Return whether `log`, the AOF of a restarting shard, fits the running shards' AOFs.
 
-    AOFs are divided into generations, each of which starts with a header written to every shard's
-    AOF. `generation` is the one that the running shards are writing.
-
-    `log` must have no gaps, and must end in `generation`. A crash may have lost that generation's
-    header, though. It is then enough that `log` has every write that `shard` had fsynced when the
-    generation began.
+    It fits if it has no gaps and reaches `generation`, the period of writes that they are in.
     """
+    # If a crash lost the generation's header, it is enough that `log` has the writes before it.
     is_member = log.generation.id == generation.id
     return (is_member or not _checkpoint_problem(shard, log, generation)) and not any(
         _gaps(shard, log)
@@ -75,8 +71,8 @@ def belongs_to(shard: int, log: ScannedLog, generation: Generation) -> bool:
 def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
     """Return the sequence number of the last write in `log`, the AOF of `shard`.
 
-    If the AOF does not number its writes, fall back on `newest`, the latest header in any shard's
-    AOF. That header records the sequence number of each shard's last durable write.
+    If that AOF does not number its writes, use the number recorded for it in `newest`, the latest
+    header in any AOF.
     """
     if log.position.is_sequenced or shard >= len(newest.checkpoint):
         return log.position.sequence
@@ -84,19 +80,15 @@ def last_sequence(shard: int, log: ScannedLog, newest: Generation) -> int:
 
 
 def _checkpoint_problem(shard: int, log: ScannedLog, newest: Generation) -> str:
-    """Check that an AOF which lacks the header of generation `newest` ends in the right place.
+    """Check whether a crash can explain why `log` lacks `newest`, the latest AOF header.
 
-    A generation is a period of writes that begins with the same header in every shard's AOF. The
-    header records a checkpoint for each AOF: the last write that was durable at that time.
-
-    A crash can lose the header, but `log` must still contain all writes up to its checkpoint. If
-    the generation began at server startup, `log` must also have no later writes.
-
-    Return "" if `log` passes, or else a phrase for the error message.
+    That header records each shard's last durable write, so `log` must reach that write. Return ""
+    if all is well, or else a phrase for the error message.
     """
     if shard >= len(newest.checkpoint) or newest.checkpoint[shard].generation != log.generation.id:
         return "is from an earlier time or another history than"
     found, wanted = last_sequence(shard, log, newest), newest.checkpoint[shard].sequence
+    # If the header was written at server startup, `log` cannot have later writes without it.
     if found < wanted or (found > wanted and newest.is_start):
         return f"ends at write {found}, but write {wanted} is its checkpoint in"
     return ""
@@ -125,14 +117,10 @@ def _follows_gap(shard: int, header: Header) -> bool:
 
 
 def fitting_maps(logs: Sequence[ScannedLog], ends: Sequence[int]) -> list[int]:
-    """Return the IDs (stamps) of the slot maps that the AOFs can be loaded with: at most two.
+    """Return the IDs of the slot maps with which the AOFs can safely be loaded.
 
-    Each AOF is read only up to its offset in `ends`. The first ID is that of the map in use at that
-    point. The list is empty if the AOFs record no map.
-
-    A map change is logged in every AOF twice: first as proposed, then as in use. If all AOFs end
-    with the same proposal, the change may have happened, so the proposed map is listed second.
-    Either map is safe, because no command touches the moved slots between the two records.
+    Each AOF counts only up to its offset in `ends`. The result has the map in use at that point,
+    then a newer one if all AOFs record it as proposed. It is empty if the AOFs record no map.
     """
     newest = newest_generation(logs)
     in_force, proposals = 0, set()
@@ -143,6 +131,9 @@ def fitting_maps(logs: Sequence[ScannedLog], ends: Sequence[int]) -> list[int]:
             in_force = max(in_force, note.in_force)
     if not in_force:
         return []
+    # A new map is logged first as proposed, then as in use. If every AOF ends with the proposal,
+    # the change may have happened. Either map is safe then, because no command touches the moved
+    # slots between the two records.
     return [in_force, *(stamp for stamp in proposals if len(proposals) == 1 and stamp > in_force)]
 
 

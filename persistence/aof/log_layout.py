@@ -1,37 +1,31 @@
-"""Locates a server's AOFs, and replaces them atomically when the shard count changes.
+"""Locates the shards' AOFs, and replaces them all at once, atomically.
+
+Each shard has a complete AOF of its own:
 
     one shard   dir/appendonlydir/              the same files and paths as redis-server
-    more        dir/shard-N/appendonlydir/      each is a valid AOF; its manifest names its shard
+    more        dir/shard-N/appendonlydir/      each manifest names its shard
 
-A line in each manifest names the shard, as in "shard 1 of 2 key-groups bull:=2". The line also
-lists any key groups, which are rules that keep keys with a common prefix in one slot. Versions
-without key groups reject it. Otherwise they would delete keys that seem to be on the wrong shard.
+These paths normally start at `dir`; see `place_of` for the exceptions.
 
-AOFs for a new shard count or new key groups are built beside the old ones
-(shards/durability/resharding), and committed atomically. Each step is a single rename, and `settle`
-resumes after a crash at any step:
+A crash must not leave some shards with new AOFs and others with old ones. So new AOFs are first
+written in full, and then committed by a single rename. There are two such procedures.
+
+To convert the AOFs to another shard count or to other key hashing rules, new ones are built beside
+the old ones (shards/durability/resharding). After a crash at any step, `settle` cleans up or
+resumes:
 
     dir/resharding/new      1. The new AOFs are built and fsynced here.
     dir/resharded/new       2. This rename commits them. The old AOFs then move to resharded/old.
     dir/resharded/moving    3. `new` is renamed to this, and each AOF in it moves into place.
     dir/before-resharding   4. The old AOFs are kept here until the shard count changes again.
 
-When shards are added or removed at run time, the existing AOFs are not renamed. The slot map then
-determines the shard count (persistence/files/slot_files). The next start renames the AOFs to match
-that count before it reads them (`rename_to_shard_count`).
+To turn the AOF on, every shard does a "first rewrite":
 
-Turning the AOF on creates the marker file dir/log-begins. While it exists, the AOF files may be
-stale, so startup loads the AOF or the snapshot, whichever is newer (recency.py). Once every shard
-has written its first base file, the marker is renamed to dir/log-begun, which commits all the new
-AOFs at once. AOFs from an earlier shard count then move to dir/before-resharding. A rewrite under
-`appendonly no` also uses dir/log-begun, to commit its AOFs and slot map (`commit_detached`).
-
-CONFIG SET dir leaves the AOFs in place, and the next rewrite moves them
-(router/control/durability/aof/location). If the AOFs are not in the current `dir`,
-dir/log-elsewhere points to them (`place_of`).
-
-With `shards auto`, once a server has grown from one shard to several, all of the above is under
-dir/appendonlydir/shards instead of `dir` (nesting.py).
+1. The marker file dir/log-begins is created. While it exists, the AOFs may be stale, so startup
+   loads them or the snapshot, whichever is newer (recency.py).
+2. Every shard writes its base file.
+3. The marker is renamed to dir/log-begun, which commits all the new AOFs.
+4. The new manifests are installed. AOFs from another shard count move to dir/before-resharding.
 """
 
 from __future__ import annotations
@@ -86,6 +80,8 @@ def owner_of(index: int, shards: int, groups: KeyGroups = NO_GROUPS) -> str:
     """
     if shards <= 1 and not index:
         return ""
+    # For example, "shard 1 of 2 key-groups bull:=2". Versions without key groups reject this text,
+    # which stops them from deleting keys that seem to be on the wrong shard.
     return f"shard {index} of {shards}" + (f" key-groups {groups.encode()}" if groups else "")
 
 
@@ -125,16 +121,14 @@ def has_shard_logs(directory: Path, folder: str) -> bool:
 
 
 def root_in(directory: Path, folder: str = "") -> Path:
-    """Return the directory under which the AOFs are stored: normally `directory` itself.
+    """Return `directory`/`folder`/shards if the AOFs have moved there, or else `directory`.
 
-    If the server has grown from one shard to several, its AOFs may have moved to
-    `directory`/`folder`/shards (see nesting.py). That path is returned instead, unless `directory`
-    also has an AOF in one of the usual places.
-
-    `folder` is appenddirname. If it is "" (unknown), every subdirectory is tried.
+    They move when a server grows from one shard to several (see nesting.py). `folder` is
+    appenddirname, or "" to try every subdirectory.
     """
     for root in [nested_root(directory, folder)] if folder else directory.glob(f"*/{NESTED}"):
         manifests = list(root.parent.glob("*.manifest")) if root.is_dir() else []
+        # A real manifest in `folder` or in shard-N takes precedence over the moved AOFs.
         is_sealed = all(map(is_signpost, manifests)) if manifests else (root / SLOT_MAP).exists()
         if is_sealed and not has_shard_logs(directory, root.parent.name):
             return root
@@ -142,20 +136,20 @@ def root_in(directory: Path, folder: str = "") -> Path:
 
 
 def place_of(directory: Path) -> Path:
-    """Return the directory that holds all shards' AOFs, for a server whose `dir` is `directory`.
+    """Return the directory that holds the AOFs of a server whose `dir` is `directory`.
 
-    That is usually `directory` itself. After CONFIG SET dir, a file named "log-elsewhere" may point
-    to another directory. If `shards auto` has grown the server from one shard to several, the
-    result is the subdirectory appendonlydir/shards. Raises LayoutError, OSError.
+    That is usually `directory` itself. But CONFIG SET dir leaves the AOFs in the old directory
+    until the next rewrite, and `shards auto` can move them to appendonlydir/shards. Raises
+    LayoutError, OSError.
     """
     return root_in(base_of(directory))
 
 
 def base_of(directory: Path) -> Path:
-    """Return the directory that holds the AOFs of the data directory `directory`.
+    """Follow the "log-elsewhere" files from `directory` to the data directory with the AOFs.
 
-    This is `directory` itself, unless a `log-elsewhere` file there points to another one, as after
-    CONFIG SET dir. A chain of such files is followed to its end. Raises LayoutError, OSError.
+    CONFIG SET dir writes such a file to point to the AOFs that it leaves behind. If there is none,
+    return `directory`. Raises LayoutError, OSError.
     """
     note = directory / ELSEWHERE
     try:
@@ -177,11 +171,9 @@ def base_of(directory: Path) -> Path:
 
 
 def _is_copy(directory: Path, origin: str) -> bool:
-    """Return whether the log-elsewhere file in `directory` was copied from another directory.
+    """Return whether `directory` is a copy of the directory `origin`, a URL-quoted path.
 
-    A data directory has that file if its AOFs are stored elsewhere. The file records `origin`, the
-    URL-quoted path of the directory that it was written in. It is a copy if `origin` still exists
-    and is a different directory. So a rename or a symlink does not make it a copy.
+    It is if `origin` still exists and is a different directory. A rename or symlink is not a copy.
     """
     if origin.isdecimal():  # earlier releases recorded nothing but the inode
         return origin != str(directory.stat().st_ino)
@@ -199,11 +191,10 @@ def write_pointer(directory: Path, place: Path) -> None:
 
 
 def write_nested_pointer(directory: Path, folder: str) -> None:
-    """Write a file that points older shardis versions to the AOF in `folder`/shards.
+    """Write a file that points older shardis versions to the AOFs in `folder`/shards.
 
-    Those versions do not look there on their own, and would start empty. `folder` is appenddirname.
-    The file is named "log-elsewhere" and goes in `directory`. An existing file is left unchanged.
-    Raises OSError.
+    Without it, they would start empty. The file is `directory`/log-elsewhere, and is left unchanged
+    if it exists. `folder` is appenddirname. Raises OSError.
     """
     note = os.fsencode(f"{OWN_NOTE} {nested_root(Path(), folder)}\n")
     if not (directory / ELSEWHERE).exists():
@@ -226,10 +217,10 @@ def shards_of_logs(
 ) -> int:
     """Return the shard count that the stored AOFs were written with, or 0 if there are none.
 
-    `folder` is appenddirname. `shards` is the server's own count: if it is 1, an unsharded AOF
-    takes precedence. `read` returns the manifest of an AOF directory. Raises LayoutError, and
-    whatever `read` raises.
+    `folder` is appenddirname, and `shards` is the server's own shard count. `read` returns the
+    manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
     """
+    # A single-shard server prefers an unsharded AOF to any that are left in shard-N.
     if shards == 1 and read(directory / folder).parts:
         return 1
     counts = set()
@@ -254,14 +245,11 @@ def shards_of_logs(
 def active_aofs(
     directory: Path, folder: str, shards: int, read: Callable[[Path], Manifest]
 ) -> tuple[list[Path], int]:
-    """Return the AOF directories that startup loads, and the shard count used to name them.
+    """Return each shard's AOF directory, and the shard count that these paths are based on.
 
-    A single shard keeps its AOF under `directory`, while several shards use shard-N subdirectories.
-    An online resize does not rename these directories. After one, the returned count is the number
-    of shards at the server's last start, not the current number.
-
-    `folder` is appenddirname, `shards` is the server's shard count (0 if unknown), and `read`
-    returns the manifest of an AOF directory. Raises LayoutError, and whatever `read` raises.
+    For example, a server that grew from 2 shards to 3 while running has three directories, but the
+    count is 2 until it restarts. The arguments and exceptions are those of `shards_of_logs`;
+    `shards` may be 0 if unknown.
     """
     slots = LOGGED_MAP if (directory / LOGGED_MAP).exists() else SLOT_MAP
     if began := read_began(directory, slots):  # resized online, and not restarted since
@@ -283,27 +271,22 @@ def mark_first_rewrite(directory: Path, manifests: Iterable[Path]) -> None:
 
 
 def commit_detached(directory: Path, manifests: Iterable[Path], slots: str) -> None:
-    """Commit a BGREWRITEAOF that ran under `appendonly no`, atomically with its slot map.
+    """Commit a BGREWRITEAOF that ran under `appendonly no`, together with its slot map.
 
-    `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. The
-    manifests and the map must be replaced together. The old AOF may have a different map, and
-    loading a base file with the wrong map deletes keys.
-
-    This only records the commit on disk. Call `install_first_rewrite` afterwards to move the files
-    into place. Raises OSError.
+    `manifests` has the path of each shard's manifest, and `slots` is the text of the slot map. Call
+    `install_first_rewrite` afterwards to move the files into place. Raises OSError.
     """
+    # The old AOF may have a different map, and loading a base file with the wrong map deletes keys.
+    # So the map is only staged here, and writing log-begun commits it with the manifests.
     replace_file(next_of(directory / LOGGED_MAP), slots)
     replace_file(directory / BEGUN, _listing(directory, manifests))
 
 
 def _listing(directory: Path, manifests: Iterable[Path]) -> str:
-    """Return the text of the marker file (log-begins or log-begun) used while enabling the AOF.
-
-    It has a line `0 0 PATH` for each manifest, plus one for a path that never exists. That extra
-    line makes earlier releases treat the AOF as unfinished, because they check that every listed
-    path exists.
-    """
+    """Return the text of the marker file log-begins or log-begun, which lists `manifests`."""
     names = [str(path.relative_to(directory)) for path in manifests]
+    # Earlier releases treat the AOF as unfinished only if a listed path is missing, so add one that
+    # never exists.
     return "".join(f"0 0 {name}\n" for name in (*names, f"{names[0]}.absent"))
 
 
@@ -329,20 +312,18 @@ def has_all_bases(directory: Path) -> bool:
 
 
 def commit_first_rewrite(directory: Path) -> None:
-    """Commit a rewrite that starts new AOFs in `directory`, for all shards at once.
+    """Commit the rewrite that creates new AOFs in `directory`, for all shards at once.
 
-    This renames the marker file log-begins to log-begun. Each shard's AOF must already have its
-    base file and its pending (".next") manifest. Raises OSError.
+    Every shard must already have written its base file and its ".next" manifest. Raises OSError.
     """
     rename_file(directory / BEGINS, directory / BEGUN)
 
 
 def install_first_rewrite(directory: Path) -> None:
-    """Finish a rewrite that starts a new AOF: install its manifests, and move old AOFs aside.
+    """Install the manifests of newly created AOFs, and move obsolete AOFs aside.
 
-    A rewrite starts a new AOF if `appendonly` has just been turned on, or is off. Such a rewrite
-    commits by writing the file log-begun, which lists its manifests. If `directory` has no such
-    file, do nothing. Raises OSError.
+    This completes `commit_first_rewrite` or `commit_detached`. It does nothing if no such commit is
+    waiting in `directory`. Raises OSError.
     """
     try:
         lines = (directory / BEGUN).read_text().splitlines()
@@ -387,11 +368,10 @@ def strays(log: Path, manifest: Manifest) -> list[Path]:
 def retire(directory: Path, log: Path) -> None:
     """Move the obsolete AOF directory `log` into `directory`/before-resharding.
 
-    The AOF is kept in case it was wrongly judged obsolete, as with an incorrect slot map. If `log`
-    contains only placeholder manifests (see signpost.py), it has no data and is deleted instead.
+    The AOF is not deleted, because a wrong slot map could make it only seem obsolete.
     """
     kept = directory / BEFORE / log.relative_to(directory)
-    if has_only_signposts(log):  # moving it would overwrite the real AOF in `kept`
+    if has_only_signposts(log):  # it has no data, and would overwrite the real AOF in `kept`
         shutil.rmtree(log)
     elif log.is_dir():
         shutil.rmtree(kept, ignore_errors=True)
@@ -402,11 +382,11 @@ def retire(directory: Path, log: Path) -> None:
 
 
 def rename_to_shard_count(directory: Path, folder: str, read: Callable[[Path], Manifest]) -> None:
-    """After an online resize, update the AOFs' directories and manifests to the new shard count.
+    """Update the AOFs' paths and manifests to the shard count in the slot map. Idempotent.
 
-    The AOFs of removed shards are moved aside. Every step is idempotent. `folder` is appenddirname,
-    and `read` returns the manifest of an AOF directory. Raises LayoutError, OSError, and whatever
-    `read` raises.
+    Adding or removing shards at run time renames no AOFs, so the next start calls this before it
+    reads them. `folder` is appenddirname, and `read` returns the manifest of an AOF directory.
+    Raises LayoutError, OSError, and whatever `read` raises.
     """
     slots, began = read_slot_map(directory), read_began(directory)
     if slots is None or not began:

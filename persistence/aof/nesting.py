@@ -1,14 +1,15 @@
 """Keeps all AOF files inside dir/appendonlydir when a server grows from one shard to several.
 
-An existing backup job may copy only that directory, and would miss AOFs in dir/shard-N. So before a
-second shard is added, the AOF and the slot map move to dir/appendonlydir/shards, the "nested root".
-New shards create their directories there too. If the server later starts with one shard, it moves
-the AOF back, so that Redis can load it again.
+Several shards normally keep their AOFs in dir/shard-N. But a backup job that was set up for one
+shard may copy only appendonlydir, and would miss them. So:
 
-Both moves use hard links, so an open incr file stays in use. A move commits by replacing the
-manifest in dir/appendonlydir. Moving into the nested root writes a placeholder (signpost.py), and
-moving back writes a real manifest. That file alone tells `log_layout.root_in` where the AOF is, so
-a copy of appendonlydir loads like the original.
+1. Before a second shard is added, `nest` moves the AOF and the slot map to the "nested root",
+   dir/appendonlydir/shards. New shards put their AOFs there too.
+2. If the server later starts with one shard, `unnest` moves the AOF back, where Redis can load it.
+
+Each move first hard-links the files, so an open incr file stays in use. It then commits by
+replacing the manifest in appendonlydir: `nest` writes a placeholder, and `unnest` a real manifest.
+Because that file says where the AOF is, a copy of appendonlydir loads like the original.
 """
 
 from __future__ import annotations
@@ -46,11 +47,10 @@ def can_nest(directory: Path, name: AofName) -> bool:
 
 
 def nest(directory: Path, name: AofName) -> None:
-    """Move a single-shard server's AOF, if any, to appendonlydir/shards, before adding a shard.
+    """Move a single-shard server's AOF, if any, to appendonlydir/shards.
 
-    No AOF manifest may change during the call. Raises OSError, possibly after the AOF has moved. So
-    whether or not this raises, check the AOF's location with `log_layout.root_in`. If it has moved,
-    call `tidy` to delete the leftovers at the old location.
+    No AOF manifest may change during the call. Raises OSError, possibly after the move has taken
+    effect. So always check `log_layout.root_in` afterwards, and call `tidy` if the AOF has moved.
     """
     log, root = directory / name.folder, log_layout.nested_root(directory, name.folder)
     make_directory(log)
@@ -93,12 +93,10 @@ def nest_copy(directory: Path, name: AofName) -> Path:
 def seal(directory: Path, name: AofName) -> None:
     """Commit the AOF's move to appendonlydir/shards, so that startup loads it from there.
 
-    `directory` is the data directory. Any old AOFs in its shard-N subdirectories are moved aside.
-    Then the manifest in appendonlydir is replaced by a placeholder that marks the move. Raises
-    OSError.
+    `directory` is the data directory. Raises OSError.
     """
     for folder in shard_folders(directory):
-        log_layout.retire(directory, folder / name.folder)
+        log_layout.retire(directory, folder / name.folder)  # an old AOF here would take precedence
     replace_file(manifest.path_of(directory / name.folder, name.file), NESTED_SIGNPOST)
 
 
@@ -119,10 +117,9 @@ def require_root(directory: Path, name: AofName) -> None:
 
 
 def tidy(directory: Path, name: AofName) -> None:
-    """Delete the leftovers at the AOF's old location, after a move to appendonlydir/shards.
+    """Delete the files left at the AOF's old location by a move to appendonlydir/shards.
 
-    These are the old hard links to the AOF files, and state files such as the slot map. Idempotent.
-    Errors are ignored, since the leftovers only waste space.
+    Idempotent. Errors are ignored, since the leftovers only waste space.
     """
     root = log_layout.nested_root(directory, name.folder)
     with contextlib.suppress(OSError):

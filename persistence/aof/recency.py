@@ -1,12 +1,11 @@
 """Decides whether the AOF or the RDB snapshot has the newer data, from the files' contents.
 
-When a snapshot is taken, it records where each shard's AOF ends (see `aof_ends`), even if
-`appendonly` is off. The AOF is newer if it has commands past that point, or has been rewritten
-since.
+Every snapshot records where each shard's AOF ended when it was taken, even if `appendonly` is off.
+The AOF is newer if it has commands past that point, or has been rewritten since.
 
-Snapshots from Redis and from earlier shardis releases lack that record. So when the AOF is switched
-off, the fingerprint of any such snapshot is saved in dir/log-ended. A snapshot with that
-fingerprint is known to be older than the AOF.
+Snapshots from Redis or from older shardis releases lack that record. If such a snapshot exists when
+the AOF is turned off, `record_end` saves its fingerprint in dir/log-ended, to mark it as the older
+of the two.
 """
 
 from __future__ import annotations
@@ -66,16 +65,15 @@ def _aofs(root: Path, folder: str, name: str, shard: int = 0, shards: int = 1) -
 
 
 def aof_ends(root: Path, folder: str, name: str, shard: int, shards: int) -> str:
-    """Describe where a shard's AOF currently ends, as text to store in the shard's snapshot.
+    """Describe where a shard's AOF ends now, as text to store in the shard's snapshot.
 
-    The text is `INDEX:BASE:BYTES`: the AOF's shard index, a fingerprint of its base file, and the
-    size of its incr files. `folder` and `name` are appenddirname and appendfilename.
-
-    With `appendonly no`, there may be more AOFs than shards, left over from a larger shard count.
-    The text therefore has one such item for every AOF with `INDEX % shards == shard`.
+    The text has a word `INDEX:BASE:BYTES` per AOF: its shard, an ID of its base file, and the size
+    of its incr files. `folder` is appenddirname, and `name` is appendfilename.
     """
     words = []
     with contextlib.suppress(OSError, ManifestError):  # a broken AOF must not fail a save
+        # With `appendonly no`, AOFs may be left over from a larger shard count. So each shard
+        # describes every AOF with `INDEX % shards == shard`.
         for aof in _aofs(root, folder, name, shard, shards):
             size = sum(path.stat().st_size for path in aof.increments)
             words.append(f"{aof.key}:{size}")
@@ -122,13 +120,10 @@ def which_is_newer(logs: Path, folder: str, file: str, directory: Path, name: st
 
 
 def record_end(logs: Path, folder: str, file: str, directory: Path, name: str) -> None:
-    """Record that the AOF has newer data than the snapshot. Call when turning the AOF off.
+    """Record that the AOF is newer than the snapshot, unless the files already tell.
 
-    This writes the snapshot's fingerprint to `logs`/log-ended, for `which_is_newer` to read.
-    Nothing is written if the existing files already show which is newer. Errors are ignored.
-
-    The AOF is in `logs`, and the snapshot in `directory`. `folder`, `file` and `name` are the
-    values of appenddirname, appendfilename and dbfilename.
+    Call this when turning the AOF off. The arguments are those of `which_is_newer`, which reads the
+    record. Errors are ignored.
     """
     with contextlib.suppress(LayoutError, OSError):  # the result then stays Newer.UNKNOWN
         if which_is_newer(logs, folder, file, directory, name) is Newer.UNKNOWN:

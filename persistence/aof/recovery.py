@@ -1,20 +1,17 @@
-"""Decides how much of each shard's AOF to load, so that the shards restart in a consistent state.
+"""Decides how much of each shard's AOF to load, so that the shards restart consistently.
 
-After a power failure, the AOFs may end at different times. Recovery may lose the latest writes,
-but it never keeps a write while losing one that was acknowledged before it:
+After a power failure, the AOFs may end at different times. Recovery may lose the latest writes, but
+it never keeps a write while losing one that was acknowledged before it. It works in three steps:
 
-1. It examines only the newest generation: the writes after the last header that all AOFs share.
-   All writes before that header are known to be on disk.
-2. Each write records which writes the other shards had made before it. An AOF is truncated at the
-   first write that depends on a lost one.
-3. A cross-shard transaction may now lack one shard's writes. They are redone if there is a redo
-   record (a "debt") for them. Otherwise the rest of the transaction is erased, by overwriting it
-   with blank comments. Truncating at the transaction instead would lose acknowledged writes.
+1. Find the newest header in the AOFs. The shards log a header only when all their earlier writes
+   are on disk, so only the writes after it are examined.
+2. Truncate each AOF at the first write that depends on a lost one. For this, each write records how
+   far the other shards had got. For example, if a client set `a` on shard 0 and then `b` on shard
+   1, and `a` was lost, then `b` is dropped too.
+3. Resolve each cross-shard transaction that now lacks one shard's writes. Redo those writes if a
+   copy of them (a "debt") was saved. Otherwise erase the transaction from the other AOFs.
 
-Erasing is safe because no remaining write is based on the transaction. Its keys stayed locked until
-it committed, so such a write would also depend on the lost part, and step 2 would have dropped it.
-
-The files are edited by persistence/aof/repair. See docs/internals/recovery.md.
+The files are edited by persistence/aof/repair. See also docs/internals/recovery.md.
 """
 
 from __future__ import annotations
@@ -83,11 +80,10 @@ def recover(
     debts: Iterable[Debt] = (),
     allow_torn: bool = True,
 ) -> Plan:
-    """Make the shards' AOFs consistent, as startup does, and return the repair plan used.
+    """Repair the shards' AOFs so that they are consistent, and return the plan used.
 
-    If `slot_map` is given, it must match the AOFs. `debts` are redo records: committed writes that
-    a crashed shard may have missed. The redo records in the AOFs themselves are always used.
-    Without `allow_torn`, a truncated AOF is an error. Raises LogError, OSError.
+    `slot_map` and `debts` are as in `plan_recovery`. Raises LogError if the plan has conflicts, or
+    if an AOF ends in the middle of a write and `allow_torn` is false. Also raises OSError.
     """
     resume_repairs(root, [directory for directory, _ in logs])
     scanned = scan_all(logs)
@@ -140,19 +136,16 @@ def plan_recovery(
     slot_map: SlotMapFile | None = None,
     *,
     debts: Iterable[Debt] = (),
+    # For AOF formats before 4: whether writes may have been lost even without a reboot.
     is_shortened: bool = False,
 ) -> Plan:
-    """Plan the repairs that make the shards' AOFs consistent. Raises LogError, OSError.
+    """Plan the repairs that make the shards' AOFs consistent, without changing any file.
 
-    If `slot_map` is given and does not match the AOFs, the plan lists a conflict.
+    The plan lists a conflict if the AOFs were copied at different times, or do not match
+    `slot_map`. `debts` are committed writes that a crashed shard may have missed, besides those
+    recorded in the AOFs. The plan redoes any that are missing.
 
-    Each of `debts` holds one shard's writes in a committed transaction. The plan redoes these
-    writes if that shard's AOF lacks them. Such records are also read from the AOFs themselves.
-
-    Pass `is_shortened` if the AOFs may have lost writes even though the machine has not rebooted.
-    It matters only for AOF formats older than version 4.
-
-    O(commands logged since the shards last wrote a common AOF header)
+    O(commands since the newest AOF header). Raises LogError, OSError.
     """
     plan = Plan([Repair(log, log.end) for log in logs], [log.position for log in logs], [])
     plan.conflicts += log_conflicts(logs)
@@ -185,11 +178,11 @@ def plan_recovery(
 
 
 def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
-    """Return the recovery plan for a single-shard server, whose AOF needs no cross-shard repair.
+    """Check that the AOF in `directory` has all the data of a single-shard server.
 
-    The AOF in `directory` is checked against the slot map (the record of slot owners) in `root`. If
-    other shards owned slots when the AOF was last written, the AOF lacks their keys, and the plan
-    reports a conflict. Raises LayoutError, LogError, OSError.
+    Return a plan without repairs. It has a conflict if the AOF was written with a different slot
+    map than the one in `root`, since other shards then had some of the keys. Raises LayoutError,
+    LogError, OSError.
     """
     plan = Plan([], [], [])
     if any(has_header(directory / part.name) for part in manifest.increments):
@@ -200,10 +193,9 @@ def plan_sole(root: Path, directory: Path, manifest: Manifest) -> Plan:
 
 
 def plan_rewind(logs: Sequence[ScannedLog], slot_map: SlotMapFile | None = None) -> Plan | None:
-    """Plan to drop the newest writes from the shards' AOFs until the AOFs are consistent.
+    """Plan to drop the newest writes until the AOFs agree with each other and any `slot_map`.
 
-    `slot_map` is the stored assignment of slots to shards. If it is given, the AOFs must match it
-    too. Return None if this would require undoing writes that are already in a base file.
+    Return None if that would require undoing writes that are already in a base file.
     """
     logs = list(logs)
     while True:
@@ -222,6 +214,8 @@ def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
     for shard, log in members.items():
         for note in log.debts:
             is_in_cut = log.first_header.offset < note.offset < plan.repairs[shard].end
+            # A shard that kept writing had only lost a connection, not crashed. Redoing the
+            # transaction there would overwrite newer data.
             if (
                 is_in_cut
                 and note.shard < len(plan.repairs)
@@ -232,12 +226,7 @@ def _logged_debts(plan: Plan, members: dict[int, ScannedLog]) -> list[Debt]:
 
 
 def _kept_writing(plan: Plan, shard: int, sequence: int) -> bool:
-    """Return whether `shard` logged more writes after write number `sequence`, without restarting.
-
-    `sequence` numbers the shard's last write before it missed a cross-shard transaction. If the
-    shard kept writing, it had not crashed, but only lost a connection. Recovery must then not redo
-    the transaction on it, because that would overwrite newer data.
-    """
+    """Return whether `shard` logged writes after write number `sequence`, without restarting."""
     has_restarted = any(
         header.before.generation == header.generation.id and header.sequence >= sequence
         for header in plan.repairs[shard].log.headers[-1:]
@@ -261,19 +250,19 @@ def _resolve_transactions(plan: Plan, merge: Merge, debts: Iterable[Debt]) -> No
             for shard in missing:
                 plan.repairs[shard].redo += filter(None, [owed[number][shard]])
             continue
+        # Overwrite the transaction with blank comments; truncating would lose acknowledged writes.
+        # No remaining write is based on it. Its keys stayed locked until it committed, so such a
+        # write would also depend on the lost part, and has already been dropped.
         for shard, start, end in parts:
             if end > start:
                 plan.repairs[shard].blanks.append((number, start, end))
 
 
 def _truncate_at_incomplete(plan: Plan, members: dict[int, ScannedLog], merge: Merge) -> None:
-    """Update `plan` to truncate each AOF before its first incomplete cross-shard transaction.
+    """Update `plan` to truncate each AOF at its first incomplete cross-shard transaction.
 
-    `members` has the AOFs by shard, and `merge` has matched up their transactions. This is for AOF
-    format versions before 4, which do not record which writes depend on a lost one.
-
-    Truncating can make more transactions incomplete, so it is repeated until none is left. Each
-    pass rereads only the tails of the AOFs.
+    This is for AOF formats before 4, which do not record dependencies between writes. `members` has
+    the AOFs by shard, and `merge` has matched up their transactions.
     """
     shards = range(len(plan.repairs))
 
@@ -298,6 +287,8 @@ def _truncate_at_incomplete(plan: Plan, members: dict[int, ScannedLog], merge: M
 
     firsts = {shard: log.first_header.offset for shard, log in members.items()}
     head, tails, margin = None, firsts, TAIL_BYTES_MIN
+    # Truncating can make more transactions incomplete, so repeat until none is left. To save time,
+    # a pass normally rereads only the tails of the AOFs.
     while shorten(merge):
         if head is None or any(plan.repairs[shard].end < at for shard, at in tails.items()):
             head, tails = merged(firsts, margin, None)

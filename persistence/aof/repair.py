@@ -1,9 +1,12 @@
-"""Edits the AOF files as crash recovery has planned, and keeps a copy of all that it discards.
+"""Edits the AOF files as crash recovery has planned, and keeps a copy of what it discards.
 
-The bytes to be discarded and the list of edits are first saved in dir/aof-recovery-TIME-ID/. The
-list is named plan.pending until all edits are durable, and an interrupted repair resumes from that
-list. A half-done repair could otherwise look like corruption, or like files that were copied at
-different times.
+A half-done repair could look like corruption, or like files that were copied at different times. So
+a repair must be able to resume after a crash:
+
+1. The bytes to be discarded are saved in dir/aof-recovery-TIME-ID/.
+2. The list of edits is saved there as plan.pending.
+3. The edits are applied and fsynced. After a crash, they are applied again from that list.
+4. The list is renamed to plan.json.
 """
 
 from __future__ import annotations
@@ -59,18 +62,14 @@ class Repair:
 
 @dataclass(slots=True)
 class FileEdit:
-    """An idempotent edit of one AOF file.
-
-    A file that needs no change still gets an edit, which does nothing. Its size and checksum let a
-    resumed repair check that none of the files has changed since the plan was made.
-    """
+    """An idempotent edit of one AOF file: blank out some ranges, truncate, and append."""
 
     path: str  # relative to the data directory
     size: int  # before the edit
-    keep: int
+    keep: int  # the size to truncate to
     blanks: list[tuple[int, int]] = field(default_factory=list)  # offset, length
     append: str = ""
-    checksum: int = 0
+    checksum: int = 0  # from `read_checksum`, before the edit
 
     @property
     def is_change(self) -> bool:
@@ -91,10 +90,9 @@ class FileEdit:
         return has_size and self.read_checksum(root) == self.checksum
 
     def save_discarded(self, root: Path, folder: Path) -> None:
-        """Back up the bytes that this edit will discard, in a file in `folder`.
+        """Copy the bytes that this edit will discard to a file in `folder`.
 
-        An edit discards bytes in two ways: it overwrites some ranges with blank comment lines, and
-        it cuts off the file's tail. The backup holds those ranges, then the tail. `root` is the
+        The copy has the ranges to be blanked out, followed by the tail to be cut off. `root` is the
         data directory.
         """
         target = folder / f"{self.path.replace('/', '_')}.discarded"
@@ -135,10 +133,10 @@ def blank_lines(length: int) -> Iterator[bytes]:
 
 
 def apply_repairs(root: Path, repairs: Collection[Repair], *, is_copy: bool = False) -> Path | None:
-    """Apply the repairs to the AOF files, after saving the bytes that they discard.
+    """Apply `repairs` to the AOF files, after backing up the bytes that they discard.
 
-    Return the folder with those bytes, or None if nothing was saved. With `is_copy`, the files are
-    a scratch copy, and nothing is saved. Raises LogError, OSError.
+    Return the backup's folder, or None if there is none. Pass `is_copy=True` to skip the backup for
+    a scratch copy of the AOFs. Raises LogError, OSError.
     """
     edits = [edit for repair in repairs for edit in _edits(root, repair)]
     if not any(edit.is_change for edit in edits):
@@ -156,11 +154,10 @@ def apply_repairs(root: Path, repairs: Collection[Repair], *, is_copy: bool = Fa
 
 
 def resume_repairs(root: Path, directories: Collection[Path]) -> None:
-    """Finish applying the AOF edits of any crash recovery that was interrupted.
+    """Finish any interrupted AOF repairs whose plans are in the data directory `root`.
 
-    `root` is the directory with the aof-recovery-* folders, each of which lists one recovery's
-    edits. A recovery is skipped if it edits any file outside `directories`. Raises LogError,
-    OSError.
+    A repair is skipped unless all its files are in the AOF directories `directories`. Raises
+    LogError, OSError.
     """
     for path in sorted(root.glob(f"{FOLDER_PREFIX}*/{PENDING}")):
         try:
@@ -191,6 +188,8 @@ def new_folder(root: Path) -> Path:
 
 def _edits(root: Path, repair: Repair) -> Iterable[FileEdit]:
     log = repair.log
+    # Every file gets an edit, even an empty one, so that a resumed repair can check that no file
+    # has changed since the plan was made.
     edits = {
         path: FileEdit(str(path.relative_to(root)), size, size)
         for path, size in zip(log.paths, log.sizes, strict=True)
@@ -211,10 +210,10 @@ def _edits(root: Path, repair: Repair) -> Iterable[FileEdit]:
 def _save_plan_or_make_room(
     root: Path, repairs: Collection[Repair], edits: list[FileEdit]
 ) -> Path | None:
-    """Save the repair plan and return its folder, freeing space first if the disk is full.
+    """Save the edits and the bytes that they discard in a new folder, and return it.
 
-    A full disk must not block startup. Space is freed by cutting preallocated space and torn writes
-    off the AOFs. Return None if that completes the repair, so that no plan is needed.
+    If the disk is full, first free space by trimming the AOFs. Return None if no edits remain after
+    that.
     """
     try:
         try:
@@ -222,7 +221,7 @@ def _save_plan_or_make_room(
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-        _make_room(root, repairs, edits)
+        _make_room(root, repairs, edits)  # a full disk must not block startup
         return _save_plan(root, edits) if any(edit.is_change for edit in edits) else None
     except OSError as error:
         raise LogError(

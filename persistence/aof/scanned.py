@@ -35,11 +35,10 @@ UNEXPECTED_END: Final = (
 
 
 class Header(NamedTuple):
-    """A generation header found in one shard's AOF, with its byte offsets.
+    """A header found in one shard's AOF: the comment lines that start a generation.
 
-    All shards write an identical header to their AOFs to mark a common point in time. A generation
-    is the period from one such point to the next. A shard that restarts writes the current header
-    again, which does not start a new generation.
+    A generation is a period of writes that all shards begin together. A shard that restarts repeats
+    the current header, so one generation can have several.
     """
 
     generation: Generation
@@ -70,25 +69,20 @@ class DebtAnnotation(NamedTuple):
 
 
 class ScannedLog:
-    """The result of scanning the incremental files of one shard's AOF.
+    """Scans the incr files of one shard's AOF, and holds what crash recovery needs from them.
 
-    The constructor does the scan, in O(commands), and raises OSError or LogError. `shards` is the
-    shard count. Offsets refer to the files as if they were concatenated, and data from offset
-    `limit` on is ignored.
-
-    `wanted` holds the numbers of cross-shard transactions to look for. The attribute `parts` maps
-    each number that was found to the (start, end) offsets of that transaction's commands in this
-    AOF.
+    All offsets treat the files as one concatenated file. The constructor does the scan, in
+    O(commands), and raises LogError or OSError.
     """
 
     def __init__(
         self,
         directory: Path,
         manifest: Manifest,
-        shards: int,
+        shards: int,  # the shard count
         *,
-        limit: int | None = None,
-        wanted: Collection[int] = (),
+        limit: int | None = None,  # ignore the data from this offset on
+        wanted: Collection[int] = (),  # the numbers of cross-shard transactions to locate
     ) -> None:
         self.directory, self.manifest, self._shards = directory, manifest, shards
         self.paths = [directory / part.name for part in manifest.increments]
@@ -102,8 +96,11 @@ class ScannedLog:
         self._paid: dict[int, int] = {}  # {transaction number: offset of its #PAID line}
         self._checkpoint: list[Position] = []  # from the header being read
         reader = self.scanner(0, limit)
+        # `parts` maps each wanted transaction that is in this AOF to its (start, end) offsets.
         notes, self.parts = reader.read_all(wanted)
         self._require_undamaged(reader)
+        # Each comment line is at `offset`, inside a write or header that begins at `start`.
+        # `sequence` is the number of the last write before that.
         for offset, start, sequence, line in notes:
             try:
                 self._record_annotation(offset, start, sequence, line.split())
@@ -125,11 +122,7 @@ class ScannedLog:
 
     @property
     def first_header(self) -> Header:
-        """The header (a block of comment lines) that starts this AOF's newest generation.
-
-        A generation is a section of the AOF that all shards start together, by writing the same
-        header. A shard writes that header again whenever it restarts. This is the first copy.
-        """
+        """The first copy of this AOF's newest header, which a shard repeats when it restarts."""
         entered = (
             one for one in reversed(self.headers) if one.before.generation != self.generation.id
         )
@@ -163,10 +156,9 @@ class ScannedLog:
         return self.paths[-1] if self.paths else self.directory, 0
 
     def unpaid(self, end: int) -> list[DebtAnnotation]:
-        """Return the #REDO records in the AOF's first `end` bytes that have yet to be replayed.
+        """Return the #REDO records in the AOF's first `end` bytes that still need replaying.
 
-        Each record holds this shard's writes for one cross-shard transaction. It counts as replayed
-        if a #PAID line for that transaction follows it within those bytes.
+        A #REDO record holds writes that this shard missed. A later #PAID line marks it as replayed.
         """
         pending = (note for note in self._redo if note.offset < end)
         return [note for note in pending if not note.offset < self._paid.get(note.number, 0) < end]
@@ -188,11 +180,9 @@ class ScannedLog:
     def _record_annotation(
         self, offset: int, start: int, sequence: int, words: list[bytes]
     ) -> None:
-        """Parse and record one AOF annotation, a comment line such as "#LOG ...".
+        """Parse and record an AOF comment line such as "#LOG ...", given as `words`.
 
-        The line is at byte `offset`, and has been split into `words`. It is part of a logged write
-        or of a file header, which begins at byte `start`. `sequence` is the sequence number of the
-        last write before `start`. Raises ValueError or TypeError if the line is malformed.
+        Raises ValueError or TypeError if the line is malformed.
         """
         before = Position(self.generation.id, sequence)
         if words[0] == b"#ERA":

@@ -20,10 +20,9 @@ logger = logging.getLogger("shardis")
 
 
 def translate(args: list[bytes]) -> list[bytes] | None:
-    """Translate a RediSearch command from an AOF or a primary into its shardis equivalent.
+    """Return shardis's equivalent of a RediSearch command whose name is in NAMES.
 
-    For example, _FT.CREATE becomes FT.CREATE. If there is no equivalent, log a warning and return
-    None. Call this only if the command's name is in NAMES.
+    For example, _FT.CREATE becomes FT.CREATE. If there is none, log a warning and return None.
     """
     name = args[0].upper().removeprefix(b"_")
     if name in APPLIED:

@@ -1,10 +1,11 @@
-"""Stops Redis from starting empty in a directory whose AOF has been replaced by per-shard AOFs.
+"""Stops Redis from starting empty in a directory whose AOF shardis has moved elsewhere.
 
-Without a manifest, Redis starts with no keys, and its next save replaces dump.rdb. So the old AOF
-directory keeps a "signpost": a manifest whose only line is a comment of over 1,024 bytes. Every
-shardis release reads it as "no AOF here". Redis and Valkey read at most 1,024 bytes per line, so
-they see the rest of the comment as an invalid line. They print that text, which explains where the
-AOF went, and exit.
+Without a manifest, Redis would start with no keys, and its next save would overwrite dump.rdb. So
+the old AOF directory keeps a "signpost": a manifest that consists of one very long comment.
+
+Every shardis release skips the comment, and sees no AOF. Redis and Valkey read at most 1,024 bytes
+per line, so they take the rest of the comment for an invalid line, print it and exit. That text
+tells the operator where the AOF went.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ NESTED_SIGNPOST: Final = b"#".ljust(LINE_BYTES_MAX) + (
 
 
 def leave_signpost(log: Path, moved_to: Path) -> None:
-    """Write a placeholder manifest that makes Redis exit with an error instead of starting empty.
+    """Write a placeholder manifest that makes Redis exit instead of starting empty.
 
-    `log` is the directory where the unsharded AOF used to be, and `moved_to` is where it is now.
-    The placeholder goes in `log`, unless a manifest already exists there. Raises OSError.
+    It goes in `log`, the AOF's old directory, unless that has a manifest. `moved_to` is the AOF's
+    new directory. Raises OSError.
     """
     for manifest in moved_to.glob("*.manifest"):
         if not (log / manifest.name).exists():

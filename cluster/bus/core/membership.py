@@ -23,12 +23,12 @@ def add(state: State, node_id: str, address: Address, flags: int) -> None:
 
 
 def start_handshake(state: State, address: Address, flags: int = 0) -> None:
-    """Add the node at `address` to the cluster state, unless a handshake with it is under way.
+    """Add the node at `address` as a new peer, unless a handshake with it is under way.
 
-    The node has a random ID until its first PONG reveals the real one. `flags` are extra node
-    flags, such as MEET.
+    `flags` are extra node flags, such as MEET.
     """
     if not any(node.flags & HANDSHAKE and node.address == address for node in state.nodes.values()):
+        # The random ID stands in until the first PONG reveals the real one.
         add(state, random_id(state.rng), address, HANDSHAKE | flags)
 
 

@@ -123,10 +123,9 @@ def raise_epoch(state: State, node: Node, config_epoch: int, current_epoch: int 
 
 
 def newer_owner(state: State, packet: Packet) -> Node | None:
-    """Return a node that shows the slot claims in `packet` to be outdated, or None.
+    """Return a node that owns a slot claimed in `packet`, with a higher config epoch.
 
-    That is a node other than the sender which owns one of the claimed slots, and whose config epoch
-    is higher than the packet's.
+    Such a node proves that the sender's claim is outdated. Return None if there is none.
     """
     for owner in state.table.owners(packet.slots & ~state.disowned):
         if owner.config_epoch > packet.config_epoch and owner.id != packet.sender:
@@ -135,10 +134,9 @@ def newer_owner(state: State, packet: Packet) -> Node | None:
 
 
 def on_heartbeat(state: State, sender: Node, packet: Packet) -> None:
-    """Record the role and the slots that `sender` claims in the heartbeat `packet`.
+    """Record the role and the slots that `sender` claims in a heartbeat packet.
 
-    If its claim to the slots is outdated, send it an UPDATE packet. Also resolve a config epoch
-    collision between the sender and this node.
+    If another node has a newer claim to any of the slots, tell the sender with an UPDATE packet.
     """
     myself = state.myself
     if packet.primary:
@@ -154,6 +152,7 @@ def on_heartbeat(state: State, sender: Node, packet: Packet) -> None:
         if (owner := newer_owner(state, packet)) and not state.is_silent:
             update = Update(owner.id, owner.config_epoch, owner.slots & ~state.disowned)
             links.send(state, [sender.link], Kind.UPDATE, update)
+    # If two primaries have the same config epoch, the one with the lower ID takes a new epoch.
     collides = sender.flags & myself.flags & PRIMARY and packet.config_epoch == myself.config_epoch
     if collides and sender.config_epoch == myself.config_epoch and myself.id < sender.id:
         myself.config_epoch = state.next_epoch()
@@ -187,11 +186,11 @@ def _claim(state: State, claimant: Node, epoch: int, slots: int) -> None:
 
 
 def adopt_keys(state: State, populated: Iterable[int]) -> None:
-    """Account for keys that were loaded into slots that this node does not own.
+    """Claim or import any slots that have loaded keys but do not belong to this primary.
 
-    `populated` lists the slots that hold loaded keys. Unassigned ones are claimed. Those that
-    another node owns are marked as importing, so that `redis-cli --cluster fix` finds their keys.
-    Does nothing on a replica.
+    `populated` lists the slots that have keys. An unassigned slot is claimed. Another node's slot
+    is marked as importing, so that `redis-cli --cluster fix` finds the keys. A replica does
+    nothing.
     """
     table = state.table
     strays = bitmap.of(populated) & ~(state.myself.slots | state.lost_slots)

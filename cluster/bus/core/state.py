@@ -57,7 +57,7 @@ class Election:
 
 @dataclass(slots=True)
 class ManualFailover:
-    """A replica's state during CLUSTER FAILOVER."""
+    """The progress of a CLUSTER FAILOVER, as tracked by the replica that is taking over."""
 
     deadline: int
     caught_up: bool
@@ -66,7 +66,7 @@ class ManualFailover:
 
 @dataclass(slots=True)
 class Handover:
-    """A primary's state during CLUSTER FAILOVER."""
+    """A primary's record of a CLUSTER FAILOVER: who takes over, and how long writes pause."""
 
     replica: Node
     pause_until: int
@@ -128,10 +128,9 @@ class State:
 
     @property
     def is_silent(self) -> bool:
-        """Whether this node must not take part in gossip or elections.
+        """Whether this node must stay out of gossip and elections.
 
-        That is so while it is unhealthy. It is also so after the cluster has promoted this node,
-        until its server has actually switched from replica to primary.
+        It must while it is unhealthy, and while it has been promoted but still runs as a replica.
         """
         return not self.is_healthy or (self.server.is_replica and self.myself.is_primary)
 
@@ -146,15 +145,15 @@ class State:
 
     @property
     def offers_handover(self) -> bool:
-        """Whether this primary may send a replica its final offset, for a manual failover.
+        """Whether this primary may send its final replication offset during CLUSTER FAILOVER.
 
-        That requires writes to be paused, and the replica to have synced with this primary. The
-        replica cannot check for itself that their offsets are comparable, because bus packets carry
-        no replication ID.
+        It may once writes are paused, provided that the replica taking over has synced with it.
         """
         handover = self.handover
         if handover is None or handover.pause_until != self.server.paused_until:
             return False
+        # The replica cannot check for itself that our offsets are comparable, because bus packets
+        # carry no replication ID. So look for it among the synced replicas.
         unmatched = [(ip, port) for ip, port in self.server.synced_replicas]
         missing = []
         for node in self.myself.replicas:

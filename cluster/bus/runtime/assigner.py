@@ -1,9 +1,12 @@
-"""Applies cluster state changes by sending them to the router, one at a time.
+"""Passes changes in the cluster state from the cluster bus process to the local server.
 
-Each message (an `Assignment`) has this node's role, its slots and the keys to delete. A change that
-only affects the routing of future commands skips the router: this process publishes the cluster
-view (the routing table in shared memory) itself. It does so only while no assignment is in flight,
-so the view never has two writers.
+Normally a change goes to the router, the process that controls the server. The message is an
+`Assignment`, with this node's role, its slots and the keys to delete. Only one is in flight at a
+time.
+
+A change that only affects where future commands are routed takes a shortcut: the bus process writes
+the routing table in shared memory itself. It does so only while no assignment is in flight, so the
+table never has two writers.
 """
 
 from __future__ import annotations

@@ -143,8 +143,7 @@ class Wire(asyncio.Protocol):
 class Network:
     """Opens and accepts the cluster bus's connections, and limits those from unknown peers.
 
-    The callback `enter` is called before each network event is handled. It returns the cluster
-    state, and arranges for any changes to that state to be saved afterwards.
+    It calls `enter` before handling each network event, to get the cluster state to update.
     """
 
     def __init__(self, enter: Callable[[], State], tls: TlsContexts) -> None:

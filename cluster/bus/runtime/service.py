@@ -145,13 +145,12 @@ class Service:
         machine.tick(state)
 
     def _enter(self) -> State:
-        """Return the cluster state with its clock updated. Call this before handling each event.
+        """Return the cluster state, and schedule a commit that saves and applies any changes.
 
-        It also schedules `_commit`, which saves and applies the changes. All events of one loop
-        iteration share that commit, so they need at most one save of the nodes file.
+        Call this before handling each event. It also updates the state's clock.
         """
         self._state.now = now_ms()
-        if not self._commit_due:
+        if not self._commit_due:  # all events of one loop iteration share one commit, and one save
             self._commit_due = True
             self._loop.call_soon(self._commit)
         return self._state
@@ -208,14 +207,13 @@ class Service:
         return await result if inspect.isawaitable(result) else result
 
     def _query_unsaved(self, call: Call) -> Answer:
-        """Answer a read-only command while a slow save of the nodes file is still running.
+        """Answer a read-only command without waiting for a slow save of the nodes file.
 
         Return (reply, b"") or (b"", error message).
-
-        This node needs a lease, a time-limited permission, to serve keys. The cluster bus renews it
-        only after the save. If it has expired meanwhile, the reply reports the cluster as down.
         """
         state = copy.copy(self._state)
+        # The server stops serving keys when its lease expires, and the lease is renewed only after
+        # the save. Report the cluster as down if it has expired meanwhile.
         state.ok = state.ok and now_ms() < self._served_at + state.settings.lease_ms
         try:
             return commands.execute(state, call), b""
