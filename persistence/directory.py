@@ -1,8 +1,7 @@
-"""Validates a data directory at startup, when a crashed shard restarts, and for shardctl.
+"""Checks that the files in a data directory are all there and belong together.
 
-shardctl uses this module for restore, import and doctor. `validate` reads only manifests and file
-headers, to check that the files are all there and belong together. Their contents are checked
-when they are loaded, and AOF recovery checks the order of their records.
+The check runs at startup, when a crashed shard restarts, and in shardctl restore, import and
+doctor. It reads only manifests and file headers. The data itself is checked when it is loaded.
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ class Names:
 def validate(
     directory: Path, names: Names, *, aof: bool, shards: int = 0, own: Path | None = None
 ) -> list[str]:
-    """Check the AOF files if `aof`, or else the snapshot, and return warnings for the operator.
+    """Check that the data files are all there and belong together, and return any warnings.
 
-    `shards` is the server's shard count, or 0 if unknown. When a single shard restarts, `own` is
-    its AOF directory. That AOF must exist, and the other shards' AOFs are not checked because they
-    are in use. Raises LayoutError (naming the files at fault), ManifestError, OSError.
+    Check the AOFs if `aof` is set, and otherwise the snapshot. `shards` is the shard count, or 0 if
+    unknown. To check only one shard's AOF, pass its directory as `own`. Raises LayoutError,
+    ManifestError, OSError.
     """
     if not aof:
         return snapshot_set.check(directory, names.dbfilename)
@@ -55,7 +54,7 @@ def validate(
         logs = expected_logs(directory, names, shards)
         _require_manifests(directory, names, logs)
     elif names.read_manifest(own).parts:
-        logs = [own]
+        logs = [own]  # one shard is restarting, and the other shards' AOFs are in use
     else:
         raise LayoutError(f"{manifests.path_of(own, names.appendfilename)} is missing or empty")
     found = {log: names.read_manifest(log) for log in logs}
@@ -66,13 +65,13 @@ def validate(
 
 
 def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
-    """Return the dataset ID that the data files record, or "" if they record none.
+    """Return the ID that marks the stored files as one dataset, or "" if they have none.
 
-    Files with the same dataset ID belong together. Look first at the AOF and slot map in `logs`,
-    and then at the snapshot in `directory`. The AOF's ID wins even if the server will load the
-    snapshot, because the slot map file must always have the same ID as the AOF.
+    `logs` is the directory with the AOFs and the slot map, and `directory` the one with the
+    snapshot. If their IDs differ, return the AOF's.
     """
     unreadable = contextlib.suppress(OSError, LayoutError, manifests.ManifestError)
+    # The AOF comes first even if the snapshot will be loaded: the slot map must have the AOF's ID.
     for folder in layout.shard_folders(logs):
         with unreadable:
             if dataset := names.read_manifest(folder / names.appenddirname).dataset:
@@ -88,10 +87,9 @@ def stored_dataset(logs: Path, directory: Path, names: Names) -> str:
 
 
 def dataset_of(path: Path) -> str:
-    """Return the dataset ID stored in a slot map file or snapshot manifest.
+    """Return the dataset ID in a slot map or snapshot manifest. Raises LayoutError, OSError.
 
-    This ID shows that the files in a data directory belong together. Return "" if the file is
-    missing or has no ID. Raises LayoutError, OSError.
+    Return "" if the file is missing or has no ID.
     """
     try:
         return dataset_in(path.read_text("utf-8", "replace").splitlines(), path)
@@ -100,17 +98,14 @@ def dataset_of(path: Path) -> str:
 
 
 def require_released_map(directory: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Raise LayoutError if the slot map was written by a newer release than the AOF in `log`.
+    """Raise LayoutError if the slot map is in a newer format than the AOF in `log`.
 
-    The map is newer if it has a dataset ID and the AOF's `manifest` has none. Raises OSError if the
-    map cannot be read.
-
-    After loading an old-format AOF, call this before deleting keys that the map assigns to other
-    shards. Such keys are normally left over from a slot migration. But if the map does not match
-    the AOF, they could be live data.
+    Call this before deleting loaded keys that the map assigns to other shards. Such keys are
+    normally left over from a slot migration, but with a mismatched map they could be live data. May
+    also raise OSError.
     """
     path = directory / slot_files.SLOT_MAP
-    if dataset_of(path) and not manifest.dataset:
+    if dataset_of(path) and not manifest.dataset:  # older releases write no dataset ID
         raise LayoutError(
             f"{path} is newer than the AOF in {log}, and would drop some of its keys. Restore the "
             "slot map that was saved with the AOF, or delete this one if there was none"

@@ -1,7 +1,7 @@
-"""Maps the older spellings of SHARDIS subcommands, such as BGSAVE MOVE, to the current ones.
+"""Maps older admin commands to SHARDIS subcommands, such as BGSAVE MOVE to SHARDIS MOVE.
 
-The older spellings are arguments of BGSAVE and SHUTDOWN. The server still accepts them, and
-shardctl falls back to them for a server without SHARDIS.
+The server still accepts the older spellings, and shardctl falls back to them if a server has no
+SHARDIS command.
 """
 
 from __future__ import annotations

@@ -15,11 +15,10 @@ ON_CHECKPOINT: Final[ContextVar[Callable[[], None]]] = ContextVar("on_checkpoint
 
 
 def checkpoint() -> None:
-    """Let the event loop run in the middle of a long computation.
+    """Let the event loop run during a long computation, if ON_CHECKPOINT has a callback.
 
-    This does nothing unless the code that started the computation has put a callback in the context
-    variable ON_CHECKPOINT. Other requests may run meanwhile, so shared state must be consistent.
-    Raises CommandError if the client that is waiting for the result has disconnected.
+    Other requests may run meanwhile, so call this only while shared state is consistent. Raises
+    CommandError if the client that is waiting for the result has disconnected.
     """
     if (callback := ON_CHECKPOINT.get(None)) is not None:
         callback()

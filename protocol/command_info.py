@@ -1,8 +1,8 @@
-"""COMMAND INFO: formats command declarations for clients.
+"""Builds the replies of COMMAND and COMMAND INFO from the command declarations.
 
-The legacy (first, last, step) key range, the movablekeys flag and the ACL categories are derived as
-in Redis. Flags and categories are listed in Redis's order, because a test compares the replies byte
-for byte.
+Some fields are not declared, but derived as in Redis: the (first, last, step) key range, the
+movablekeys flag and the implied ACL categories. Flags and categories are listed in Redis's order,
+because a test compares the replies byte for byte.
 """
 
 from __future__ import annotations
@@ -114,10 +114,10 @@ def is_range(keys: Keys) -> bool:
 
 
 def legacy_range(specs: tuple[Keys, ...]) -> tuple[tuple[int, int, int], bool]:
-    """Return the legacy (first, last, step) key range, and whether the command has movable keys.
+    """Return COMMAND INFO's (first key, last key, step), and whether movablekeys applies.
 
-    Adjacent plain ranges are merged. Any other spec makes the keys movable, so that clients must
-    use COMMAND GETKEYS. The range is (0, 0, 0) if no spec is a plain range.
+    For example, MSET gives ((1, -1, 2), False). EVAL gives ((0, 0, 0), True), because no fixed
+    range describes its keys.
     """
     if not specs:
         return (0, 0, 0), False
@@ -126,6 +126,7 @@ def legacy_range(specs: tuple[Keys, ...]) -> tuple[tuple[int, int, int], bool]:
         only = specs[0]
         return (only.first, only.last_index, only.step), movable
     first = last = 0
+    # Merge adjacent ranges. Any other spec makes the keys movable.
     for keys in specs:
         follows = not last or (last > 0 and keys.first == last + 1)
         if not is_range(keys) or keys.step != 1 or not follows:
@@ -145,8 +146,7 @@ def flags_of(command: Command) -> F:
 def categories_of(command: Command) -> list[str]:
     """Return the command's ACL categories, without "@", in Redis's order.
 
-    Some follow from its flags, and `command.acl` lists the rest. If `acl` is empty, the command
-    gets the category of its group (such as "list"), unless it has subcommands.
+    They include those that its flags imply. For example, LPUSH gives ["write", "list", "fast"].
     """
     declared = {category.lower() for category in command.acl}
     unknown = declared - set(CATEGORIES)

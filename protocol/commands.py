@@ -1,10 +1,11 @@
-"""Declares commands, with `@command` on their handlers.
+"""Defines the `@command` decorator, and the table of all commands that it declares.
 
-`@command` attaches a `Command` to the handler, and `CommandTable.from_modules` collects them. A
-command's group defaults to the name of its handler's Python module. COMMAND, key extraction,
-routing and the native scanner's table are all derived from the CommandTable. Documentation
-(version, summary, complexity, syntax) is in protocol/docs. An invalid declaration raises at import
-time.
+`@command` attaches a command's name, arity, flags and key positions to its handler function. An
+invalid declaration raises at import time. `CommandTable.from_modules` then collects the
+declarations. COMMAND, key extraction, routing and the Cython request scanner all rely on that
+table.
+
+The text for COMMAND DOCS is kept separately, in protocol/docs.
 """
 
 from __future__ import annotations
@@ -45,12 +46,11 @@ def command(
     group: str = "",
     cross: Strategy | None = None,
 ) -> Callable[[Handler], Handler]:
-    """Declare the decorated function as the handler of a command.
+    """Declare the decorated function as the handler of the command `name`.
 
-    The parameters become the fields of a `Command`, and are described in protocol/declaration.py. A
-    function may carry several declarations (stacked decorators). Container commands (CONFIG,
-    OBJECT, ...) are declared like any other, and their handler runs if the subcommand is missing or
-    unknown.
+    The parameters are described on the fields of `Command`. Stack the decorator to handle several
+    commands with one function. The handler of a container command, such as CONFIG, runs only if the
+    subcommand is missing or unknown.
     """
     specs = (keys,) if isinstance(keys, Keys) else tuple(keys)
     is_exempt = place is not Place.SHARD or flags & (F.INTERNAL | F.NO_MANDATORY_KEYS | F.LINKED)

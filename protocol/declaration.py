@@ -58,29 +58,24 @@ class Place(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """One key specification: where a command's keys are, and how they are accessed.
+    """A Redis key spec: which of a command's arguments are keys, and how they are accessed.
 
-    There are three forms:
+    Argument 0 is the command name, and a negative index counts from the end. For example:
 
-    - A range from index `first` to `last` in steps of `step`. A negative `last` counts from the
-      end, as in COMMAND INFO.
-    - With `count_at`, the argument at that index is the number of keys, as in EVAL. The keys start
-      at index `first`.
-    - With `keyword`, the keys follow that word. The search for the word starts at index `first`,
-      and goes backwards if `first` is negative. `last` is then relative to the first key.
-
-    A `first` of 0 means that the positions are unknown. A `limit` of N means that only the first
-    1/N of the remaining arguments are keys, as in XREAD. `flags` are Redis's key-spec flags,
-    separated by spaces.
+        Keys(1)                           GET: argument 1
+        Keys(1, -1, step=2)               MSET: every second argument, from 1 to the end
+        Keys(3, count_at=2)               EVAL: as many as argument 2 says, starting at 3
+        Keys(6, keyword="STORE")          GEORADIUS: the argument after STORE
+        Keys(0)                           the positions are unknown
     """
 
-    first: int
-    last: int | None = None  # None: the same as first
+    first: int  # the first key, or where the search for `keyword` starts (backwards if negative)
+    last: int | None = None  # None: the same as first. With `keyword`, relative to the first key
     step: int = 1
-    flags: str = ""
-    count_at: int = 0
-    keyword: str = ""
-    limit: int = 0
+    flags: str = ""  # Redis's key spec flags, separated by spaces
+    count_at: int = 0  # the index of the numkeys argument, or 0 for none
+    keyword: str = ""  # the word that the keys follow
+    limit: int = 0  # if N, only the first 1/N of the remaining arguments are keys, as in XREAD
     notes: str = ""
 
     @property
@@ -107,7 +102,7 @@ class Command:
     response: Response
     tips: tuple[str, ...]  # tips other than request_policy and response_policy, in Redis's order
     acl: tuple[str, ...]  # ACL categories in place of the group's; flags imply further ones
-    group: str
+    group: str  # by default, the name of the Python module that has the handler
     handler: Callable[..., Any] | None
     route_at: int = 0  # index of a non-key argument to route by; 0: none
     # Whether the command can be propagated unchanged. If not, the handler must say what to

@@ -1,7 +1,7 @@
-"""Helpers for the frozen clock: time stands still while an EXEC or a script runs.
+"""Helpers for commands that depend on the clock, which stands still during an EXEC or script.
 
-This module computes the reply to TIME under that clock. It also lists the commands that set a
-relative TTL, because such a TTL starts at the frozen time.
+This module computes the reply to TIME. It also lists the commands that take a relative TTL, because
+that TTL counts from the frozen time.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ order.
 
 
 def instant_us(time_ms: int) -> int:
-    """Return the Unix time in microseconds, consistent with a clock frozen at `time_ms`.
+    """Return the current Unix time in microseconds, kept within the millisecond `time_ms`.
 
-    An EXEC or script freezes the clock at one millisecond. If the system clock is outside that
-    millisecond, return `time_ms * 1000 + 999`. A `time_ms` of 0 means that the clock is not frozen.
+    `time_ms` is the time at which an EXEC or script froze the clock, or 0 for no such limit. If the
+    system clock is outside that millisecond, return its last microsecond.
     """
     now_us = time_ns() // 1000
     return now_us if not time_ms or now_us // 1000 == time_ms else time_ms * 1000 + 999

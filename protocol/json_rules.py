@@ -1,7 +1,7 @@
-"""Defines compatibility flags for replaying JSON writes from other Redis or shardis versions.
+"""Defines flags that make JSON commands behave as in other Redis or shardis versions.
 
-The same JSON command can have different effects in different versions. Each flag names one such
-difference from this server, so that a replayed write has the effect that it originally had.
+A JSON write that is replayed from another server must have the effect that it had there, but
+versions differ in details. Each flag turns on one behavior that differs from this server's own.
 """
 
 from __future__ import annotations
@@ -36,10 +36,9 @@ FIXES: Final = {
 
 
 def rules_of_redis(module_version: int) -> int:
-    """Return the compatibility flags needed to replay JSON writes from a RedisJSON version.
+    """Return the bit flags that make JSON writes behave as in a given RedisJSON version.
 
-    Each bit, such as CLAMPS_INDEXES, is one way in which that version behaves differently from
-    shardis. `module_version` is a number such as 20803, for 2.8.3.
+    `module_version` is a number such as 20803, for 2.8.3.
     """
     rules = CLAMPS_INDEXES
     for rule, fixes in FIXES.items():
@@ -51,13 +50,12 @@ def rules_of_redis(module_version: int) -> int:
 
 
 def rules_of_release(major: int, minor: int) -> int:
-    """Return bit flags for how JSON writes in Redis `major`.`minor` behave unlike this server's.
+    """Return the bit flags that make JSON writes behave as in Redis `major`.`minor`.
 
-    A Redis version does not identify the exact RedisJSON version. For example, Redis 8.2 may have
-    any 8.2.x, and Redis before 8.0 may have 2.0 to 2.8. The flags of the newest possible version
-    are returned as they are. Any further flags of the oldest possible version are uncertain, and
-    are returned shifted left by UNCERTAIN_SHIFT.
+    One Redis release can come with several RedisJSON versions. Flags that apply to only some of
+    them are shifted left by UNCERTAIN_SHIFT.
     """
     branch = major * 10000 + minor * 100
+    # Redis 8.2, for example, has some RedisJSON 8.2.x. Redis before 8.0 may have 2.0 to 2.8.
     oldest, newest = map(rules_of_redis, (20000, 20899) if major < 8 else (branch, branch + 99))
     return newest | (oldest & ~newest) << UNCERTAIN_SHIFT

@@ -50,10 +50,13 @@ class Rule(NamedTuple):
 
     @classmethod
     def parse(cls, prefix: bytes, form: bytes) -> Rule:
-        """Parse a rule for the keys that start with `prefix`. Raises RuleError.
+        """Parse a rule from its two config arguments, such as `bull:` and `2`. Raises RuleError.
 
-        `form` says what to hash: `2` is the key up to its second colon, `2x_` is the key up to its
-        second underscore, and `{jobs}` is the fixed hash tag `jobs`.
+        `form` says what to hash for keys that start with `prefix`:
+
+            2        the key up to its second colon
+            2x_      the key up to its second underscore
+            {jobs}   the fixed hash tag `jobs`
         """
         if tagged := re.fullmatch(rb"\{(.+)\}", form, re.DOTALL):
             return cls(prefix, tag=tagged[1])
@@ -65,11 +68,7 @@ class Rule(NamedTuple):
         )
 
     def form(self) -> bytes:
-        """Return the rule in config syntax, without its key prefix.
-
-        For example, `2` means "hash the key up to its second colon", `2x_` means "hash it up to its
-        second underscore", and `{jobs}` means "use the hash tag `jobs`".
-        """
+        """Return the rule's second config argument, such as `2` or `{jobs}` (see `parse`)."""
         if self.tag:
             return b"{%b}" % self.tag
         return b"%d" % self.depth + (b"" if self.separator == COLON else b"x" + self.separator)
@@ -84,11 +83,7 @@ class Rule(NamedTuple):
         return self.tag or self.separator.join(segments) or key
 
     def validate(self) -> None:
-        """Raise RuleError if the rule is invalid.
-
-        A rule needs a key prefix, and exactly one way to hash its keys: either a fixed hash tag
-        (`tag`), or the key up to the `depth`-th occurrence of a one-byte `separator`.
-        """
+        """Raise RuleError if the rule is invalid, such as one with both a `tag` and a `depth`."""
         if not self.prefix:
             raise RuleError("a key group prefix can't be empty")
         if self.tag:
@@ -189,11 +184,9 @@ class KeyGroups:
         return [f"{_quoted(rule.prefix)} {_quoted(rule.form())}" for rule in self.rules]
 
     def encode(self) -> str:
-        """Encode the rules as one ASCII string without spaces, for files and INFO.
+        """Encode the rules as one ASCII word for files and INFO, such as `bull:=2,celery={jobs}`.
 
-        Each rule is a URL-quoted `prefix=form` pair, where the form says which part of a key to
-        hash (see `Rule.parse`). Commas separate the rules, as in `bull:=2,celery={jobs}`. Without
-        any rules, the result is "none".
+        Special characters are percent-encoded. Return "none" if there are no rules.
         """
         pairs = ((rule.prefix, rule.form()) for rule in self.rules)
         words = (f"{quote_from_bytes(a, ':/')}={quote_from_bytes(b, ':/{}')}" for a, b in pairs)

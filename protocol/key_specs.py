@@ -1,9 +1,8 @@
-"""Finds a command's keys and their flags from its key specs, for COMMAND GETKEYS.
+"""Finds a command's keys and their access flags, for COMMAND GETKEYS and GETKEYSANDFLAGS.
 
-On the hot path, the native (Cython) command table finds the keys instead, without flags. Both
-follow the key specs of COMMAND INFO, but they differ in one case, as redis-server's two
-implementations do. If a command such as XREAD lists stream keys but omits their IDs, only this
-module reports those keys.
+The hot path uses a faster Cython implementation, which finds the keys without their flags. The
+two differ in one case, as their counterparts in redis-server do: if a command such as XREAD lists
+streams but omits their IDs, only this module reports those keys.
 """
 
 from __future__ import annotations
@@ -22,13 +21,12 @@ Positions = list[tuple[int, Keys]]
 
 
 def key_positions(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return each key's argument index and spec, in spec order, or None for invalid arguments.
+    """Return (argument index, key spec) for each key in `args`, in the order of the specs.
 
-    A spec is skipped if its keyword is absent. Where specs cannot describe all of a command's keys,
-    as for SORT, a function from the LOOKED_AT table finds them instead. O(arguments).
+    Return None if the arguments are invalid. O(arguments)
     """
     look = LOOKED_AT.get(command.name)
-    if look is not None:
+    if look is not None:  # the keys or their flags depend on the options, as in SORT
         return look(command, args)
     return _by_specs(command, args)
 
@@ -135,11 +133,7 @@ def _bitfield(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _sort(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Return (argument index, key spec) for SORT's source key, and for its STORE key if any.
-
-    The last STORE wins, and the values of LIMIT, BY and GET are skipped. The return type allows
-    None only to match the other commands' key finders.
-    """
+    """Return (argument index, key spec) for SORT's source key, and its last STORE key if any."""
     following = {b"LIMIT": 2, b"BY": 1, b"GET": 1}
     target = 0
     at = 2
@@ -155,13 +149,13 @@ def _sort(command: Command, args: Sequence[bytes]) -> Positions | None:
 
 
 def _migrate(command: Command, args: Sequence[bytes]) -> Positions | None:
-    """Find the keys of MIGRATE: its key argument or, if that is empty, the list after KEYS.
+    """Find the keys of MIGRATE: either its key argument, or the list after KEYS.
 
-    Return None if the command has both. As in Redis, the word KEYS is ignored if its only
-    occurrence is the last argument.
+    Return None if it has both a nonempty key argument and KEYS.
     """
     spec = replace(command.keys[0], flags="RW access delete")
     following = {b"AUTH": 1, b"AUTH2": 2}
+    # As in Redis, KEYS is ignored if it occurs only as the last argument.
     at = 6 if any(word.upper() == b"KEYS" for word in args[1:-1]) else len(args)
     while at < len(args):
         word = args[at].upper()

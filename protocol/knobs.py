@@ -1,16 +1,17 @@
-"""Defines knobs: thresholds that select a code path, which tests can shrink to cover both paths.
+"""Defines "knobs": thresholds between two code paths, which tests can lower to run both.
 
     INLINE_BYTES_MAX: Final = knob("merge-inline-bytes", 1 << 20, lowest=0)
 
-A knob's value may affect speed, but nothing else that clients can see. A limit that refuses or
-drops something is therefore not a knob. C code uses native_knobs.pxd.
+A knob may affect speed, but nothing else that clients can see. So a limit that refuses or drops
+something must not be a knob. C code uses native_knobs.pxd instead of this module.
 
-The environment variable SHARDIS_KNOBS is read once, at import. It is a comma-separated list of:
+Tests set the environment variable SHARDIS_KNOBS, which is read once at import. It is a
+comma-separated list of:
 
-    seed=WORD       shrink about half the knobs, to random values seeded by WORD and the knob's name
-    seed=lowest     shrink all knobs as far as they go
     NAME=NUMBER     set one knob
-    report=FOLDER   record coverage in FOLDER: create the file NAME.below or NAME.above when the
+    seed=lowest     set all knobs to their lowest values
+    seed=WORD       lower about half the knobs, to random values that WORD makes repeatable
+    report=FOLDER   record coverage: create FOLDER/NAME.below or FOLDER/NAME.above when the
                     knob NAME is first compared with a smaller or a larger value
 """
 
@@ -56,11 +57,10 @@ class Setting:
         return rng.choice([default, default, lowest, small])
 
     def markers(self, name: str) -> list[bytes]:
-        """Return the paths of the marker files `name`.below and `name`.above, for test coverage.
+        """Return the paths FOLDER/`name`.below and FOLDER/`name`.above, for `report=FOLDER`.
 
-        `name` is a threshold that selects one of two code paths. Each file is created when its code
-        path first runs. Return [] unless the environment variable SHARDIS_KNOBS has
-        `report=FOLDER`.
+        These files show on which sides of the threshold `name` a test has run. Return [] if no
+        report was requested.
         """
         return [os.fsencode(f"{self._report}/{name}.{side}") for side in SIDES if self._report]
 
@@ -69,11 +69,10 @@ SETTING: Final = Setting(os.environ.get(VARIABLE, ""))
 
 
 class _Observed(int):
-    """An int threshold that lets tests see whether values fell below it, above it, or both.
+    """An int threshold that records for tests how comparisons with it turned out.
 
-    It creates one marker file when it is first compared with a smaller value, and another for a
-    larger value. Tests read these to learn which code paths ran. All ordering comparisons count,
-    including those in `min` and `max`.
+    It creates one file when it is first compared with a smaller value, and another for a larger
+    value. Comparisons inside `min` and `max` count too.
     """
 
     markers: dict[int, bytes]
@@ -101,10 +100,6 @@ def knob(name: str, default: int, lowest: int) -> int:
     """Return the value of the threshold `name`, which is normally `default`.
 
     Tests can lower it, as far as `lowest`, with the SHARDIS_KNOBS environment variable.
-
-    If that variable contains `report=FOLDER`, the returned value is an int subclass that records in
-    FOLDER how comparisons with it turned out. This shows whether the tests ran the code on both
-    sides of the threshold.
     """
     value = SETTING.value(name, default, lowest)
     if not (markers := SETTING.markers(name)):

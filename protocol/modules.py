@@ -85,10 +85,9 @@ def index_bits(name: bytes) -> int:
 
 
 def field_bits(name: bytes, field: bytes) -> int:
-    """Return the bit mask that represents `field` of the search index `name` in a Bloom filter.
+    """Return the Bloom filter bits that mean "search index `name` is still indexing `field`".
 
-    Shards publish that filter to show what they are still indexing (see `index_bits`). They list
-    single fields when the rest of the index is ready, as after FT.ALTER. `field` may also be the
+    Shards set them when the rest of the index is ready, as after FT.ALTER. `field` may also be the
     wildcard ANY_FIELD or ANY_TEXT_FIELD.
     """
     return index_bits(b"%b\0%b" % (name, field))

@@ -1,9 +1,10 @@
-"""Lists the read-only commands with which the dashboard polls the server.
+"""Lists the commands with which the dashboard polls the server, so that they can be hidden.
 
-The dashboard's polls are left out of the slow log, where they would displace real entries, and out
-of its own list of busiest commands. The slow log recognizes the dashboard by its client name, which
-any client could take in order to hide commands. So never list a command here that accesses keys or
-changes state.
+These polls are left out of the slow log, where they would displace real entries, and out of the
+dashboard's list of busiest commands.
+
+Never list a command that accesses keys or changes state. The dashboard is recognized only by its
+client name, so any client could take that name to keep the command out of the slow log.
 """
 
 from __future__ import annotations

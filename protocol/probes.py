@@ -1,7 +1,8 @@
-"""Defines the flags and status codes that workers and shards exchange in speculative execution.
+"""Defines the flags and status codes for running a batch of cross-shard requests on one shard.
 
-In speculative execution, one shard runs a batch of cross-shard requests on copies of the other
-shards' keys, and reports any keys that it still lacks. See router/worker/batching.
+A worker sends that shard the requests, with copies of the keys that they need from other shards.
+The run is speculative: the shard may find that it needs more keys, and then reports them. See
+router/worker/batching.
 """
 
 from __future__ import annotations

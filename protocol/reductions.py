@@ -1,8 +1,14 @@
-"""Splits commands such as SUNION into a partial result per shard and a final combining command.
+"""Plans how to run a command such as SUNION on several shards without copying all of its keys.
 
-Each public function takes a command's arguments and returns such a plan, a `Reduction`. It returns
-None if the arguments are invalid, or if combining the source keys shard by shard could change the
-result. Commands declare which function to use with `Compute(reduce=...)` (protocol/strategies).
+Each shard first combines its own keys into a partial result. A final command then combines the
+partial results. For example, if a and b are on one shard, SUNION a b c becomes:
+
+    SUNIONSTORE tmp a b
+    SUNION tmp c
+
+Each public function takes a command's arguments and returns such a plan. It returns None if the
+arguments are invalid, or if splitting could change the result. A command selects its function with
+`Compute(reduce=...)` in its declaration.
 """
 
 from __future__ import annotations
@@ -35,11 +41,11 @@ class Reduction:
     """A plan for running a multi-key command, such as SUNION, in two steps.
 
     Each shard first combines its own source keys into a partial result. A final command then
-    combines the partial results. The plan applies only if the type of every source key is in
-    `kinds`, which guarantees that the command cannot fail.
+    combines the partial results.
     """
 
     kinds: frozenset[int]
+    """The plan applies only if every source key has one of these types, so that it cannot fail."""
     store: Args
     """The command that stores a partial result: its arguments before the destination key."""
     head: Args
@@ -69,11 +75,10 @@ class Reduction:
     """
 
     def partials(self, scratch: bytes, indexes: Sequence[int]) -> list[list[Args]]:
-        """Return the commands with which one shard combines its source keys into `scratch`.
+        """Return the commands with which one shard combines its source keys into the key `scratch`.
 
-        `indexes` are the positions of those keys in `sources`. There is one list of commands for
-        each partial result that the shard must compute. Most commands need one; BITOP ONE needs
-        two.
+        `indexes` selects those keys from `self.sources`. The result has one list of commands per
+        partial result: normally one list, but two for BITOP ONE.
         """
         count = [b"%d" % len(indexes)] if ZSET in self.kinds else []
         operands = [*count, *self._operands(indexes, ())]
@@ -85,11 +90,10 @@ class Reduction:
         return results
 
     def final(self, indexes: Sequence[int], partials: Container[int]) -> Args:
-        """Return the command that computes the final result from some of the source keys.
+        """Return the command that combines the keys `self.sources[i]`, for each i in `indexes`.
 
-        `indexes` are the positions of those keys in `self.sources`. `partials` are the positions
-        whose key now holds a shard's partial result. If the command has WEIGHTS, a partial result
-        gets weight 1, because it is already weighted.
+        `partials` has the indexes of the keys that now hold a shard's partial result. With WEIGHTS,
+        those get weight 1, because they are already weighted.
         """
         count = [b"%d" % len(indexes)] if self.is_counted else []
         return [*self.head, *count, *self._operands(indexes, partials), *self.tail]
@@ -102,10 +106,9 @@ class Reduction:
 
 
 def sketches(args: Args, first: int, store: bytes) -> Reduction:
-    """Return a plan for running PFCOUNT or PFMERGE on keys from several shards.
+    """Return a plan for PFCOUNT or PFMERGE in which each shard merges its own keys first.
 
-    Each shard first merges its own HyperLogLogs into one, using the command named by `store`. The
-    original command then runs on those partial results. The source keys are `args[first:]`.
+    The source keys are `args[first:]`. `store` names the command that merges them on each shard.
     """
     kinds = frozenset({MISSING, SKETCH})
     return Reduction(kinds, [store], args[:first], args[first:], fold=FOLD_REGISTERS)
@@ -128,10 +131,10 @@ def sets(args: Args, first: int, store: bytes, *, keeps_first: bool = False) -> 
 
 
 def common_count(args: Args, first: int, type: bytes) -> Reduction | None:
-    """Return a plan for SINTERCARD or ZINTERCARD in which each shard intersects its own keys first.
+    """Return a plan for SINTERCARD or ZINTERCARD in which each shard intersects its own keys.
 
-    Return None if the arguments are invalid. `first` is the index in `args` of the first source
-    key, and `type` is b"set" or b"zset".
+    The keys start at `args[first]`, and `type` is b"set" or b"zset". Return None if the arguments
+    are invalid.
     """
     if (parts := _counted(args, first)) is None:
         return None
@@ -151,11 +154,11 @@ def scored_difference(args: Args, first: int) -> Reduction | None:
 
 
 def scored(args: Args, first: int, store: bytes) -> Reduction | None:
-    """Return how to split a union or intersection of sorted sets by shard.
+    """Return a plan for ZUNION, ZINTER or their STORE forms, with a partial result per shard.
 
-    `first` is the index in `args` of the first source key. `store` is the command that computes a
-    shard's partial result: ZUNIONSTORE or ZINTERSTORE. Return None if the arguments are invalid, or
-    if regrouping the sources could change a score.
+    The source keys start at `args[first]`. Each shard combines its own with `store`, which is
+    ZUNIONSTORE or ZINTERSTORE. Return None if the arguments are invalid, or if splitting could
+    change a score.
     """
     if (parts := _counted(args, first)) is None:
         return None
@@ -192,10 +195,9 @@ def scored(args: Args, first: int, store: bytes) -> Reduction | None:
 
 
 def _counted(args: Args, first: int) -> tuple[Args, Args, Args] | None:
-    """Split a command of the form `... numkeys key [key ...] ...` into three lists.
+    """Split `args` into (arguments before numkeys, keys, arguments after the keys).
 
-    Return (arguments before numkeys, keys, arguments after the keys), or None if numkeys is
-    invalid. `first` is the index of the first key.
+    The keys start at `args[first]`, right after numkeys. Return None if numkeys is invalid.
     """
     end = first + (parse_int64(args[first - 1]) or 0)
     return (args[: first - 1], args[first:end], args[end:]) if first < end <= len(args) else None
@@ -204,7 +206,7 @@ def _counted(args: Args, first: int) -> tuple[Args, Args, Args] | None:
 def _is_reply_option(tail: Args, first: int) -> bool:
     """Whether `tail`, the arguments after the keys, is empty or just a valid WITHSCORES.
 
-    `first` is the argument index of the first source key. It is 2 in commands without a destination
-    key, such as ZUNION, and only those accept WITHSCORES.
+    `first` is the argument index of the first source key.
     """
+    # Only commands without a destination key accept WITHSCORES, and their keys start at index 2.
     return not tail or (first == 2 and [arg.upper() for arg in tail] == [b"WITHSCORES"])

@@ -1,7 +1,7 @@
-"""Works out from the replication settings whether maxmemory and write fencing apply.
+"""Derives two things from the replication settings: the effective maxmemory, and fencing.
 
-By default, a replica ignores maxmemory. Fencing means that a primary pauses writes while one of its
-processes is stalled. The stall could trigger a failover, which would lose those writes.
+Fencing means that a primary pauses writes while one of its processes is stalled. The stall could
+trigger a failover, which would lose those writes.
 """
 
 from __future__ import annotations
@@ -21,10 +21,9 @@ def enforced_maxmemory(values: Mapping[str, Any]) -> int:
 
 
 def has_fence(settings: Mapping[str, Any]) -> bool:
-    """Return whether a primary with these settings should pause writes while it is stalled.
+    """Whether these settings make a primary pause writes while one of its processes is stalled.
 
-    A stall can trigger a failover, which would discard those writes. This protection is on if
-    sentinel-group is set, or if both min-replicas-to-write and min-replicas-max-lag are.
+    This avoids acknowledging writes that would be lost if the stall triggers a failover.
     """
     wants_replicas = settings["min-replicas-to-write"] and settings["min-replicas-max-lag"]
     return bool(wants_replicas or settings["sentinel-group"])

@@ -1,9 +1,11 @@
 """Defines cross-shard strategies: how a command runs when its keys are on different shards.
 
-A command declares one beside its handler, as `@command(..., cross=...)`. The code that runs
-cross-shard commands (in batches, step by step, for unblocked clients or on a replica) follows the
-strategy, and knows no command names. A strategy's functions take the whole command as a list of
-arguments, and may run in any process. strategy_rules.py checks that a command fits its strategy.
+A command declares its strategy in `@command`. For example, MGET has `cross=PerKey()`, so each shard
+reads its own keys. The classes here only describe strategies. The code that runs cross-shard
+commands follows these descriptions, and so needs no knowledge of individual commands.
+
+Some strategies have functions as fields. These take the whole command as a list of arguments, and
+may run in any process. strategy_rules.py checks that each command fits its strategy.
 """
 
 from __future__ import annotations
@@ -52,23 +54,22 @@ class Response(Enum):
 
 @dataclass(frozen=True, slots=True)
 class PerKey:
-    """The strategy for independent keys: each shard runs the command for its own keys (MGET, DEL).
+    """The strategy in which each shard runs the command on just its own keys (MGET, MSET, DEL).
 
-    The arguments are keys, each optionally followed by its values. A read may have more arguments
-    after its last key, which every shard gets (JSON.MGET). The default `merge` lists the replies in
-    key order.
+    The arguments must be keys, each optionally followed by its values. A read may end with further
+    arguments, which every shard gets, such as the path of JSON.MGET.
     """
 
     merge: Response = Response.DEFAULT
+    """How to combine the shards' replies. The default lists the results in key order."""
 
 
 @dataclass(frozen=True, slots=True)
 class Validated:
-    """The cross-shard strategy that validates all keys before writing any of them (JSON.MSET).
+    """The strategy that checks the keys on all shards before writing any of them (JSON.MSET).
 
-    First, every shard checks its own keys. If any check fails, nothing is written, and that error
-    is the reply. Otherwise the shards write their keys. The reply is then the first shard reply
-    that is not OK, or OK if there is none.
+    If a check fails, nothing is written and the client gets that error. Otherwise each shard writes
+    its own keys, and the client gets OK or the first shard reply that is not OK.
     """
 
     check: bytes
@@ -101,11 +102,10 @@ class FirstNonEmpty:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """The cross-shard strategy that moves one element from one key to another (LMOVE, SMOVE).
+    """The strategy that moves one element between keys on different shards (LMOVE, SMOVE).
 
-    Only the element travels between the shards, not the keys' whole values. Three functions turn
-    the original arguments into single-key commands: `peek` reads the element, `take` removes it,
-    and `give` adds it to the target. They raise CommandError if the arguments are invalid.
+    Only the element travels between the shards. `peek`, `take` and `give` each turn the command's
+    arguments into a single-key command, or raise CommandError if the arguments are invalid.
     """
 
     type: bytes
@@ -152,13 +152,9 @@ class Selection(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """The strategy for a multi-key read that merges a summary from each shard, such as PFCOUNT.
+    """The strategy for a read that merges a small summary from each shard, such as PFCOUNT.
 
     It needs no locks or key copies. All of the command's arguments must be keys.
-
-    Redis reads the keys in order and stops at the first invalid one, so later keys do not count as
-    keyspace hits or misses. Here, the first invalid key is known only once all shards have replied.
-    The hit and miss counters are therefore updated in a second round trip.
     """
 
     partial: bytes
@@ -166,6 +162,9 @@ class Summary:
 
     It replies with two elements: the number of keys before the first invalid one, and then their
     summary or the invalid key's error.
+
+    Keyspace hits and misses are counted in a second round trip. As in Redis, keys after the first
+    invalid one must not count, and that key is known only once all shards have replied.
     """
     merge: Callable[[list[bytes]], bytes]
     """Builds the raw reply from the summaries."""
@@ -173,10 +172,10 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class Compute:
-    """Strategy that copies a command's keys to one shard, and runs the ordinary handler there.
+    """The strategy that copies a command's keys to one shard and runs it there (SUNIONSTORE).
 
-    SUNIONSTORE and SORT use it. It fits any command that writes at most one key, and is the default
-    for reads. Keys with the RO flag are sources, and a key without it is the destination.
+    It fits any command that writes at most one key, and is the default for multi-key reads. The key
+    specs must flag the sources as RO, and a key without that flag is the destination.
     """
 
     selective: Selection | None = None
@@ -225,30 +224,32 @@ class PerStream:
 
 @dataclass(frozen=True, slots=True)
 class Rounds:
-    """Lets a command that runs on every shard (a FanOut) make any number of round trips.
+    """An option that lets a `FanOut` command make several round trips to all shards.
 
-    It is used only for calls where `when(args)` returns True. The shards stay locked from the first
-    round trip to the last, even in a MULTI block.
+    The shards stay locked from the first round trip to the last, even in a MULTI block.
     """
 
     when: Predicate
+    """Whether a call with these arguments uses `start`, instead of a single round trip."""
     start: Callable[[Args, int], Exchange]
     """Takes the arguments and the client's RESP version, and returns the Exchange to run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """A preliminary query that all shards answer before they run a FanOut command.
+    """A preliminary query that lets the shards return less data for a `FanOut` command.
 
-    Each shard is given all the answers, which lets it return less data. In FT.SEARCH, for example,
-    it can omit matches that rank too low overall. The client's reply must stay the same.
-
-    The shards stay locked from the survey until the command has run. A MULTI block skips the survey
-    unless it needs such a lock anyway.
+    All shards answer it first, and each then runs the command knowing all the answers. In
+    FT.SEARCH, for example, a shard can then omit matches that rank too low overall. The client's
+    reply must be the same as without the survey.
     """
 
     when: Predicate
-    """Whether the survey is worth its cost for these arguments."""
+    """Whether the survey is worth its cost for these arguments.
+
+    The shards stay locked from the survey until the command has run. A MULTI block therefore skips
+    the survey, unless it needs such a lock anyway.
+    """
     command: str
     """An internal command that the shards run first, with the same arguments."""
     partial: str
@@ -259,9 +260,8 @@ class Survey:
 class FanOut:
     """The strategy for a keyless command that runs on every shard, such as DBSIZE.
 
-    All shards run the command at the same position in the global transaction order. The command
-    needs locks only if it writes, or if it takes several round trips to the shards (see `Rounds`
-    and `Survey`).
+    All shards run it at the same position in the global order of cross-shard transactions. It
+    takes locks only if it writes or makes several round trips.
     """
 
     merge: Response | Callable[[Args, list[bytes]], bytes]
@@ -282,11 +282,10 @@ class FanOut:
 
 @dataclass(frozen=True, slots=True)
 class Local:
-    """The strategy for a connection-level command, such as CLIENT SETNAME.
+    """The strategy for a command that involves only the connection, such as CLIENT SETNAME.
 
-    In a MULTI block, such a command does not affect the other commands. The worker can therefore
-    run it last, after the shards have run the rest of the block. SELECT is the exception: it has
-    this strategy but affects later commands, so the worker handles it specially.
+    In a MULTI block, it runs after the shards have run the other commands, so it must not affect
+    them. SELECT does affect them, and is handled as a special case.
     """
 
     stateless: bool = False
@@ -319,11 +318,11 @@ class InPlace:
 
 @dataclass(frozen=True, slots=True)
 class Stepwise:
-    """Marks a command that must run on the key itself, never on a temporary copy.
+    """Marks a command that must run on the original key, never on a copy on another shard.
 
-    A batch of cross-shard requests works on copies, so such a command cannot join one. It either
-    reaches another database or server (MOVE, MIGRATE), or is a read that changes the value
-    internally, as a t-digest query does when it compresses the digest.
+    MOVE and MIGRATE need this because they reach another database or server. So do t-digest
+    queries, which compress the stored digest as they read it. Such a command cannot join a batch of
+    cross-shard requests, since batches run on copies.
     """
 
 
@@ -345,10 +344,10 @@ Strategy = (
 
 
 def with_keys(command: Any, args: Args, first: int, count: int, keys: Args) -> Args:
-    """Return `args` with the `count` keys at index `first` replaced by `keys`.
+    """Return the arguments of a pop command, such as BLPOP or ZMPOP, with different keys.
 
-    numkeys is updated if the command has one. `command` must be one that pops from the first
-    non-empty key, such as BLPOP or ZMPOP (the FirstNonEmpty strategy).
+    `keys` replaces the `count` keys that start at `args[first]`. If `command` takes numkeys, that
+    argument is updated too.
     """
     head = args[:first]
     if command.keys[0].count_at:

@@ -1,7 +1,7 @@
-"""Checks each command declaration against the assumptions of its cross-shard strategy.
+"""Checks at import time that each command fits its cross-shard strategy (strategies.py).
 
-The strategy (strategies.py) says how the command runs when its keys are on different shards. A
-command that breaks one of these rules works on one shard, but fails or loses writes on several.
+For example, a command that runs on copies of its keys may write at most one key. A command that
+broke such a rule would work on one shard, but fail or lose writes on several.
 """
 
 from __future__ import annotations

@@ -13,10 +13,10 @@ DEFAULT_BYTES_MIN: Final = 64 << 20
 
 
 def transit_budget(values: Mapping[str, Any]) -> int:
-    """Return the memory limit, in bytes, for copying values between shards; 0 means no limit.
+    """Return the memory limit in bytes for copying values between shards, or 0 for no limit.
 
-    `values` is the configuration. A nonzero transit-memory-budget is used as is. Otherwise, if
-    maxmemory is set, the limit is DEFAULT_PERCENT of maxmemory, but at least DEFAULT_BYTES_MIN.
+    `values` is the configuration. If transit-memory-budget is 0, the limit is derived from
+    maxmemory.
     """
     budget: int = values.get("transit-memory-budget", 0)
     maximum: int = values.get("maxmemory", 0)

@@ -1,7 +1,7 @@
 """Lists the commands and ACL categories of Redis 8 and Valkey 9 that this server lacks.
 
-The names are in lower case. ACL rules and rename-command may use them, and error messages say which
-data type such a command works on.
+Knowing these names lets the server accept ACL rules and rename-command lines that mention them. It
+also lets error messages name the unsupported data type. All names are in lower case.
 """
 
 from __future__ import annotations

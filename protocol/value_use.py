@@ -1,7 +1,7 @@
 """Finds the keys whose values a command does not read, such as the keys of DEL or EXISTS.
 
-A batch of cross-shard commands need not copy those values between shards. The command may still
-depend on whether such a key exists, and on its TTL.
+When a command runs on copies of other shards' keys, such a value need not be copied. The copy only
+has to show whether the key exists, and its TTL.
 """
 
 from __future__ import annotations
@@ -33,11 +33,10 @@ VALUELESS: Final = frozenset(
 
 @lru_cache(maxsize=4)
 def value_rules(table: CommandTable) -> bytes:
-    """Return one byte per command ID, which says whether that command reads its keys' values.
+    """Return a table with one byte per command ID, which says which values the command reads.
 
-    A byte is READS_ALL, READS_NONE, or READS_BY_OPTION for SET, where it depends on options such as
-    GET. Any other byte means that the command reads all values but one, and is the argument index
-    of that key. `reads_value` in value_checks.pxd uses the result.
+    The byte is a READS_* constant, or else the argument index of the only key whose value is not
+    read. For example, it is READS_NONE for DEL, and 1 (the destination) for SUNIONSTORE.
     """
     return bytes(map(_rule_of, table.by_id))
 

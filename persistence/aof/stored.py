@@ -50,11 +50,10 @@ def _is_temporary(manifest: Path) -> bool:
 def choose_name(
     directory: Path, default: AofName, folder: str | None = None, file: str | None = None
 ) -> AofName:
-    """Return the appenddirname and appendfilename of the AOF in the data directory `directory`.
+    """Return the appenddirname and appendfilename of the AOF in a data directory.
 
-    Pass `folder` or `file` to consider only AOFs with that appenddirname or appendfilename. If no
-    AOF is found, return `default`, overridden by `folder` and `file` where given. Raises
-    LayoutError if several are found.
+    If `folder` or `file` is given, only AOFs with that name count. If no AOF is found, `default`
+    supplies the names that were not given. Raises LayoutError if several AOFs are found.
     """
     with contextlib.suppress(LayoutError):  # a restore must work despite a broken log-elsewhere
         directory = log_layout.place_of(directory)
@@ -73,10 +72,9 @@ def choose_name(
 
 
 def unfinished_change(root: Path) -> Path | None:
-    """Return the marker left in `root` by an interrupted restore, AOF rewrite or resharding.
+    """Return the path left by an interrupted restore, AOF rewrite or resharding, or None.
 
-    The marker is a file or a directory. Return None if there is none. Only a server start can
-    finish or discard such a change.
+    Start a server on the data directory `root` to finish or discard that change.
     """
     names = COMMITTED, log_layout.BEGINS, log_layout.BEGUN, log_layout.COUNTS
     return next((root / name for name in names if (root / name).exists()), None)

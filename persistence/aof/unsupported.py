@@ -14,11 +14,10 @@ KEY_SHOWN_BYTES_MAX: Final = 200
 
 
 def command_refusal(args: Sequence[bytes], error: bytes = b"") -> str | None:
-    """Return a message that explains why a command from a primary or an AOF cannot be applied.
+    """Return a message that explains why a command from a primary or an AOF cannot run here.
 
-    If the command writes an unsupported data type, the message names the key and type. If it
-    belongs to a built-in module and failed with `error`, the message has that error and the key.
-    Return None if neither is the case.
+    `error` is the command's error reply, if any. Return None unless the command writes an
+    unsupported data type, or is a module command (such as JSON.SET) that failed.
     """
     command = args[0].upper().decode(errors="replace")
     if error and len(args) > 1 and module_of(command):

@@ -1,7 +1,8 @@
-"""Finds the zeros that a power failure can leave at the end of an AOF.
+"""Finds the zero bytes that a power failure can leave at the end of an AOF.
 
-A file's size can reach the disk before its data does. Every command and comment ends with a
-newline, so trailing zeros are never data. They may begin inside a command, which is then torn.
+They appear when a file's new size reaches the disk before its data does. They are never valid data,
+because every AOF command and comment ends with a newline. The last command before them may be
+incomplete.
 """
 
 from __future__ import annotations
@@ -28,14 +29,13 @@ def written_size(path: Path) -> int:
 
 
 def written_sizes(paths: Sequence[Path]) -> list[int]:
-    """Return the size of each file of an AOF, not counting zeros at the end of the AOF.
+    """Return the size of each file of an AOF, without the zero bytes at the end of the AOF.
 
-    `paths` must be in replay order. Zeros that are followed by data in a later file are corruption,
-    so they do count toward the size.
+    `paths` must be in replay order.
     """
     sizes = [path.stat().st_size for path in paths]
     for at in reversed(range(len(paths))):
         sizes[at] = written_size(paths[at])
         if sizes[at]:
-            break
+            break  # zeros in earlier files are followed by data, so they are corruption
     return sizes

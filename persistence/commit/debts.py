@@ -1,22 +1,15 @@
-"""Records in shared memory how to resolve the transactions that a dead shard left unfinished.
+"""Records what a crashed shard must do about its unfinished cross-shard transactions.
 
-A shard can die during a cross-shard transaction, after the other shards have run their parts. The
-worker (the I/O process that coordinates the transaction) records the outcome here before it
-releases the other shards' locks. The dead shard's replacement fetches the records before it serves
-clients (router/control/durability/aof/recovery). Shared memory keeps them even if the worker dies
-too.
+A shard can die during a transaction, after the other shards have already run their commands. To
+keep the transaction atomic:
 
-These pending outcomes are called "debts". Below, `number` identifies the transaction, and `raw` has
-the shard's commands in RESP.
+1. The worker (the process that coordinates the transaction) records the outcome here: redo the
+   shard's commands, discard them, or not yet known. Such a record is called a "debt".
+2. Once the outcome is known and recorded, the worker releases the locks on the other shards.
+3. The restarted shard resolves its debts before it serves clients
+   (router/control/durability/aof/recovery).
 
-    debts.owe(shard, number, time_ms, database, raw)    redo: the shard must apply its part
-    debts.disown(shard, number)                         abort: the shard must discard its part
-    debts.doubt(shard, number)                          in doubt: may have run, cannot be redone
-    debts.forget(shard)                                 the shard has resolved all its debts
-    debts.read()                                        return {shard: its debts}
-
-Only the worker writes, except that the router calls `mark_redone` once a shard has restarted. A
-writer may die at any time, so `read` returns only complete records.
+The records are in shared memory, so they survive even if the worker dies too.
 """
 
 from __future__ import annotations
@@ -49,10 +42,10 @@ class Debt(NamedTuple):
 
 
 def release_command(debts: Iterable[Sequence[Any]]) -> list[bytes]:
-    """Build a SHARDIS.RELEASE command, which unlocks a transaction's keys on a surviving shard.
+    """Build the SHARDIS.RELEASE command, which makes a shard unlock a transaction's keys.
 
-    `debts` are redo records for the writes that dead shards may have missed (see `Debt`). The
-    surviving shard logs them to its own AOF before it unlocks the keys.
+    `debts` holds the transaction's writes that crashed shards may have missed, as `Debt` tuples.
+    The receiving shard logs them to its own AOF before it unlocks the keys.
     """
     return [b"SHARDIS.RELEASE", *(msgpack.packb(list(debt)) for debt in debts)]
 
@@ -78,11 +71,10 @@ class Owed:
 
 
 class Debts:
-    """One worker's list of the transactions that were in flight on a shard when it died.
+    """One worker's record of the transactions that crashed shards must redo or discard.
 
-    Each record tells the restarted shard to redo its writes or to discard them, or says that the
-    outcome is not yet known. The records are kept in an in-memory file that is shared across a
-    fork, so they outlive the worker.
+    It is kept in an in-memory file that is shared across a fork. Only that worker writes to it,
+    except that the router process calls `mark_redone`.
     """
 
     def __init__(self) -> None:
@@ -101,10 +93,10 @@ class Debts:
         return self._file
 
     def owe(self, shard: int, number: int, time_ms: int, database: int, raw: bytes) -> None:
-        """Record the commands that a crashed `shard` must redo for committed transaction `number`.
+        """Record that the crashed `shard` must redo its commands of transaction `number`.
 
-        `raw` has the commands in RESP, and `time_ms` is the transaction's timestamp. If there is no
-        space to store the commands, record only that the transaction is in doubt.
+        `raw` has those commands in RESP, and `time_ms` is the transaction's timestamp. If there is
+        no space for them, record the outcome as unknown instead.
         """
         try:
             self._note(shard, OWED, [number, time_ms, database, raw])
@@ -116,10 +108,10 @@ class Debts:
         self._note(shard, DISOWNED, number)
 
     def doubt(self, shard: int, number: int) -> None:
-        """Record that the dead `shard` may or may not have run its part of transaction `number`.
+        """Record that it is unknown whether the crashed `shard` ran transaction `number`.
 
-        Use this when the shard's commands cannot be redone, because no copy of them was kept. The
-        other shards keep the transaction's keys locked until the outcome is known.
+        Use this when there is no copy of the shard's commands to redo. The other shards keep the
+        transaction's keys locked until the outcome is known.
         """
         self._note(shard, DOUBTED, number)
         self._has_new_doubt = True
@@ -148,10 +140,10 @@ class Debts:
             self._note(shard, PAID, None)
 
     def mark_redone(self, shard: int) -> None:
-        """Mark a shard's unfinished transactions as resolved, so that `read` omits them. O(bytes)
+        """Mark all of `shard`'s unfinished transactions as resolved. O(size of all records)
 
-        The router calls this as soon as the shard has restarted. The worker that recorded the
-        transactions drops them too (`forget`), but it may do so much later.
+        The router calls this as soon as the shard has restarted, because the worker may not call
+        `forget` until much later.
         """
         if shard in self.read():
             self._note(shard, PAID, None)
@@ -174,7 +166,7 @@ class Debts:
         while piece := os.pread(self._file, size - at, at):
             notes.feed(piece)
             at += len(piece)
-        for shard, kind, what in notes:  # stops before a truncated record
+        for shard, kind, what in notes:  # skips a last record that its writer did not finish
             if kind == PAID:
                 found.pop(shard, None)
             elif kind == OWED:

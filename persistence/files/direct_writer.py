@@ -1,7 +1,7 @@
-"""Writes a large file that will not be read soon, bypassing the page cache where possible.
+"""Writes a large file with direct I/O (O_DIRECT), where the file system supports it.
 
-Buffered I/O allocates, fills and writes back a page for every 4 KiB, which is most of the CPU time
-of a copy. Direct I/O avoids that work.
+Use it for files that will not be read soon. Bypassing the page cache saves most of the CPU time of
+a file copy.
 """
 
 from __future__ import annotations

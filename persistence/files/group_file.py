@@ -1,13 +1,17 @@
-"""Reads and writes dir/shards.groups: the key groups to use if no `key-group` directive is given.
+"""Reads and writes dir/shards.groups, which keeps the key groups across restarts.
 
-Key groups are rules that give keys an implied hash tag by prefix. The file is needed because a
-single shard's RDB and AOF stay in Redis's format, which has no place for rules. It also keeps rules
-that were chosen before any data was written with them.
+A key group is a rule that puts keys with a common prefix in the same slot. The server uses the
+rules in this file if its configuration has no `key-group` directive.
 
-Multi-shard snapshots and AOFs record their rules in their own manifests. So if this file is stale
-or missing, the keys may be redistributed at startup, but are never misread.
+Multi-shard snapshots and AOFs also record the rules that they were written with. So a stale or
+missing file can make startup redistribute the keys, but never misread them. This file covers the
+remaining cases: a single shard's RDB and AOF, whose Redis format has no place for rules, and rules
+that no data has been written with yet.
 
-An optional second line, which starts with `learned`, lists the rules that the server chose itself.
+The first line lists all rules. An optional second line lists those that the server chose itself:
+
+    bull:=2,celery={jobs}
+    learned celery={jobs}
 """
 
 from __future__ import annotations
@@ -49,10 +53,9 @@ def write_groups(directory: Path, groups: KeyGroups) -> None:
 
 
 def remember_groups(directory: Path, *, even_none: bool = False) -> None:
-    """Create the file shards.groups from the active key groups, unless the file already exists.
+    """Save the active key group rules to shards.groups, unless that file already exists.
 
-    Key groups are rules that give keys an implied hash tag. If none are active, create the file
-    only if `even_none` is set. Raises OSError.
+    If there are no rules, create the file only if `even_none` is set. Raises OSError.
     """
     if (even_none or active_groups()) and not (directory / GROUP_FILE).exists():
         write_groups(directory, active_groups())

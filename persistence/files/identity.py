@@ -1,12 +1,12 @@
-"""Manages the dataset ID, which shows that the files in a data directory belong together.
+"""Manages the dataset ID, a random ID that reveals mixed-up files in a data directory.
 
-Manifests and slot maps carry the ID in a line that earlier releases ignore:
+At startup, the main process takes the ID from the existing files or generates one, and its child
+processes inherit it. Every manifest and slot map that they write then has this line:
 
     format 4 dataset 5f0c...
 
-The router (the main process) chooses the ID before it forks. A file gets the line only when it is
-written for another reason, so startup does not have to rewrite old files. A file without the line
-is compatible with any dataset.
+Files with different IDs do not belong together. A file from an earlier release has no such line and
+matches any ID, so startup does not have to rewrite it. Earlier releases ignore the line.
 """
 
 from __future__ import annotations
@@ -38,10 +38,9 @@ def active_dataset() -> str:
 
 
 def identity_lines(fallback: str = "") -> tuple[str, ...]:
-    """Return the line that records the dataset ID in a manifest or slot map, as a 1-tuple.
+    """Return the manifest line with the dataset ID as a 1-tuple, or () if there is no ID.
 
-    The ID shows that a data directory's files belong together. A process that is not a server has
-    no ID of its own, and uses `fallback`. Return () if that is empty too.
+    `fallback` is the ID to use outside a server, where the process has none of its own.
     """
     dataset = _dataset or fallback
     return (f"{KEYWORD} {FORMAT} dataset {dataset}",) if dataset else ()

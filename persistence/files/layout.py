@@ -1,20 +1,17 @@
-"""Defines where a server's snapshot files are, and the manifest that says which are current.
+"""Defines where a server's snapshot files are, and the format of shards.manifest.
 
     one shard       dir/dump.rdb          as with redis-server, so either server can load it
-    several shards  dir/shard-N/dump.rdb  one directory per shard, each with a valid RDB file
-                    dir/shards.manifest   the shards' slots, and the committed snapshot's number
+    several shards  dir/shard-N/dump.rdb  a valid RDB file for each shard
+                    dir/shards.manifest   describes the snapshot that those files make up
 
-The manifest is text, with one fact per line, and unknown lines are preserved. This one describes
-snapshot number 12:
+The manifest is a text file, for example:
 
-    saving 12
-    shard 0 0-5460
-    shard 1 5461-10921
-    shard key-groups bull:=2
+    saving 12                   the number of the last committed snapshot
+    shard 0 0-8191              the slots in shard 0's file
+    shard 1 8192-16383
+    shard key-groups bull:=2    optional: the rules that assigned keys to slots by prefix
 
-The last line is present if the files were written with key groups (rules that give keys an implied
-hash tag by prefix). An older shardis without key groups would assign some keys to the wrong shard,
-and skip them when loading. The line starts with "shard" to make such a version reject the manifest.
+Unknown lines are preserved when the manifest is rewritten.
 """
 
 from __future__ import annotations
@@ -64,6 +61,8 @@ class Manifest:
         for index, ranges in enumerate(self.shards):
             lines.append(f"shard {index} {','.join(f'{a}-{b}' for a, b in ranges) or NO_SLOTS}")
         if self.groups:
+            # The prefix "shard" makes releases without key groups reject the manifest. They would
+            # look for some keys on the wrong shard, and skip them when loading.
             lines.append(f"shard key-groups {self.groups.encode()}")
         return "\n".join([*lines, *self.others, ""])
 

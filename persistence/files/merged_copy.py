@@ -1,20 +1,18 @@
-"""Decides whether the server wrote dir/dbfilename, or an operator put it there.
+"""Decides whether the server wrote dir/dump.rdb, or an operator put it there.
 
-The server writes that file by merging the shards' RDB files. To recognize the file later, it stores
-the file's fingerprint (a hash) in shards.manifest. Each recent dbfilename has a "copy" line there,
-with a snapshot number and the fingerprints of the known files of that name:
+A server with several shards saves one RDB file per shard, and can merge them into dir/dump.rdb (or
+whatever dbfilename is). An operator restores a backup by putting it at that same path. Startup must
+tell the two apart: a backup overrides the shards' files, but the server's own copy does not.
+
+So shards.manifest lists the fingerprints (content hashes) of the files that the server knows. There
+is one line for each recent dbfilename, with the number of its last snapshot:
 
     copy dump.rdb 12 current=9f... older=03...
 
-A merged file's fingerprint is stored before the file is renamed into place. Each new snapshot also
-stores the fingerprint of the file that it makes obsolete. So even after a crash, an unknown
-fingerprint means that an operator put the file there. This does not hold if an older version of
-shardis saved the last snapshot, because those versions do not update the line.
+1. A merged file's fingerprint is recorded before the file is renamed into place.
+2. Each new snapshot records the fingerprint of the file that it makes obsolete.
 
-If dbfilename changes, the shards' files with the old name stay on disk, but the manifest lists only
-the last snapshot's slot ranges. So the old name's line gets `layout=`, a hash of the slot ranges
-that those files were saved with. They can be loaded only while the manifest's ranges match it.
-
+Even after a crash, an unknown fingerprint therefore means that an operator put the file there.
 Fingerprints depend only on content, so a copied directory loads like the original.
 """
 
@@ -60,11 +58,13 @@ class Standing(Enum):
 
 @dataclass(frozen=True, slots=True)
 class _Record:
-    saving: int
-    current: str = ""
-    older: str = ""
-    superseded: str = ""
-    layout: str = ""
+    """A "copy" line of the manifest: the fingerprints of the known files with one dbfilename."""
+
+    saving: int  # the number of the last snapshot saved under this name
+    current: str = ""  # the file that the server merged from that snapshot
+    older: str = ""  # a file that the server merged earlier
+    superseded: str = ""  # a file from elsewhere that predates the snapshot
+    layout: str = ""  # a hash of the snapshot's slot layout, set once dbfilename changes
 
     def line(self, key: str) -> str:
         known = (f"{kind}={value}" for kind in FIELDS if (value := getattr(self, kind)))
@@ -83,6 +83,7 @@ def _records(manifest: Manifest) -> dict[str, _Record]:
 
 
 def _is_maintained(manifest: Manifest) -> bool:
+    """Whether the "copy" lines are up to date. Older releases save without updating them."""
     return any(record.saving == manifest.saving for record in _records(manifest).values())
 
 
@@ -92,13 +93,12 @@ def _layout(manifest: Manifest) -> str:
 
 
 def describes(manifest: Manifest, name: str) -> bool:
-    """Whether `manifest` applies to the shards' RDB files that have the dbfilename `name`.
+    """Whether the shards' RDB files called `name` were saved with `manifest`'s slot layout.
 
-    It does if they were saved with the manifest's slot ranges and key groups (prefix rules), which
-    decide the shard of each key. Return True for a manifest from an older version, which does not
-    record file names.
+    They may not be if the server has since saved under another dbfilename. The layout is each
+    shard's slot ranges, and the rules that assign keys to slots.
     """
-    if not _is_maintained(manifest):  # older versions do not record the name
+    if not _is_maintained(manifest):  # older releases do not record the name, so assume a match
         return True
     record = _records(manifest).get(name_key(name))
     return record is not None and (
@@ -107,15 +107,16 @@ def describes(manifest: Manifest, name: str) -> bool:
 
 
 def _lines(manifest: Manifest, name: str, record: _Record | None) -> tuple[str, ...]:
-    """Return the new value of `manifest.others`, with the "copy" line for `name` replaced.
+    """Return `manifest.others` with the "copy" line for dbfilename `name` set to `record`.
 
-    `others` holds the manifest's extra lines. A "copy" line lists the fingerprints of the RDB files
-    that have had the dbfilename `name`. `record` is that line's new content, or None to remove it.
+    A `record` of None removes that line.
     """
     records = _records(manifest) if _is_maintained(manifest) else {}
     records.pop(name_key(name), None)
     for key, other in records.items():
         if other.saving == manifest.saving:
+            # The shards' files with that other name stay on disk, but the manifest will list only
+            # the newest slot ranges. Keep a hash of theirs, to tell whether they can be loaded.
             records[key] = replace(other, layout=_layout(manifest))
     if record is not None:
         records[name_key(name)] = record
@@ -168,11 +169,10 @@ def is_current(directory: Path, name: str, manifest: Manifest) -> bool:
 
 
 def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
-    """Classify the RDB file `directory`/`name` by its origin and age. Raises OSError.
+    """Return where the RDB file `directory`/`name` came from, and whether it is up to date.
 
-    For example, the server may have built the file by merging the shards' RDB files, from either
-    the current snapshot or an older one. Or an operator may have put the file there. `Standing`
-    lists all cases.
+    For example, the result is CURRENT if the server merged it from the shards' latest files, and
+    RESTORED if an operator put it there. Raises OSError.
     """
     if not (directory / name).is_file():
         return Standing.ABSENT
@@ -200,16 +200,13 @@ def standing(directory: Path, name: str, manifest: Manifest) -> Standing:
 
 
 def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Record:
-    """Return the shards.manifest entry that marks the RDB file `name` as out of date.
+    """Return a manifest record saying that the RDB file `name` predates snapshot `saving`.
 
-    `saving` is the number of the new snapshot, and `before` is the previous manifest.
-
-    If the file exists, the entry records its fingerprint (a hash). The fingerprint goes in the
-    field `older` if `before` shows that this server wrote the file, and otherwise in `superseded`.
+    `before` is the previous manifest.
     """
     found = fingerprint(directory / name)
     known = _records(before).get(name_key(name), _Record(0))
-    if found in (known.current, known.older):
+    if found in (known.current, known.older):  # the server wrote this file
         return _Record(saving, older=found)
     return _Record(saving, superseded=found)
 
@@ -217,10 +214,10 @@ def _obsolete(directory: Path, name: str, before: Manifest, saving: int) -> _Rec
 def lines_for_commit(
     directory: Path, name: str, before: Manifest | None, saving: int
 ) -> tuple[str, ...]:
-    """Return the extra lines (`Manifest.others`) for the manifest of snapshot number `saving`.
+    """Return the extra manifest lines (`Manifest.others`) for the new snapshot `saving`.
 
-    The lines are those of `before`, the previous manifest, with one update: they mark the RDB file
-    `directory / name` as out of date, because the new snapshot supersedes it.
+    They are copied from the previous manifest `before`, and updated to mark the RDB file
+    `directory`/`name` as out of date.
     """
     before = before or Manifest(())
     try:
@@ -244,11 +241,10 @@ def install(directory: Path, name: str, manifest: Manifest, merged: Path) -> Non
 
 
 def record_present(directory: Path, name: str, manifest: Manifest) -> None:
-    """Record a hash of the RDB file `directory`/`name` in the snapshot manifest.
+    """Make the RDB file now at `directory`/`name` the only one that the manifest recognizes.
 
-    Startup uses the hash to tell this file from one that an operator puts there later. Any hashes
-    recorded earlier for `name` are dropped. Do not call this for a file that an operator has
-    restored (Standing.RESTORED). Raises OSError.
+    Startup will treat any other file at that path as an operator's backup. Do not call this if the
+    present file is itself such a backup. Raises OSError.
     """
     if standing(directory, name, manifest) is Standing.CURRENT:
         record = _Record(manifest.saving, fingerprint(directory / name))

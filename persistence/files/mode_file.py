@@ -1,14 +1,13 @@
 """Reads and writes dir/shards.mode, which says whether the server chooses its own shard count.
 
-The file applies when the server starts without an explicit count. `target` is the count of an
-unfinished automatic resize, and `reason` explains the last such resize:
+The file applies when the server starts without an explicit count. For example:
 
-    mode auto
-    target 4
-    reason the shard was saturated
+    mode auto                         auto, fixed or manual
+    target 4                          an automatic resize to 4 shards is unfinished
+    reason the shard was saturated    why the last automatic resize happened
 
-The file is only a preference: the count itself comes from the data files. If those record a count
-but there is no shards.mode, the count stays fixed.
+The current count is not stored here, but comes from the data files. If they record a count and
+there is no shards.mode, that count stays fixed.
 """
 
 from __future__ import annotations
@@ -62,10 +61,10 @@ _active: ModeRecord | None = None
 
 
 def use_mode(record: ModeRecord | None) -> None:
-    """Set whether the shard count is automatic or fixed, for `remember_mode` to save later.
+    """Set the shard count mode (such as auto or fixed) that `remember_mode` will save.
 
-    Pass None if no shards.mode file should be saved. There are three such cases: the count is
-    configured explicitly, cluster mode is on, or the existing data has no such file.
+    Pass None if the server should have no shards.mode file, as in cluster mode or when the count is
+    configured explicitly.
     """
     global _active
     _active = record
@@ -91,11 +90,10 @@ def read_mode(directory: Path) -> ModeRecord | None:
 
 
 def remember_mode(directory: Path) -> None:
-    """Record in `directory`/shards.mode whether the shard count is automatic. Raises OSError.
+    """Save the mode last passed to `use_mode` in shards.mode, or delete the file for None.
 
-    This writes the value last passed to `use_mode`, or deletes the file if that was None. Call it
-    whenever you write data files that imply a shard count. Without shards.mode, a server that
-    starts from those files would treat their count as fixed.
+    Call this whenever you write data files that imply a shard count. Otherwise a server that starts
+    from those files would treat their count as fixed. Raises OSError.
     """
     record = _active
     if record == read_mode(directory):

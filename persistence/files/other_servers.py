@@ -89,19 +89,15 @@ def _servers() -> Iterator[Process]:
 
 
 def server_in(directory: Path, data: Iterable[Path], *, unlocked_only: bool = False) -> str:
-    """Return a description of a server that is running in `directory`, or "" if there is none.
+    """Describe a server whose working directory is `directory`, or return "" if there is none.
 
-    This checks each server process's working directory in /proc. Another user's process may not
-    allow that check. Such a server is assumed to run in `directory` if its user owns one of the
-    `data` files.
-
-    With `unlocked_only`, ignore servers that have locked `directory`. An open file descriptor for
-    the directory is taken as the sign of a lock.
+    If a server's working directory cannot be read, it counts if its user owns one of the `data`
+    files. With `unlocked_only`, ignore servers that have locked `directory`.
     """
     for process in _servers():
         try:
             if os.path.samefile(process.path / "cwd", directory) and not (
-                unlocked_only and _has_open(process, directory)
+                unlocked_only and _has_open(process, directory)  # assume that open means locked
             ):
                 return f"a server ({process})"
         except PermissionError:
@@ -140,12 +136,10 @@ def is_any_exiting() -> bool:
 
 
 def aof_in_use(paths: Iterable[Path], *, may_wait: bool) -> Path | None:
-    """Return one of `paths` that some process is writing, or None.
+    """Return one of `paths` that some process is writing, or None if none is detected.
 
-    This tries to take a read lease (fcntl F_SETLEASE), which fails if a file is open for writing.
-    Leases are not always available. In that case, `may_wait` enables two slower checks: fork and
-    take the lease as the file's owner, or watch recently modified files for WATCH_SECONDS to see
-    whether they grow.
+    `may_wait` allows slower checks, which may fork or sleep for WATCH_SECONDS, when the quick check
+    is inconclusive.
     """
     doubtful: dict[Path, int] = {}
     for path in paths:
@@ -155,6 +149,7 @@ def aof_in_use(paths: Iterable[Path], *, may_wait: bool) -> Path | None:
             if is_open is None and abs(time.time() - path.stat().st_mtime) < RECENT_SECONDS:
                 doubtful[path] = _current_size(path)
     if doubtful and may_wait:
+        # Leases gave no answer for these recently modified files, so see whether they grow.
         time.sleep(WATCH_SECONDS)
         for path, size in doubtful.items():
             with contextlib.suppress(OSError):
@@ -171,14 +166,13 @@ def _current_size(path: Path) -> int:
 def _is_open_for_writing(path: Path, *, may_fork: bool) -> bool | None:
     """Return whether any process has the file open for writing, or None if unknown.
 
-    This tries to take a read lease (F_SETLEASE), which fails if there is a writer. The kernel may
-    deny a lease on another user's file. If so, and `may_fork` is set, a root process retries in a
-    child that runs as the file's owner. Raises OSError.
+    `may_fork` lets root check another user's file from a child process. Raises OSError.
     """
     with path.open("rb") as file:
         status = os.fstat(file.fileno())
-        problem = _take_lease(file.fileno())
+        problem = _take_lease(file.fileno())  # fails with EAGAIN if there is a writer
         if problem == errno.EACCES and may_fork and os.geteuid() == 0:
+            # Leasing another user's file needs CAP_LEASE, which root usually lacks in a container.
             problem = _take_lease_as(status.st_uid, file.fileno())
     if not problem:
         return False
@@ -197,10 +191,9 @@ def _take_lease(descriptor: int) -> int:
 
 
 def _take_lease_as(owner: int, descriptor: int) -> int:
-    """Try to take a read lease on a file as user ID `owner`. Return 0, or an errno.
+    """Take a read lease on a file, in a child process that runs as user ID `owner`.
 
-    The attempt runs in a child process. Leasing another user's file needs CAP_LEASE, which root
-    usually lacks in a container.
+    Return 0 on success, or an errno.
     """
     if child := os.fork():
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])

@@ -10,19 +10,17 @@ Owner = tuple[int, int]
 
 
 def service_owner(directory: Path) -> Owner | None:
-    """Return the (uid, gid) that root should give to new files in `directory`.
+    """Return the (uid, gid) that root should give to new files in a data directory.
 
-    This is the owner of `directory`, or of its nearest existing ancestor. If that owner is root, as
-    with a mounted volume, the owner of the data files is used instead.
-
-    Return None if this process is not root, or if no owner other than root is found. Raises
-    OSError.
+    This is normally the directory's owner. Return None if this process is not root, or if no owner
+    other than root is found. Raises OSError.
     """
     if os.geteuid():
         return None
     directory = directory.resolve()
     nearest = next(path for path in (directory, *directory.parents) if path.exists())
     data = (path for pattern in ("shard*", "*.rdb", "append*") for path in directory.glob(pattern))
+    # If root owns the directory, as with a mounted volume, use the owner of the data files.
     for path in (nearest, *sorted(data)):
         if (found := path.lstat()).st_uid:
             return found.st_uid, found.st_gid

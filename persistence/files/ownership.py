@@ -85,11 +85,10 @@ class DirectoryLocks:
     def claim(
         self, directory: Path, names: Patterns, *, exclusive: bool, may_wait: bool = True
     ) -> None:
-        """Lock a data directory, and check that no server is using it without a lock.
+        """Lock a data directory, and check that no server (such as Redis) uses it without a lock.
 
-        The lock is shared unless `exclusive` is set. `names` matches the directory's data files.
-        With `may_wait`, retry for a while if the directory is in use, in case its user is exiting.
-        Raises DirectoryInUse.
+        `names` finds the data files to check. With `may_wait`, give a server that is exiting time
+        to finish. Raises DirectoryInUse.
         """
         identity = _identity(directory)
         held = self._held.get(identity)
@@ -113,10 +112,10 @@ class DirectoryLocks:
             self._earlier.add(identity)
 
     def lock(self, directory: Path, *, exclusive: bool) -> bool:
-        """Take an exclusive or shared flock on a directory. Return False on a lock conflict.
+        """Take an exclusive or shared flock on a directory, without waiting.
 
-        Any other failure is ignored, and returns True. An exclusive lock is never downgraded. Use
-        `claim` to also detect a server that uses the directory without locking it.
+        Return False only if another lock conflicts; other errors are ignored. An exclusive lock
+        that is already held stays exclusive.
         """
         identity = _identity(directory)
         held = self._held.get(identity)
@@ -148,16 +147,15 @@ class DirectoryLocks:
 
 
 def _pauses(seconds: float) -> Iterator[bool]:
-    """Pace the retries to lock a directory: sleep briefly, yield True, and repeat.
+    """Pace a retry loop: sleep briefly and yield True, until `seconds` have passed.
 
-    The iterator ends once no server process has been seen exiting for `seconds`. Exiting servers
-    extend the wait because a killed server keeps its files open until it is gone. The total wait is
-    limited to EXIT_SECONDS_MAX.
+    The countdown restarts whenever a server process is seen exiting, up to a total of
+    EXIT_SECONDS_MAX.
     """
     began = quiet_since = time.monotonic()
     while (now := time.monotonic()) - began < EXIT_SECONDS_MAX:
         if other_servers.is_any_exiting():
-            quiet_since = now
+            quiet_since = now  # a killed server keeps its files open until it is gone
         elif now - quiet_since >= seconds:
             return
         time.sleep(POLL_SECONDS)

@@ -1,11 +1,14 @@
 """Replaces a set of files in a data directory atomically, for shardctl import and restore.
 
-    dir/temp-replacement/files/     the new files, laid out as in dir
-    dir/temp-replacement/obsolete   the paths to delete, each followed by a NUL byte
-    dir/replacement-committed/      temp-replacement, renamed once it is complete and fsynced
+1. The change is prepared in dir/temp-replacement, while the old data stays untouched:
 
-That rename is the commit point, and the old data is untouched until then. Afterwards, `finish` can
-be repeated any number of times. The server calls it before it reads anything.
+       files/      the new files, laid out as in dir
+       obsolete    the paths to delete, each followed by a NUL byte
+
+2. That folder is fsynced and renamed to dir/replacement-committed. This commits the change.
+3. `finish` deletes the obsolete paths and installs the new files.
+
+The last step is safe to repeat after a crash, and the server runs it before it reads any data.
 """
 
 from __future__ import annotations

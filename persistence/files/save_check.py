@@ -1,11 +1,12 @@
-"""Checks that the shards' snapshot files all come from the save that shards.manifest lists.
+"""Checks that the shards' RDB files all come from the same SAVE or BGSAVE.
 
-For each recent dbfilename, the manifest has a line with the snapshot's number and save ID:
+Each save has a unique ID, which every shard writes into its RDB file. The IDs must match the one in
+shards.manifest, which has a line like this for each recent dbfilename:
 
-    save dump.rdb 12 18f3...
+    save dump.rdb 12 18f3...    the dbfilename, the snapshot's number and the save ID
 
-Older shardis releases do not update this line when they increment the snapshot number, and their
-RDB files have no save ID. Such files pass the check if they were created at about the same time.
+Files from older shardis releases have no save ID. They pass the check if they were created at about
+the same time.
 """
 
 from __future__ import annotations
@@ -41,10 +42,10 @@ def _recorded(manifest: Manifest, name: str) -> tuple[int, str]:
 
 
 def with_save(manifest: Manifest, name: str, save: str) -> Manifest:
-    """Return a copy of the manifest that records `save` as the ID of the latest snapshot.
+    """Return a copy of `manifest` that records `save` as the ID of its snapshot.
 
-    `name` is that snapshot's dbfilename. The copy also records this server's dataset ID, which
-    shows that a directory's files belong together. If `save` is "", return the manifest unchanged.
+    `name` is the snapshot's dbfilename. The copy also gets this server's dataset ID. If `save` is
+    "", return the manifest unchanged.
     """
     if not save:
         return manifest
@@ -69,15 +70,13 @@ def listed_files(directory: Path, name: str, manifest: Manifest) -> list[Path]:
 
 
 def _is_committed(pending: Path, manifest: Manifest) -> bool:
-    """Return whether a temporary RDB file belongs to the save that the manifest has committed.
-
-    The snapshot number in the file's name is not enough. A manifest restored from a backup may have
-    the same number as the leftovers of an unrelated save.
-    """
+    """Whether the temporary RDB file `pending` belongs to the snapshot in `manifest`."""
     try:
         stamp = read_stamp(pending)
     except (FileNotFoundError, NotADirectoryError):
         return False
+    # Compare save IDs, since the snapshot number in the file's name is not enough. A manifest from
+    # a backup may have the same number as the leftovers of an unrelated save.
     lines = (line.split() for line in manifest.others if line.startswith(f"{KEYWORD} "))
     saves = [words[-1] for words in lines if words[2:3] == [str(manifest.saving)]]
     return (stamp.save if stamp else "") in (saves or [""])
@@ -98,6 +97,7 @@ def disagreement(
         if path.is_file() and (stamp := read_stamp(path))
     }
     number, save = _recorded(manifest, name)
+    # Older releases increment the snapshot number without updating the "save" line.
     if number == manifest.saving or any(stamp.save for stamp in stamps.values()):
         agree = all(
             (stamp.save, stamp.index, stamp.shards) == (save, index, len(paths))

@@ -1,10 +1,10 @@
-"""Defines the RDB aux fields that say which dataset and which save a file comes from.
+"""Defines the RDB aux fields that record where a file comes from. Redis ignores them.
 
-Redis ignores these fields.
+    shardis-dataset   an ID shared by all of a server's data files
+    shardis-save      the ID of the SAVE or BGSAVE, the shard's index and the shard count
+    shardis-aof       where the AOFs ended at that time, to tell if they are newer than this file
 
-shardis-dataset   the dataset ID
-shardis-save      the save ID, the shard's index and the shard count
-shardis-aof       where the AOFs ended at the time of the save (persistence/aof/recency)
+They let startup detect files that do not belong together.
 """
 
 from __future__ import annotations
@@ -56,12 +56,10 @@ def new_save_id() -> str:
 def stamp_fields(
     save: str, index: int = 0, shards: int = 0, aof: str = ""
 ) -> list[tuple[bytes, bytes]]:
-    """Return the RDB aux fields that say which dataset, save and shard a file belongs to.
+    """Return the RDB aux fields for the file that shard `index` of `shards` is saving.
 
-    `save` is the save's ID. The file is from shard `index` out of `shards`. `aof` records where
-    that shard's AOFs ended at the time of the save (see `recency.aof_ends`).
-
-    An AOF base file needs only `save`, because the AOF manifest already names the shard.
+    `save` is the save's unique ID, and `aof` is the shard's AOF position from `recency.aof_ends`.
+    For an AOF base file, pass only `save`: the AOF manifest already names the shard.
     """
     return [
         (DATASET_FIELD, active_dataset().encode()),

@@ -1,20 +1,16 @@
 """Reads and writes the files that record which shard owns each slot, now and in the past.
 
-dir/shards.slots holds the current slot map, in the format of shards.manifest. It exists once any
-slot has moved, and takes precedence over anything that the AOFs say.
+dir/shards.slots is the current slot map, in the format of shards.manifest. It is created when a
+slot first moves, and takes precedence over anything that the AOFs say.
 
-After a resize at run time, the AOFs' names and manifests are out of date until the next start
-(persistence/aof/log_layout). Meanwhile, shards.slots also records the shard count at startup, as in
-`began 2`, and the key groups (rules that give keys an implied hash tag by prefix).
-
-dir/shards.moved is the history of slot moves, which point-in-time restores need. It has one line
-per moved range, with the Unix time, the previous owner and the slots:
+dir/shards.moved is the history of slot moves, which point-in-time restores need. Each line has the
+Unix time of a move, the previous owner and the slots:
 
     1798052300 0 0-511
 
-dir/shards.logged is a copy of the slot map that the AOFs were written with (`keep_logged_map`).
-While `appendonly` is off, slot moves are not logged, so the existing AOFs can be loaded only with
-this copy. It is kept for as long as they predate the current slot map.
+dir/shards.logged is a copy of the slot map from when the AOFs were last written. Slots can move
+while `appendonly` is off, and the old AOFs can then be loaded only with this copy. It is kept for
+as long as they predate the current map.
 """
 
 from __future__ import annotations
@@ -56,11 +52,12 @@ def read_slot_map(directory: Path, name: str = SLOT_MAP) -> tuple[Ranges, ...] |
 def slot_map(slots: Sequence[Ranges], began: int = 0) -> str:
     """Return the text of a slot map file, given each shard's slot ranges.
 
-    If the shard count has changed while the server was running, pass the count at startup as
-    `began`. Otherwise pass 0. The file records that count because the AOF paths still depend on it.
+    If the server has been resized since it started, pass its original shard count as `began`.
     """
     if not began:
         return Manifest(tuple(slots), others=identity_lines()).text()
+    # The AOFs' paths and manifests stay as they were until the next start (see aof/log_layout).
+    # So record the count that they are based on, and the key groups that are now in use.
     others = (f"{BEGAN} {began}", *identity_lines())
     return Manifest(tuple(slots), others=others, groups=active_groups()).text()
 
@@ -74,10 +71,9 @@ def read_resized_groups(directory: Path) -> KeyGroups:
 
 
 def read_began(directory: Path, name: str = SLOT_MAP) -> int:
-    """Return the shard count that the server had before it was resized at run time.
+    """Return the shard count that a server started with, if it was then resized online.
 
-    The AOFs' directory layout and manifests still reflect that count until the next start. Return 0
-    if the slot map file `name` records no such resize. Raises LayoutError, OSError.
+    Return 0 if the slot map file `name` records no such resize. Raises LayoutError, OSError.
     """
     try:
         lines = (directory / name).read_text("utf-8", "replace").splitlines()
@@ -179,18 +175,17 @@ def roll_back_map(directory: Path, second: int) -> None:
 
 
 def shard_counts(directory: Path) -> dict[int, int]:
-    """Return the history of the shard count, as {Unix time: number of shards from then on}.
+    """Return the history of the shard count, as {Unix time: count from then on}, oldest first.
 
-    The entries are in time order, and the first has the time 0. Each count is derived from the slot
-    map at that time: the highest shard index that owns a slot, plus 1. The result is empty if no
-    slot moves are recorded. Raises LayoutError, OSError.
+    For example, {0: 2, 1798052300: 4} means that the server grew from 2 shards to 4. Return {} if
+    no slot moves are recorded. Raises LayoutError, OSError.
     """
     path, slots, counts = directory / MOVED_SLOTS, read_slot_map(directory), {}
     if slots is not None and path.exists():
         owners, moved = _owners(slots), _read_moved(path)
         for second in sorted({0, *(one[0] for one in moved)}, reverse=True):
             _undo_moves(owners, moved, second)
-            counts[second] = max(owners) + 1
+            counts[second] = max(owners) + 1  # ignores trailing shards that own no slots
     return dict(reversed(counts.items()))
 
 
@@ -210,10 +205,9 @@ def _undo_moves(owners: list[int], moved: list[tuple[int, int, Ranges, str]], se
 
 
 def keep_logged_map(directory: Path) -> None:
-    """Save a copy of the current slot map as shards.logged. Raises OSError.
+    """Copy the slot map to shards.logged, so that the AOFs can be loaded after slots move.
 
-    Call it while the AOF is off, before any slots move. The existing AOF files do not record such
-    moves, so they can be loaded only with this copy.
+    Call this when the AOFs are no longer being written, before any slot moves. Raises OSError.
     """
     replace_file(directory / LOGGED_MAP, stored_map(directory))
 

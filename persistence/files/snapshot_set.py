@@ -1,19 +1,16 @@
 """Commits the shards' RDB files together as one snapshot, and chooses which files to load.
 
-The commit is atomic. Each shard writes a temporary file that has the snapshot's number in its name.
-When all are on disk, that number is written to the manifest, and then the files get their final
-names. If a crash interrupts the renames, the next start finishes them (`settle`).
+A crash must never leave a mix of old and new files, so a save takes three steps:
 
-Each shard loads the keys of its own slots. Normally they are in its own file, but:
+1. Each shard writes shard-N/temp-12.rdb, where 12 is the new snapshot's number.
+2. When all files are on disk, that number is written to shards.manifest. This commits the snapshot.
+3. The files are renamed to shard-N/dump.rdb. After a crash, the next start finishes this step.
 
-- Without a manifest, they are in a plain dump.rdb, possibly from redis-server.
-- If the shard count or the slot assignment has changed, some are in other shards' files.
-- If the key groups (rules that hash keys by prefix) have changed, they may be in any file.
-- A slot that was migrating key by key (router/control/topology/shard_ports/open_slots) has keys in
-  two files, and its owner reads both.
+At startup, each shard loads the keys of its own slots. They are normally in its own file, but it
+reads other shards' files too if keys have been reassigned since the save, as by a resize.
 
-If both a manifest and dump.rdb exist, dump.rdb is either the server's merge of the shards' files or
-an operator's backup; see merged_copy.py.
+The single file dir/dump.rdb is loaded instead if there is no manifest, as with data from
+redis-server, or if an operator has put a backup there (see merged_copy.py).
 """
 
 from __future__ import annotations
@@ -46,10 +43,10 @@ from protocol.slots import active_groups
 
 
 def commit(directory: Path, name: str, manifest: Manifest) -> None:
-    """Commit a sharded snapshot: write `manifest`, then rename the shards' files to `name`.
+    """Commit a snapshot: write `manifest`, then rename the shards' temporary files to `name`.
 
-    `name` is dbfilename. Every shard's temporary file must be on disk. Raises OSError, for example
-    if one was deleted, in which case the previous snapshot stays current.
+    Raises OSError. If the cause is a missing or overwritten temporary file, the previous snapshot
+    stays current.
     """
     folders = (directory / f"shard-{index}" for index in range(len(manifest.shards)))
     stamps = [read_stamp(folder / unfinished(manifest.saving)) for folder in folders]
@@ -87,11 +84,10 @@ def replace_with_plain(source: Path, target: Path) -> None:
 
 
 def settle(directory: Path, name: str) -> Manifest | None:
-    """Give the last committed snapshot's files their final names, and delete other temp files.
+    """Finish the last committed save, by renaming the shards' temporary RDB files to `name`.
 
-    Each shard saves to a temporary RDB file, which is renamed to `name` (dbfilename) once the
-    manifest has committed the snapshot. Return the manifest. If there is none, do nothing and
-    return None. Raises LayoutError, OSError.
+    Temporary files from other saves are deleted. Return the snapshot's manifest, or None if there
+    is none. Raises LayoutError, OSError.
     """
     manifest = read_manifest(directory)
     if manifest is None:
@@ -112,11 +108,10 @@ def shard_files(directory: Path, name: str) -> list[Path]:
 
 
 def is_restored(directory: Path, name: str) -> bool:
-    """Whether startup would load the RDB file `name` instead of the per-shard snapshot.
+    """Whether the RDB file `directory`/`name` overrides an existing per-shard snapshot.
 
-    It would if an operator has put the file in `directory`, or if the per-shard files are
-    incomplete or mismatched. Return False if there is no per-shard snapshot. Raises LayoutError,
-    OSError.
+    It does if an operator has put it there, or if it is the fallback for missing or mismatched
+    shard files. Raises LayoutError, OSError.
     """
     manifest = read_manifest(directory)
     return (
@@ -171,11 +166,10 @@ def _problem(directory: Path, name: str, manifest: Manifest) -> str:
 
 
 def require_accounted(directory: Path, name: str) -> None:
-    """Raise LayoutError if shards.manifest does not account for the shards' RDB files.
+    """Raise LayoutError if the manifest is missing, incomplete or wrong for the shards' files.
 
-    `name` is the files' dbfilename. If the manifest is missing or omits a shard, startup would
-    ignore files and load stale or no data. If it was written for another dbfilename, it may list
-    the wrong slots. Nothing is checked if an operator has restored a backup to dir/dbfilename.
+    Startup would otherwise skip or misread the RDB files shard-N/`name`, and silently lose data.
+    The check passes if `directory`/`name` overrides them, as a restored backup does.
     """
     if is_restored(directory, name):
         return
@@ -203,11 +197,9 @@ def require_accounted(directory: Path, name: str) -> None:
 
 
 def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
-    """Raise LayoutError if `manifest` may not match the snapshot files shard-N/`name`.
+    """Raise LayoutError if the files shard-N/`name` may have other slots than `manifest` lists.
 
-    `name` is dbfilename. A manifest written for another dbfilename might list different slots, and
-    loading the files with the wrong slots would lose keys. Do nothing if no shard has a file called
-    `name`.
+    That can happen after a save under another dbfilename. Loading them would then lose keys.
     """
     if not merged_copy.describes(manifest, name) and shard_files(directory, name):
         without = f"load {directory / name}" if (directory / name).is_file() else "start empty"
@@ -219,10 +211,10 @@ def _require_described(directory: Path, name: str, manifest: Manifest) -> None:
 
 
 def fallback_advice(directory: Path, name: str) -> str:
-    """Return advice on loading the single RDB file `name` when the shards' files fail to load.
+    """Return a message that tells the operator how to load `directory`/`name` instead.
 
-    `name` is dbfilename, in `directory`. Return "" if that file is missing or is already the one
-    that startup loads, or if there is no readable manifest of a sharded snapshot.
+    It is meant for when the shards' RDB files fail to load. Return "" if that file is not an
+    alternative, for example because it is missing or is already the one being loaded.
     """
     try:
         manifest = read_manifest(directory)
@@ -252,11 +244,10 @@ class Source:
 def sources(
     directory: Path, name: str, slots: Sequence[Ranges], index: int, *, restored: bool = False
 ) -> list[Source]:
-    """Return the RDB files that shard `index` loads its keys from. Raises LayoutError, OSError.
+    """Return the RDB files that shard `index` must read to load all of its keys.
 
-    `name` is dbfilename, and `slots` has each shard's slot ranges. A migrating slot's keys may be
-    in two files. With `restored`, ignore the shards' files and use only `directory`/`name`, for
-    example because an operator has restored that file from a backup.
+    `name` is dbfilename, and `slots` has each shard's slot ranges. With `restored`, use only the
+    file `directory`/`name`, such as a restored backup. Raises LayoutError, OSError.
     """
     manifest = None if restored else read_manifest(directory)
     if manifest is None:
@@ -275,6 +266,7 @@ def sources(
     for number, ranges in enumerate(manifest.shards):
         # A shard without slots still needs the functions and search indexes, which every file has.
         for_definitions = not slots[index] and number == min(index, len(paths) - 1)
+        # A slot that was saved during a key-by-key migration has keys in two files: read both.
         if regrouped or for_definitions or _overlap(ranges, slots[index]):
             path = paths[number]
             if not path.exists():
@@ -307,10 +299,9 @@ def open_snapshot(directory: Path, name: str) -> Iterator[Sequence[BinaryIO]]:
 
 
 def _open_counting(directory: Path, name: str, manifest: Manifest | None) -> Iterator[BinaryIO]:
-    """Open and yield the RDB files that startup would load, normally one per shard.
+    """Open and yield the RDB files that startup would load. Raises OSError.
 
-    Yield only `directory`/`name` if there is no manifest, or if that file overrides the shards'
-    files, for example because an operator put a backup there. Raises OSError.
+    These are either the shards' files, or the single file `directory`/`name`.
     """
     if manifest is None or is_restored(directory, name):
         yield (directory / name).open("rb")

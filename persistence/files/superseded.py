@@ -1,7 +1,7 @@
-"""Moves a snapshot that another one has replaced into a superseded-<time> folder.
+"""Moves an outdated snapshot into a superseded-<time> folder, instead of deleting it.
 
-A data directory can hold two different snapshots: one in dir/dbfilename, and one in the shards' RDB
-files. The caller decides which of them to move. Nothing here deletes data.
+A data directory can hold two different snapshots: dir/dump.rdb, and the shards' own RDB files. The
+caller decides which one is outdated.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ def set_aside_plain(directory: Path, name: str) -> Path:
 
 
 def set_aside_shards(directory: Path, name: str) -> Path:
-    """Move the shards' RDB files and their manifest to a superseded-* folder, and return it.
+    """Move the files shard-N/`name` and their manifest to a superseded-* folder, and return it.
 
-    `name` is dbfilename. A server can start from that folder. The manifest moves last, so calling
-    this again finishes an interrupted move. Raises OSError.
+    A server can start from that folder. If the move is interrupted, calling this again finishes it.
+    Raises OSError.
     """
     remember_groups(directory)
     (directory / MANIFEST).stat()  # raise if there is no manifest, and so nothing to move
@@ -57,7 +57,7 @@ def set_aside_shards(directory: Path, name: str) -> Path:
         shutil.move(path, folder / path.parent.name / name)  # shard-N may be another mount
         sync_below(folder / path.parent.name)
         sync_directory(path.parent)
-    (directory / MANIFEST).rename(folder / MANIFEST)
+    (directory / MANIFEST).rename(folder / MANIFEST)  # last, so that a retry can finish the move
     sync_directory(folder)
     sync_directory(directory)
     return folder

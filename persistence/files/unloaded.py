@@ -1,9 +1,10 @@
 """Marks imported or restored data files, so that the server can warn if it does not load them.
 
-Startup loads either the RDB snapshot or the AOF, depending on `appendonly`, and so may skip the one
-that was just restored. File times cannot reveal this, since a backup may be old. So shardctl import
-and restore write the marker file dir/unloaded-data. It holds "rdb" or "aof" and a fingerprint of
-the data files. The marker is valid until those files are loaded, overwritten or deleted.
+For example, an operator may restore an RDB file, but the server has `appendonly yes` and loads its
+old AOF instead. File times cannot reveal this mistake, since the backup may be older than the AOF.
+
+So shardctl import and restore write dir/unloaded-data, which holds "rdb" or "aof" and a hash of the
+new files. This marker is valid until those files are loaded, overwritten or deleted.
 """
 
 from __future__ import annotations

@@ -1,11 +1,14 @@
 """Logs a large value to the AOF piece by piece, while it arrives from another shard.
 
-The value is part of a cross-shard transaction. Its pieces are logged under a temporary *staging
-key*, so committing the transaction only has to log a RENAME to the real key. A DEL of the staging
-key is logged when the transaction rolls back or ends.
+The value belongs to a cross-shard transaction that may still roll back, so it cannot be logged
+under its real key yet:
 
-A staging key exists in only one incr file. If a crash leaves one behind, replay deletes it at the
-end of that file.
+1. Each piece is logged under a temporary name, the "staging key".
+2. On commit, only a RENAME from the staging key to the real key has to be logged.
+3. When the transaction ends or rolls back, a DEL of the staging key is logged.
+
+A staging key never spans two AOF files. If a crash leaves one behind, replay deletes it at the end
+of its file.
 """
 
 from __future__ import annotations
@@ -32,11 +35,9 @@ class StagingKey:
         self._file = ctx.settings.aof_file
 
     def is_in_aof(self, ctx: Context) -> bool:
-        """Return whether the AOF is still writing to the incr file in which this key was created.
+        """Whether the shard is still appending to the AOF file that this temporary key is in.
 
-        A large value is written to the AOF in pieces, under this temporary key. All pieces must be
-        in the same file. So if the AOF switches files, as in a rewrite, the pieces written so far
-        are useless.
+        After a switch to a new file, as in a rewrite, the data logged under the key is useless.
         """
         return ctx.settings.aof_file is self._file
 
@@ -47,10 +48,9 @@ class StagingKey:
 
 
 class StagedParcel:
-    """A value that arrives in pieces from another shard, as part of a transaction.
+    """Receives a value in pieces from another shard, and logs each piece to the AOF.
 
-    Each piece is logged to the AOF on arrival. Until the transaction commits, the database that
-    receives the value must not be flushed or swapped.
+    The target database must not be flushed or swapped until the value's transaction commits.
     """
 
     def __init__(self, ctx: Context) -> None:

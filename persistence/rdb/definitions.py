@@ -1,8 +1,10 @@
-"""Packs and unpacks "definitions": the function libraries and search indexes that every shard has.
+"""Packs function libraries and search indexes into one list of byte strings, and unpacks it.
 
-Definitions are passed around as a list of byte strings. Each library is one item: its source code.
-The search indexes together are one more item: SEARCH_MARKER, followed by the serialized commands
-that recreate them. An RDB file stores those commands in an aux field.
+Unlike keys, these "definitions" exist on every shard. The list has:
+
+- One item for each function library: its source code.
+- One item for all search indexes: SEARCH_MARKER, then the serialized commands that recreate them.
+  An RDB file stores these commands in an aux field.
 """
 
 from __future__ import annotations
@@ -48,10 +50,9 @@ def search_fields(definitions: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
 
 
 def pack_search(commands: list[list[bytes]]) -> list[bytes]:
-    """Serialize the commands that recreate all search indexes into one blob.
+    """Serialize the commands that recreate the search indexes, as a list of one byte string.
 
-    Return [blob], or [] if there are no commands. The result is a list so that the caller can add
-    it to a snapshot's other definitions, the function libraries.
+    Return [] if there are no commands.
     """
     return [SEARCH_MARKER + msgpack.packb(commands)] if commands else []
 

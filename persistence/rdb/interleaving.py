@@ -1,8 +1,8 @@
 """Merges the shards' RDB files into one while the shards are still writing them.
 
-The merge copies a chunk from each file in turn, so little is left to do when the last shard
-finishes. Each chunk consists of a SELECTDB and whole records. Each file's checksum is verified as
-it is copied. The files are memory-mapped, so each byte is copied once and checksummed once.
+The merge copies a chunk of whole records from each file in turn, so little is left to do when the
+last shard finishes. Each chunk starts with a SELECTDB, because the files may be in different
+databases. Each file's checksum is verified as it is copied.
 """
 
 from __future__ import annotations
@@ -94,6 +94,7 @@ class _Input:
         """Memory-map this growing RDB file, or return None if it has no new data to merge."""
         if os.fstat(self._descriptor).st_size <= self._offset:
             return None
+        # Mapping avoids a read buffer, so each byte is copied only once.
         return mmap.mmap(self._descriptor, 0, access=mmap.ACCESS_READ)
 
     def read_head(self) -> bytes | None:

@@ -1,10 +1,11 @@
-"""Loads RDB files into a shard incrementally, with redis-server's log messages.
+"""Loads RDB files into a shard in short steps, so that it can do other work in between.
 
-    loading = Loading(keyspace, [Source(...)], ...)
-    while not loading.step(10_000): ...     the process does other work between steps
+    loading = Loading(keyspace, sources)
+    while not loading.step(budget_us=10_000):
+        ...  # other work
 
-Each file is memory-mapped, and pages are released once read, so even a large file takes little
-memory to read. If a file is truncated meanwhile, the process dies.
+The log messages match redis-server's. Each file is memory-mapped and released as it is read, so
+reading takes little memory. As with any mapped file, truncating it meanwhile kills the process.
 """
 
 from __future__ import annotations
@@ -54,25 +55,21 @@ def restore_libraries(
 
 
 class Loading:
-    """Loads a sequence of RDB files. On failure, it logs the reason and raises LoadError.
+    """Loads RDB files into a keyspace. Call `step` until it returns True.
 
-    `slots` is a mask of the slots to load, one byte each, or None for all. Checksums are verified
-    if `checked` is set, and existing keys may be overwritten if `replace` is set. Set `preamble`
-    for an AOF base file, so that its expired keys are loaded too.
-
-    After each file that has function libraries or search indexes, `on_libraries` is called with
-    their definitions.
+    On failure, `step` logs the reason and raises LoadError. If a file has function libraries or
+    search indexes, they are passed to `on_libraries` after its keys have been loaded.
     """
 
     def __init__(
         self,
         keyspace: Keyspace,
         sources: Sequence[Source],
-        slots: bytes | None = None,
+        slots: bytes | None = None,  # one byte per slot, nonzero to load it; None loads all
         *,
-        checked: bool = True,
-        replace: bool = False,
-        preamble: bool = False,
+        checked: bool = True,  # verify checksums
+        replace: bool = False,  # allow existing keys to be overwritten
+        preamble: bool = False,  # for an AOF base file: load expired keys too
         on_libraries: Callable[[list[bytes]], object] = lambda texts: None,
     ) -> None:
         self._keyspace = keyspace

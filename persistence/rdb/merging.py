@@ -1,7 +1,8 @@
 """Merges the RDB files of several shards into one that redis-server can load.
 
-The files are concatenated without their headers and trailers, which works because a database may be
-selected any number of times. Each file's checksum is verified as it is copied.
+The result has one header, the records of each file in turn, and a new checksum. This is valid
+because an RDB file may select the same database more than once. Each input's checksum is verified
+as it is copied.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Defines how a new primary is elected when `min-sync-replicas` is set.
+"""The rules for electing a new primary when `min-sync-replicas` is set.
 
-With that directive, a client gets the reply to a write only once a replica has the write. The
-election must not lose any such write. Servers and sentinels share these rules. No I/O.
+With that directive, a write is acknowledged only once a replica has it, and a failover must not
+lose any such write. Both servers and sentinels use this package, which does no I/O.
 """
