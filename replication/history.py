@@ -1,11 +1,12 @@
 """Tracks the replication IDs, offset and backlog, which together are called the history.
 
-A history is *resumable* as long as the offset has counted every change to the dataset. Only a
-resumable history has a backlog, and may have its ID and offset saved or offered to another server.
+Normally the offset counts every change to the dataset, so replicas can resume from it. If a change
+is missed, as when a shard crashes, the history ends: the backlog is dropped and the ID changes.
+Until a new history begins, the ID and offset must not be saved or offered to another server.
 
-A new history starts at a higher offset than the old one ever reached, because the cluster bus and
-Sentinel compare offsets and ignore replication IDs. Otherwise, a replica that is still on the old
-history could look caught up, or outrank a replica that has resynced.
+The new history starts at a higher offset than the old one ever reached. That is because Sentinel
+and the cluster bus compare offsets but ignore IDs. A replica still on the old history could
+otherwise look caught up, or outrank one that has resynced.
 """
 
 from __future__ import annotations
@@ -41,16 +42,14 @@ def shared_offset() -> memoryview:
 
 
 class History:
-    """The server's replication IDs, offset and backlog, kept in the replicator process.
+    """The server's replication IDs, offset and backlog.
 
-    This class never trims the backlog. The code that installs the `on_append` callback must do
-    that.
-
-    `next_start` is one integer in shared memory, which is kept at `offset + 1`. If the replicator
-    dies, the router reads it to choose the offset at which the new replicator starts.
+    The backlog only grows here, so the `on_append` callback must trim it. `next_start` is shared
+    memory from `shared_offset`, which tells a replacement process where to start after a crash.
     """
 
     def __init__(self, next_start: memoryview | None = None) -> None:
+        # Kept at `offset + 1`. The router reads it if this process dies.
         self._next_start = shared_offset() if next_start is None else next_start
         self.replid = new_id()
         self.offset = 0

@@ -104,10 +104,10 @@ class Flush(Order):
 
 @dataclass(frozen=True)
 class Freeze(Order):
-    """A request to stop adding PING and GETACK to the replication stream, or to resume.
+    """A request to stop (if `frozen`) or resume sending PING and GETACK to replicas.
 
-    `frozen` is true to stop. If writes are paused too, the offset then stays fixed, so that
-    replicas can catch up with it.
+    Both commands advance the replication offset. If they are stopped and writes are paused, the
+    offset stays constant, so replicas can catch up with it.
     """
 
     frozen: bool
@@ -123,13 +123,12 @@ class RequestAcks(Order):
 
 @dataclass(frozen=True)
 class Recognize(Order):
-    """Count a replica's acknowledgements for min-sync-replicas. `client` is its client ID.
+    """A request to count one replica's acknowledgements towards min-sync-replicas.
 
-    The router sends this once it has verified that the replica is a server listed in the
-    sentinel-servers directive. The replica's address may differ from the listed one.
+    The router sends it after verifying that the replica is one of the `sentinel-servers`.
     """
 
-    client: int
+    client: int  # the replica's client ID, since its address may differ from the listed one
 
 
 @dataclass(frozen=True)

@@ -2,12 +2,8 @@
 
     shardis-server [file] [--directive value ...] [-]
 
-Options become config lines, which are applied after the file. A "-" as the first or last argument
-reads the config from stdin.
-
-An argument that starts with "--" begins a new directive, unless the previous directive has no value
-yet. Any other argument is one value, even if it contains spaces. A single argument may also hold a
-directive together with its values, as in "--port 7000".
+Each option becomes a config line that is applied after the file. For example, `--port 7000` becomes
+`port 7000`. A "-" as the first or last argument also reads config lines from stdin.
 """
 
 from __future__ import annotations
@@ -115,14 +111,14 @@ def read_command_line(arguments: Sequence[str]) -> Config:
 
 
 def option_lines(words: Sequence[str], first: bool = True) -> tuple[bool, str]:
-    """Convert command-line options to config lines, and return (read stdin, lines). O(words)
+    """Convert command-line options to config text. O(words)
 
-    The flag is True if the first or last word is "-", which asks to read the config from stdin.
-    Pass `first=False` if a file name preceded `words`: then only a final "-" counts.
+    Return (whether to also read a config from stdin, the text). A "-" as the first or last argument
+    asks for stdin. Pass `first=False` if `words` does not begin at the first argument.
     """
     from_input = False
     lines = ""
-    complete = True  # the previous option has its value
+    complete = True  # the previous option has its value, so "--" can begin a new one
     last = len(words) - 1
     for index, word in enumerate(words):
         if word == "-" and ((first and index == 0) or index == last):
@@ -137,7 +133,7 @@ def option_lines(words: Sequence[str], first: bool = True) -> tuple[bool, str]:
                 lines += '""'
                 complete = index != last
         else:
-            lines += quote_word(word) + " "
+            lines += quote_word(word) + " "  # one value, even if it contains spaces
             complete = True
     return from_input, lines
 

@@ -1,11 +1,11 @@
-"""Picks the new primary in a min-sync-replicas failover, by comparing the members' ballots.
+"""Picks a new primary that has every confirmed write, in a min-sync-replicas failover.
 
-The members are a primary and its replicas. A ballot is one member's report of its state, including
-its replication position.
+The old primary and its replicas are the members of a group. In a failover, each member sends a
+ballot, which says how recent its data is.
 
-A write is confirmed to the client only once it is on two members. So if all members but one report,
-and none of them has lost data, at least one of them has that write. The member with the highest
-position has all confirmed writes.
+A client gets its reply only once the write is on two members. So if all members but one send a
+ballot, and none of those has lost data, at least one of them has the write. The one with the newest
+data therefore has all confirmed writes, and wins.
 """
 
 from __future__ import annotations
@@ -35,18 +35,14 @@ class Mode(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Ballot:
-    """One server's report of its replication state, for the election of a new primary.
-
-    `epoch` (an election number) and `offset` show how recent its data is. `is_current` is true if
-    the server still has every write that it has ever acknowledged. If it is false, `epoch` and
-    `offset` were read from disk, and `offset` is only a lower bound.
-    """
+    """One server's report of how recent its data is, used to elect a new primary."""
 
     members: int
     mode: int = Mode.ENFORCING
     promised: int = 0
     is_current: bool = False  # it has every write that it has ever acknowledged
-    epoch: int = NONE
+    # Unless `is_current`, these two were read from disk, and `offset` is only a lower bound.
+    epoch: int = NONE  # the number of the election won by the primary that its data came from
     offset: int = 0
     since: int = NONE  # while it is the primary of `epoch`: the offset at which that epoch began
     priority: int = 100
@@ -93,11 +89,11 @@ NAMES: Final = tuple(field.name for field in fields(Ballot))
 
 
 def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
-    """Elect a new primary from `ballots`, and return its key in that mapping.
+    """Return the server that should become the primary, or None if that cannot be decided yet.
 
-    Each ballot is one server's report of its replication state. Return None if more ballots or an
-    operator's decision are needed. `named` is the server that the sentinels currently regard as the
-    primary. It wins a tie, unless the failover is `planned`, in which case it loses.
+    `ballots` maps each server to its report, and the server with the newest data wins. `named` is
+    the primary according to the sentinels. It wins a tie in an unplanned failover, and loses a tie
+    in a `planned` one.
     """
     ballots = {key: one for key, one in ballots.items() if one.mode != Mode.DECIDING}
     members = max((MEMBERS_MIN, *(one.members for one in ballots.values())))
@@ -119,11 +115,10 @@ def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K
 
 
 def may_still_serve(ballots: Collection[Ballot]) -> bool:
-    """Return whether the previous primary may still be serving reads.
+    """Return whether the old primary may still be serving reads, given the ballots so far.
 
-    A ballot is a server's report of its state in a failover election, and a server stops serving
-    before it sends one. So the result is False if `ballots` has one from that primary, or one from
-    every server in the election.
+    A server stops serving before it sends its ballot. So the result is False once the old primary
+    has sent one, or once all servers have.
     """
     epoch = max(one.epoch for one in ballots)
     has_stopped = any(one.has_led and one.epoch == epoch for one in ballots)
@@ -131,13 +126,11 @@ def may_still_serve(ballots: Collection[Ballot]) -> bool:
 
 
 def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
-    """Pick the new primary when all servers have reported, but several may have lost data.
+    """Pick the new primary when every server has reported, but several may have lost data.
 
-    `ballots` has each server's report. Return the key in `ballots` of the server with the newest
-    intact data, or None if the operator must decide.
-
-    `named` is the key of the server that the sentinels regard as primary. If it is unclear whose
-    data is newest, `named` is the only server that may be picked.
+    Return the server with the newest undamaged data. If it is unclear which one that is, return
+    either `named` (the primary according to the sentinels) or None, which leaves it to the
+    operator.
     """
     intact = {key: one for key, one in ballots.items() if not one.is_damaged}
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
@@ -152,22 +145,19 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
 
 
 def _most_recent(ballots: Mapping[K, Ballot]) -> K:
-    """Find the server with the newest data, and return its key in `ballots`.
+    """Return the server in `ballots` that has the newest data.
 
-    Each ballot is one server's report of its state. The last primary had every write, so it wins
-    unless it has provably lost some. If it has lost writes or sent no ballot, the highest (epoch,
-    offset) wins.
-
-    An offset read from disk after a restart is only a lower bound, so a higher offset on a replica
-    does not prove a loss by itself. Either of these does:
-
-    - A replica knows that the primary had saved a higher offset (`confirmed`) than it now reports.
-    - The primary's AOF is not durable, and a replica that kept running has a higher offset.
+    That is the last primary, unless it is absent or has provably lost writes. Otherwise, it is the
+    server with the highest (epoch, offset).
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]
     for key, last in ballots.items():
         if last.has_led and last in rivals:
+            # The primary has lost writes if it is now below an offset that it is known to have
+            # saved (`confirmed`). A replica's own offset is weaker proof, because an offset read
+            # from disk is only a lower bound. It counts only if that replica has lost nothing and
+            # the primary's AOF is not durable.
             proven = max(
                 one.offset if one.is_current and not last.is_durable else one.confirmed
                 for one in rivals

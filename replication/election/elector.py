@@ -1,10 +1,13 @@
-"""Tracks one server's state in the elections that choose a primary under min-sync-replicas.
+"""Tracks one server's part in the elections that choose a primary under min-sync-replicas.
 
-Elections are numbered by epoch, and the servers that take part are called members. Each member
-tracks two epochs:
+Each election has a number, its epoch, and is run by one sentinel. For each server, it goes like
+this:
 
-- The latest election that it has promised to take part in. It refuses all earlier ones.
-- The election won by the primary that its data came from.
+1. `promise`: the server joins the election, and refuses all earlier ones from then on.
+2. `report`: having stopped writing and replicating, it tells the sentinel its offset.
+3. `lead` or `follow`: it becomes the primary if it has won, and otherwise replicates the winner.
+
+Nothing here does I/O or is saved to disk.
 """
 
 from __future__ import annotations
@@ -27,10 +30,7 @@ class Point(NamedTuple):
 
 
 class Offer(NamedTuple):
-    """Describes a primary that a replica is about to start replicating from.
-
-    It has the primary's epoch (the number of its election), and its replication ID and offset.
-    """
+    """The election number, replication ID and offset of a primary that a replica will follow."""
 
     epoch: int
     since: int  # the offset at which the epoch began
@@ -38,18 +38,14 @@ class Offer(NamedTuple):
 
 
 class Elector:
-    """Decides how one server takes part in the elections that choose a primary.
+    """One server's state machine for the elections that choose a primary.
 
-    Each election has a number, its epoch. This class tracks the latest epoch that the server has
-    joined, and the epoch of the primary that its data came from.
-
-    It does no I/O and saves nothing. The caller must act on each result before the next call. For
-    example, if `promise` returns True, the server has joined an election and must stop accepting
-    writes.
+    It only makes decisions, and the caller must carry out each one before the next call. For
+    example, after `promise` returns True, the caller must stop accepting writes.
     """
 
     def __init__(self) -> None:
-        self.promised = 0
+        self.promised = 0  # the latest election that it has joined; it refuses earlier ones
         self.epoch = NONE  # the epoch of the primary that the data came from
         self.since = NONE  # while it is the primary: the offset at which its epoch began
         self._leader = ""  # the sentinel that leads election `promised`; "" if unknown
@@ -62,20 +58,17 @@ class Elector:
     def learn(self, epoch: int) -> None:
         """Record that election number `epoch` exists, and refuse all earlier ones from now on.
 
-        A server does the same when it promises to take part in an election. Such promises are not
-        saved to disk. So after a restart, the server must assume that it has made a promise for the
-        latest election that it knows of.
+        A restarted server has forgotten which elections it joined, so it must assume that it joined
+        the latest one.
         """
         if epoch > self.promised and Rule.REMEMBER not in SKIPPED:
             self.promised, self._leader = epoch, ""
 
     def promise(self, epoch: int, leader: str) -> bool:
-        """Record this server's promise to join election `epoch`, and to reject all earlier ones.
+        """Join election number `epoch`, run by the sentinel `leader`, and refuse earlier ones.
 
-        `leader` is the sentinel that runs the election. Return False if the election is outdated,
-        finished, or promised to another leader. Otherwise return True. The caller must then stop
-        accepting and acknowledging writes, and call `report` with the server's replication
-        position.
+        Return False if the election is outdated or over, or if another sentinel runs it. After
+        True, the caller must stop accepting and acknowledging writes, and then call `report`.
         """
         is_taken = epoch == self.promised and self._leader not in ("", leader)
         if epoch < self.promised or epoch <= self._closed or is_taken:
@@ -89,12 +82,12 @@ class Elector:
         self._report = epoch, at.offset
 
     def lead(self, epoch: int) -> bool:
-        """Become the primary after winning election `epoch`. Return False if not allowed.
+        """Record that this server has won election number `epoch`, and is now the primary.
 
-        The server must have reported its replication position for that election (`report`). Since
-        then, it must not have lost data, followed a primary, or agreed to take part in a later
-        election.
+        Return False, and change nothing, unless `report` was called for that election and its
+        offset is still valid.
         """
+        # Losing data or following a primary clears the report, and a later promise outdates it.
         if self._report is None or self._report[0] != epoch or epoch < self.promised:
             return False
         self.adopt(epoch, self._report[1])
@@ -119,8 +112,8 @@ class Elector:
     def follow(self, offer: Offer, at: Point, *, is_full: bool) -> None:
         """Record that this server starts replicating from the primary that `offer` describes.
 
-        `at` is this server's replication position, and `is_full` says whether it starts with a full
-        sync. Call this before applying or acknowledging any of that primary's data.
+        Call this before applying or acknowledging any of that primary's data. `at` is this server's
+        own replication ID and offset, and `is_full` is true for a full sync.
         """
         self._replids = {at.replid} if self.is_current(at) else set()
         if self._replids and not is_full:
@@ -134,11 +127,9 @@ class Elector:
         return self._offer is not None and self._offer.end.replid == at.replid
 
     def lose(self) -> None:
-        """Record that this server may have lost data.
+        """Record that this server may have lost writes that it had acknowledged.
 
-        The server's replication offset then no longer proves that it has every write that it
-        acknowledged. If the server has already reported its position for an election, it can no
-        longer win that election.
+        If it has already reported its offset in an election, it can no longer win that election.
         """
         if self._report is not None:
             self._closed = max(self._closed, self._report[0])
@@ -146,14 +137,12 @@ class Elector:
         self._replids, self._is_own, self.since = set(), False, NONE
 
     def is_current(self, at: Point) -> bool:
-        """Whether this server still has every write that it has acknowledged.
+        """Return whether this server still has every write that it has acknowledged.
 
-        `at` is the server's current replication ID and offset.
-
-        As a side effect, a replica may update `self.epoch`, the number of its latest election. It
-        takes its primary's epoch once `at` reaches the offset at which that primary was elected.
+        `at` is its current replication ID and offset. On a replica, this also updates `self.epoch`.
         """
         offer = self._offer
+        # A replica takes on its primary's epoch only at the offset where that epoch began.
         if offer is not None and at.replid == offer.end.replid and at.offset >= offer.since:
             self.epoch = offer.epoch
             if at.offset >= offer.end.offset:
@@ -161,12 +150,10 @@ class Elector:
         return self._is_own or at.replid in self._replids
 
     def ballot(self, stored: Ballot, at: Point) -> Ballot:
-        """Return this server's ballot: its replication state, as reported in an election.
+        """Return this server's report for an election, which says how recent its data is.
 
-        `at` is the current replication ID and offset. The result normally has that offset and the
-        current epoch (election number). But if the server may have lost writes that it
-        acknowledged, the result keeps the offset and epoch of `stored`, which was built from the
-        state on disk.
+        The result is a copy of `stored`, the state read from disk, updated to the current position
+        `at`. If the server may have lost writes, the position from disk is kept instead.
         """
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)

@@ -1,7 +1,7 @@
-"""Names the safety rules of primary elections, so that a test can disable one.
+"""Names the safety rules of primary elections, so that tests can disable them.
 
-Such a test shows that the consistency checker notices the missing rule. SHARDIS_SKIP_RULES lists
-the names, separated by commas. Skipping any rule loses writes.
+For example, a test sets SHARDIS_SKIP_RULES=fence,quorum and expects the consistency checker to find
+lost writes. Never set that variable in production.
 """
 
 from __future__ import annotations

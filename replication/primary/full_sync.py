@@ -1,8 +1,8 @@
 """Sends one snapshot to all the replicas that are waiting for a full sync.
 
-The transfer goes at the pace of the slowest replica. A replica that stops reading holds up the
-others for STALL_SECONDS. After that its data is buffered, until the replica exceeds its output
-limit or times out. A replica does not count as online while its data is still buffered.
+The transfer goes at the pace of the slowest replica. If one stops reading for STALL_SECONDS, the
+others continue, and its data is buffered. That replica comes online once it has read the buffered
+data. It is disconnected if it exceeds its output buffer limit or times out first.
 """
 
 from __future__ import annotations
@@ -27,12 +27,7 @@ _log = logging.getLogger("shardis")
 
 
 class FullSync:
-    """Sends one snapshot to a set of waiting replicas.
-
-    `position` is called at the snapshot point, and returns the replication ID and offset.
-    `hard_limit` returns the output buffer limit in bytes, or 0 if there is none. `over_limit`
-    disconnects a replica that has exceeded that limit.
-    """
+    """Sends one snapshot to a set of waiting replicas, and then puts them online."""
 
     def __init__(
         self,
@@ -44,9 +39,9 @@ class FullSync:
         diskless: bool,
     ) -> None:
         self._replicas = replicas
-        self._position = position
-        self._hard_limit = hard_limit
-        self._over_limit = over_limit
+        self._position = position  # called at the snapshot point, to get its ID and offset
+        self._hard_limit = hard_limit  # returns the output buffer limit in bytes, or 0 for none
+        self._over_limit = over_limit  # disconnects a replica that has exceeded that limit
         self.diskless = diskless
         self.changed = asyncio.Event()  # set when a replica disconnects or can take more data
 

@@ -1,11 +1,15 @@
-"""Accepts the replica connections that workers hand to the replicator (the replication process).
+"""Accepts the replica connections that workers hand to the replication process.
 
-A worker connects and sends a `SyncRequest`, usually along with the replica's socket. The worker's
-connection then stays open for two purposes: the replicator reports the replica's activity on it,
-and either side closes it to disconnect the replica.
+A replica first connects to a worker, like any client. When it sends SYNC or PSYNC:
 
-If the worker cannot pass the socket, as with TLS, it relays the replica's traffic over its own
-connection instead. The worker's side is replication/primary/relay.py.
+1. The worker (relay.py) connects to this process, and sends a `SyncRequest` and the replica's
+   socket.
+2. This process serves the replica directly on that socket.
+3. The worker's connection stays open, and this process reports the replica's activity on it.
+   Either side closes it to disconnect the replica.
+
+Some sockets, such as those with TLS, cannot be passed. The worker's connection then carries the
+replica's traffic instead.
 """
 
 from __future__ import annotations
@@ -30,10 +34,10 @@ _log = logging.getLogger("shardis")
 
 
 class Handover:
-    """Receives the replica connections that workers pass on through the Unix socket `path`.
+    """Listens on the Unix socket `path` for replica connections that workers pass on.
 
-    Each one is added to `owner`, the collection of this server's replicas. `spawn` starts a
-    background task. The constructor raises OSError if it cannot listen.
+    Each new replica is added to `owner`. `spawn` starts a background task. The constructor raises
+    OSError if it cannot listen.
     """
 
     def __init__(

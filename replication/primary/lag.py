@@ -1,7 +1,8 @@
 """Measures replica lag as the age of the oldest write that a replica has not acknowledged.
 
-The time of the last REPLCONF ACK would not show the lag. ACKs keep arriving while the replica
-applies nothing, and while a stalled shard keeps writes out of the replication stream.
+The time since the last REPLCONF ACK is not enough, because a replica keeps sending ACKs even when
+it falls behind. For example, it may have stopped applying writes, or a stalled shard may be holding
+them back on the primary.
 """
 
 from __future__ import annotations
@@ -17,12 +18,7 @@ MARKS_MAX: Final = 1024
 
 
 class WriteLag:
-    """Records when each replication offset was reached, to compute a replica's lag in seconds.
-
-    The constructor takes two functions. `after_drain(callback)` must call `callback` once all
-    writes so far are in the replication stream. `write_offset()` must return the offset after the
-    last write.
-    """
+    """Records when each replication offset was reached, to compute a replica's lag in seconds."""
 
     def __init__(
         self,
@@ -30,8 +26,8 @@ class WriteLag:
         write_offset: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._after_drain = after_drain
-        self._write_offset = write_offset
+        self._after_drain = after_drain  # calls back once all writes so far are in the stream
+        self._write_offset = write_offset  # returns the offset after the last write
         self._clock = clock
         # (offset, time): the writes up to that offset had been made by then.
         self._marks: deque[tuple[int, float]] = deque(maxlen=MARKS_MAX)

@@ -1,12 +1,13 @@
-"""Hands a replica's connection from a worker to the replicator (the replication process).
+"""Hands a replica's connection from a worker to the replication process (the replicator).
 
-The worker keeps the replica's session, so ACLs, CLIENT LIST and CLIENT KILL work as for any client.
-A plain socket is passed to the replicator. A TLS connection cannot be, so its bytes are relayed.
-The relay buffers only about WINDOW_BYTES of output. The rest stays in the backlog, where the
-replicator enforces the output buffer limit.
+There are two ways to do that:
 
-To end a relayed connection after its remaining output, the replicator shuts down its sending side.
-To drop the replica at once, it closes the socket.
+- `Lease`: the worker passes the socket itself to the replicator. This is the usual case.
+- `Relay`: the worker copies bytes in both directions, because the socket cannot be passed, as with
+  TLS.
+
+Either way, the worker keeps the replica's session, so ACLs, CLIENT LIST and CLIENT KILL work as for
+any client.
 """
 
 from __future__ import annotations
@@ -26,6 +27,10 @@ from sessions.core.session import Session
 from sessions.host.barriers import Barriers
 
 WINDOW_BYTES: Final = knob("relay-window-bytes", 512 * 1024, lowest=64)
+"""About how much output a `Relay` buffers.
+
+The rest stays in the backlog, where the replicator enforces the output buffer limit.
+"""
 INPUT_BYTES_MAX: Final = 1024 * 1024
 """A replica is dropped if this much of its input is waiting for the replicator to read it."""
 TEXT_LENGTH_MAX: Final = 1024
@@ -86,10 +91,10 @@ def _request_of(session: Session, handshake: Handshake, args: list[bytes]) -> Sy
 
 
 class Lease:
-    """Keeps a replica's session open in the worker while the replication process serves it.
+    """Keeps a replica registered as a client while the replication process uses its socket.
 
-    Meanwhile the worker reads no commands from the replica. `end` is the worker's end of a socket
-    to the replication process. Closing that socket disconnects the replica.
+    `end` is this worker's connection to that process. If either side closes it, the replica is
+    disconnected.
     """
 
     def __init__(self, host: Barriers, session: Session, end: socket.socket) -> None:
@@ -127,11 +132,9 @@ class Lease:
 
 
 class Relay(asyncio.Protocol):
-    """Proxies a replica's TLS connection between this process and the replicator process.
+    """Copies bytes both ways between a replica (`session`) and the replication process.
 
-    This is needed because a TLS connection cannot be handed to another process. `session` is the
-    replica's connection, whose input this object consumes. The object is also the asyncio protocol
-    of the connection to the replicator.
+    It is used when the replica's socket cannot be passed to that process, as with TLS.
     """
 
     _transport: asyncio.Transport
@@ -188,6 +191,8 @@ class Relay(asyncio.Protocol):
             self._await_output(POLL_SECONDS_MIN)
 
     def eof_received(self) -> bool:
+        # The replicator shuts down only its sending side if the replica should still get the
+        # remaining output. To drop the replica at once, it closes the socket.
         self._is_complete = True
         self._await_output(POLL_SECONDS_MIN)
         return True
@@ -196,19 +201,17 @@ class Relay(asyncio.Protocol):
         self._ended.set()
 
     def _await_output(self, delay_seconds: float) -> None:
-        """Resume relaying data to the replica once its output buffer is empty.
+        """Resume relaying to the replica once its output buffer is empty.
 
-        While the buffer has data, check again after `delay_seconds`. This polls because a callback
-        would add a branch to every client's writes.
-
-        The data comes from the replication process. If that process has finished sending or has
-        disconnected, close the relay instead of resuming.
+        While the buffer has data, check again after `delay_seconds`. If the replication process has
+        finished sending or disconnected, close the relay instead of resuming.
         """
         if self._ended.is_set():
             return
         if self._transport.is_closing() or self._hangup.poll(0):
             self.leave()
         elif self._session.output_bytes:
+            # Poll, because a callback would add a branch to every client's writes.
             longer = min(delay_seconds * 1.25, POLL_SECONDS_MAX)
             self._host.loop.call_later(delay_seconds, self._await_output, longer)
         elif self._is_complete:

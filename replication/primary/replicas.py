@@ -39,12 +39,7 @@ class BackupProgress(NamedTuple):
 
 
 class Replicas:
-    """The connected replicas of this server.
-
-    It uses three callbacks. `settle` must wait until the replication offset covers every write so
-    far, and is called only while writes are paused. `on_change` is called when a replica connects
-    or disconnects, or a full sync ends. `on_ack`, an attribute, is called for each REPLCONF ACK.
-    """
+    """Manages the connected replicas: syncs them, streams writes to them, and drops slow ones."""
 
     def __init__(
         self,
@@ -61,9 +56,10 @@ class Replicas:
         self.history = history
         self._stream = stream
         self._settings = settings
+        # Called while writes are paused. Waits until the offset covers every write so far.
         self._settle = settle
-        self._on_change = on_change
-        self.on_ack: Callable[[], None] = on_change
+        self._on_change = on_change  # called when a replica comes or goes, or a full sync ends
+        self.on_ack: Callable[[], None] = on_change  # called for each REPLCONF ACK
         self._untrimmed_bytes = 0
         self.stats = SyncStats()
         self.is_chained = False  # this server is itself a replica, and passes its stream on
@@ -181,15 +177,16 @@ class Replicas:
         self._on_change()
 
     def record_backup(self, follower: Replica, offset: int, time_ms: int) -> None:
-        """Record that `follower`, a continuous backup client, has the stream up to `offset`.
+        """Record that the backup client `follower` has received the stream up to `offset`.
 
-        `time_ms` is the Unix time of the backup's latest restorable state: 0 if unknown, and -1 if
-        nothing can be restored. It may decrease. After a clock adjustment it can lie in the future;
-        it is then clamped, so that it cannot hide a stalled backup.
+        `time_ms` is the latest Unix time to which its backup can be restored. It is 0 if unknown,
+        and -1 if nothing can be restored.
         """
         if follower not in self.all:
             return
         before, now_ms = self._backups.get(follower), int(time.time() * 1000)
+        # After a clock adjustment, `time_ms` can go back or lie in the future. Clamp it to when it
+        # was first reported, so that a future time cannot hide a stalled backup.
         seen_ms = before.clamped_ms if before and before.time_ms == time_ms else time_ms
         self._backups[follower] = BackupProgress(offset, time_ms, min(seen_ms, now_ms))
         if known := [one.clamped_ms for one in self._backups.values() if one.time_ms]:
@@ -245,10 +242,10 @@ class Replicas:
         replica.put_online(awaits_ack=False)
 
     def _stop_buffering_for_snapshot(self, follower: Replica) -> None:
-        """Stop buffering writes for a backup client's first connection, now that it has a second.
+        """Stop buffering writes for the connection on which a backup client gets its snapshot.
 
-        The first connection receives the snapshot. The second, `follower`, receives the writes made
-        since the snapshot began, so the first no longer needs them.
+        A backup client opens a second connection, `follower`, to receive those writes while the
+        snapshot is still being sent.
         """
         for first in self.all:
             handshake = first.request.handshake

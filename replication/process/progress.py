@@ -28,10 +28,11 @@ class Progress:
         self._waiting = {key: self._waiting.get(key, now) for key in self._pending(status)}
 
     def longest_stall(self, status: Status) -> Stall | None:
-        """Return the longest replication stall, or None if none has lasted STALL_SECONDS_MIN.
+        """Return how long replication has been stalled and why, or None if it is making progress.
 
-        A stall means that data is pending but the offset is not advancing. A stall within this
-        server takes precedence over one caused by a replica that has stopped acknowledging.
+        A stall means that data has been waiting for at least STALL_SECONDS_MIN while the offset
+        stood still. Of several stalls, the longest is returned, but local ones outrank those of
+        replicas.
         """
         now = time.monotonic()
         stalls = (
@@ -47,11 +48,9 @@ class Progress:
         self._is_draining = False
 
     def _pending(self, status: Status) -> Iterator[tuple[str, int]]:
-        """Yield (message, offset) for each stage of replication that has data waiting.
+        """Yield a (stall message, offset) pair for each place where replication data is waiting.
 
-        The stages are: adding the shards' writes to the replication stream, applying the primary's
-        stream, and sending the stream to each replica. If a stage's offset stays the same for too
-        long, its message is reported as a stall.
+        If the same pair keeps appearing, that place is making no progress.
         """
         if self._is_draining:
             yield "the shards' writes are not reaching the stream", status.offset

@@ -1,11 +1,13 @@
 """Runs the replicator, the process that handles replication as a primary and as a replica.
 
-It is built on `Worker`, but listens on no client port. It owns the replication IDs, offset and
-backlog. The router tells it whether the server is a primary or a replica.
+The router tells it which role the server has. Commands then flow through it like this:
 
-On a primary, `Stream` merges the shards' writes into the backlog. On a replica, `PrimaryLink` adds
-the primary's commands once it has applied them. In both cases, `Replicas` sends the new commands to
-this server's replicas.
+    primary   shards -> `Stream` -> backlog -> `Replicas`
+    replica   primary -> `PrimaryLink` -> shards, and once applied -> backlog -> `Replicas`
+
+`Replicas` sends the backlog's new commands to this server's own replicas. The replicator owns that
+backlog, along with the replication IDs and offset. It is built on `Worker`, but listens on no
+client port.
 """
 
 from __future__ import annotations

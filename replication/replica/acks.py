@@ -39,10 +39,10 @@ class Acks:
         self._fsync: asyncio.Task[None] | None = None
 
     def send(self, *, periodic: bool = False) -> None:
-        """Send the primary a REPLCONF ACK, and start an AOF fsync if appendfsync calls for one.
+        """Send the primary a REPLCONF ACK, and start an AOF fsync if one is due.
 
-        Another ACK follows when that fsync is done. `periodic` is True when the link's timer calls
-        this. With `appendfsync everysec`, only those calls start an fsync.
+        A second ACK reports the fsync when it is done. Pass `periodic` when calling from a timer:
+        with `appendfsync everysec`, only those calls fsync new writes.
         """
         if periodic or self._sent_ahead != self._history.offset:
             self._send()
@@ -57,13 +57,11 @@ class Acks:
     def send_ahead(self, offset: int) -> None:
         """Acknowledge `offset` early, while a shard is still applying the commands before it.
 
-        This does nothing unless min-sync-replicas is set. That setting makes the primary's clients
-        wait for the ACK, so an early ACK lowers their latency.
-
-        The early ACK is safe for two reasons. Later reads run after those commands. And in a
-        failover election, this server waits for the commands to finish before it reports its
-        offset.
+        This lowers the latency of the primary's clients, which wait for the ACK under
+        min-sync-replicas. Without that setting, it does nothing.
         """
+        # This is safe because nothing can overtake those commands. Later reads run after them, and
+        # in an election this server waits for them before it reports its offset.
         if self._host.settings.get("min-sync-replicas") and self._may_send:
             self._sent_ahead, digits = offset, b"%d" % offset
             self._connection.send(ACK % (len(digits), digits))

@@ -1,8 +1,10 @@
 """Handles the cluster commands that Redis 8 and Valkey 9 primaries send to their replicas.
 
-Commands that delete the keys of slots become SHARDIS.TRIMSLOTS, which runs in every shard. The
-others change no data. They are called *notices*, and are forwarded to the cluster bus
-(cluster/bus/commands/replicated.py).
+There are two kinds:
+
+- Commands that delete the keys of some slots become SHARDIS.TRIMSLOTS, which every shard runs.
+- The others change no data. These "notices" are passed on to the cluster bus process
+  (cluster/bus/commands/replicated.py).
 """
 
 from __future__ import annotations
@@ -23,11 +25,10 @@ Notice = list[bytes]
 
 
 def translate(args: list[bytes]) -> tuple[list[bytes] | None, Notice | None]:
-    """Convert a replicated CLUSTER or TRIMSLOTS command into work for the shards or the bus.
+    """Convert a primary's cluster command to (command for all shards, message for the cluster bus).
 
-    TRIMSLOTS and CLUSTER FLUSHSLOT return (command to run on every shard, None). CLUSTER SETSLOT
-    and SYNCSLOTS return (None, subcommand to pass to the cluster bus). Anything else raises
-    BadData.
+    One of the two is None. TRIMSLOTS and CLUSTER FLUSHSLOT go to the shards, and CLUSTER SETSLOT
+    and SYNCSLOTS go to the bus. Any other command raises BadData.
     """
     match [*map(bytes.upper, args[:2]), *args[2:]]:
         case [b"TRIMSLOTS", b"RANGES", count, *ends] if ends and _is_half(count, len(ends)):
@@ -51,10 +52,10 @@ def _trim(ends: list[bytes]) -> list[bytes]:
 
 
 def notices_of_sync(aux: Iterable[tuple[bytes, bytes]]) -> list[Notice]:
-    """Return the messages to send to the cluster bus process after a full sync.
+    """Return the messages that tell the cluster bus process about a completed full sync.
 
-    The first is RESYNCED, which announces the sync. One more follows for each unfinished slot
-    migration. Those migrations are read from `aux`, the RDB file's aux fields.
+    They include the primary's unfinished slot migrations, which are read from the RDB file's `aux`
+    fields.
     """
     notices = [[b"RESYNCED"]]
     for name, value in aux:

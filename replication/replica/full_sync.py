@@ -1,11 +1,13 @@
-"""Receives the primary's RDB file and replaces the dataset with it, as `repl-diskless-load` says.
+"""Receives the primary's RDB file, and replaces the dataset with it.
 
-No mode deletes the old data before the whole file has been validated:
+The old data is never deleted before the whole file has been validated. The steps depend on
+`repl-diskless-load`:
 
-    disabled      save the file to disk and validate it, then flush the old data, then load
-    swapdb        load from the socket beside the old data. The old data keeps serving reads if
-                  its replication ID equals the one that the primary sent for this sync
+    disabled      save the file to disk and validate it, flush the old data, and load the file
+    swapdb        load from the socket into separate databases, and then swap them in
     on-empty-db   load from the socket if there are no keys, otherwise as `disabled`
+
+With `swapdb`, the old data serves reads during the load if it has the primary's replication ID.
 """
 
 from __future__ import annotations
@@ -118,9 +120,8 @@ class FullSync:
     def _open_spool(self) -> Iterator[tuple[IO[bytes], str]]:
         """Yield (file, path) for a temporary file that will receive the primary's snapshot.
 
-        Usually the file is unnamed, and the path is "". It has a path only if `appendonly`, `save`
-        and `rdb-del-sync-files` are all off. The replica then keeps the snapshot as its own RDB
-        file.
+        The file has a path only if the replica will keep it as its own RDB file. Otherwise, it is
+        unnamed and the path is "".
         """
         settings = self._host.settings
         if settings["rdb-del-sync-files"] or settings["appendonly"] or settings["save"]:

@@ -1,4 +1,8 @@
-"""Runs the replica's side of the replication handshake, without I/O."""
+"""Runs the replica's side of the replication handshake, without I/O.
+
+Each step is a generator. It yields the bytes to send to the primary, and is sent the next line of
+the reply.
+"""
 
 from __future__ import annotations
 
@@ -37,11 +41,9 @@ class Resync(NamedTuple):
 
 
 def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
-    """Run the handshake before PSYNC, by yielding each request and receiving its reply.
+    """Yield the PING, AUTH and REPLCONF requests that precede PSYNC. Raises LinkError.
 
-    Return the primary's JSON compatibility flags (protocol/json_rules). JSON commands behave
-    differently in some versions, and the flags let this replica reproduce the primary's behavior.
-    Raises LinkError.
+    Return flags that make this replica run JSON commands exactly as the primary's version does.
     """
     reply = yield encode([b"PING"])
     if not reply.startswith(PING_REPLIES):
@@ -76,15 +78,12 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def _json_rules() -> Generator[bytes, bytes, int]:
-    """Return the flags for replaying JSON writes as the primary's version runs them.
+    """Detect the primary's JSON version, by yielding requests and receiving reply lines.
 
-    The flags are defined in protocol/json_rules. This yields bytes to send, and receives reply
-    lines.
-
-    INFO would need an ACL permission, so the RedisJSON version is read from HELLO. A bare `SHARDIS`
-    command follows. It always fails, so its error marks the end of HELLO's reply. The error also
-    identifies shardis 0.2.0, which replies "wrong number of arguments".
+    Return flags that make this replica run JSON commands exactly as that version does.
     """
+    # Read the RedisJSON version from HELLO, because INFO would need an ACL permission. A bare
+    # SHARDIS always fails, so its error marks the end of HELLO's reply.
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):
         if len(lines) == HELLO_LINES_MAX:
@@ -97,11 +96,9 @@ def _json_rules() -> Generator[bytes, bytes, int]:
 
 
 def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
-    """Ask the primary for its `primary-port`, and return that port, or 0 if it has none.
+    """Yield a request for the primary's `primary-port`. Return that port, or 0 if it has none.
 
-    Clients use `primary-port` to reach the current primary through any server, so this replica
-    proxies their connections to the returned port. This generator does no I/O: it yields requests,
-    and the caller sends it the replies.
+    This replica forwards the clients of its own `primary-port` to the returned port.
     """
     reply = yield encode([b"REPLCONF", b"primary-port", b"tls" if settings["tls-port"] else b"tcp"])
     if (found := PORT.fullmatch(reply)) and int(found[1]) <= 65535:
@@ -113,22 +110,20 @@ def primary_port(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
 
 
 def relay_id(proposed: str) -> Generator[bytes, bytes, str]:
-    """Offer the primary an ID for this replica. Return the ID, or "" if the primary refuses it.
+    """Yield a request that registers an ID for this replica. Return the ID, or "" if refused.
 
-    With `primary-port`, a replica proxies client connections to its primary. It tags them with this
-    ID, so that the primary can close them if it loses the replica. Like `greet`, this generator
-    yields requests and is sent their replies.
+    The replica labels the client connections that it forwards to the primary with this ID. The
+    primary can then close them if it loses the replica.
     """
     reply = yield encode([b"REPLCONF", b"relay-id", proposed.encode()])
     return proposed if reply.startswith(b"+") else ""
 
 
 def psync(position: Position | None, *, failover: bool) -> Generator[bytes, bytes, Resync]:
-    """Send PSYNC, and return the primary's parsed answer: a full or a partial resync.
+    """Yield a PSYNC request, and return the primary's parsed answer. Raises LinkError.
 
-    Ask to resume after `position`, or for a full sync if it is None. `failover` adds the FAILOVER
-    option. This generator does no I/O: it yields each request, and the caller sends in the reply.
-    Raises LinkError.
+    It asks to resume after `position`, or for a full sync if that is None. `failover` adds the
+    FAILOVER option.
     """
     if position is None:
         logger.info("Partial resynchronization not possible (no cached master)")

@@ -44,12 +44,9 @@ logger = logging.getLogger("shardis")
 class PrimaryLink:
     """Replicates from the primary at `address`, and reconnects after a failure.
 
-    With `failover`, the first PSYNC has the FAILOVER option. `on_change` is called whenever
-    `status.state` or `status.primary_port` (the primary's port for relayed clients) is set.
-
-    `was_primary` means that this server was a primary until now. Its first PSYNC then asks for a
-    partial resync even if it has no backlog. This matches Redis, where the new primary counts the
-    failed attempt in the INFO field `sync_partial_err`.
+    `failover` adds the FAILOVER option to the first PSYNC. `was_primary` means that this server has
+    just been demoted. `on_change` is called after updates to the link's `status.state` or
+    `status.primary_port`.
     """
 
     def __init__(
@@ -187,10 +184,8 @@ class PrimaryLink:
     async def _seek_admission(self, resync: handshake.Resync | None) -> None:
         """Ask the router whether this server may follow the primary. Raises LinkError if not.
 
-        This does nothing unless sentinel-group is set. It is called twice: before PSYNC with None,
-        and afterwards with the primary's answer as `resync`. The first call also syncs the group's
-        shared configuration with the primary. If min-sync-replicas is set, both calls check that
-        the primary has won an election.
+        Call it before PSYNC with None, and again afterwards with the primary's answer. It does
+        nothing unless sentinel-group is set.
         """
         host, history = self._host, self._history
         is_due = resync is None or host.settings.get("min-sync-replicas")
@@ -200,6 +195,8 @@ class PrimaryLink:
         request: AdmitPrimary = {"op": "admit-primary", "primary": list(self._address)}
         if resync is not None:
             request |= {"resync": list(resync[:3]), "at": [history.replid, history.offset]}
+        # Before PSYNC, the router also syncs the group's shared configuration with the primary.
+        # Under min-sync-replicas, it checks both times that the primary has won an election.
         if reason := await host.control.request(request):
             raise LinkError(f"Not following the master: {reason}")
         if resync is not None and not resync.is_full and not history.resumable:
@@ -217,6 +214,8 @@ class PrimaryLink:
                 return result
 
     async def _psync(self) -> handshake.Resync:
+        # As in Redis, a demoted primary tries a partial resync even without a backlog. The new
+        # primary counts the failure in INFO's sync_partial_err.
         offers_id = self._history.resumable or self._was_primary
         position = self._history.position if offers_id else None
         failover, self._failover, self._was_primary = self._failover, False, False

@@ -29,10 +29,10 @@ logger = logging.getLogger("shardis")
 
 
 async def ask_router(host: Host, request: ResyncRequest) -> bool:
-    """Send the router a request for this replica, such as to begin or commit a full sync.
+    """Have the router perform one step for this replica, such as committing a full sync.
 
-    Three requests have a yes/no result: "is-empty" (there are no keys), "fsync" (all AOFs were
-    fsynced) and "has-aof-error". The others return True. Raises LinkError if the request fails.
+    Return True, except that the steps "is-empty" (no keys?), "fsync" (all AOFs fsynced?) and
+    "has-aof-error" return their answer. Raises LinkError if the request fails.
     """
     assert host.control is not None
     try:
@@ -69,11 +69,9 @@ def check_metadata(host: Host, rdb: RdbLoader) -> int:
 class Loading:
     """Loads the primary's RDB file into temporary databases on the shards, during a full sync.
 
-    Slots must not move between shards meanwhile. So create this object only after the router has
-    run the sync's "begin" step, which prevents such moves.
-
-    `total_bytes` is the file's size for progress reports, or 0 if unknown. `checked` says whether
-    to verify the file's checksum. Methods raise LinkError.
+    Create it only after the router has begun the sync, which keeps slots from moving between
+    shards. `total_bytes` is the file's size, or 0 if unknown. `checked` says whether to verify its
+    checksum.
     """
 
     def __init__(self, host: Host, total_bytes: int, *, checked: bool) -> None:

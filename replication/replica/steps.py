@@ -1,8 +1,10 @@
-"""Runs a replicated command that cannot be split into independent commands for each shard.
+"""Runs the replicated commands that need data from several shards at once.
 
-A replica applies its primary's commands in batches. A command that cannot be split, called a
-*step*, runs by itself between the other commands of its batch. The batch already holds the locks on
-all shards.
+A replica applies its primary's commands in batches, and splits most of them into independent
+commands for each shard. That is impossible for, say, a SORT whose BY keys are on other shards.
+
+Such a command is called a step. It runs by itself, after the commands that precede it in the batch.
+The batch already holds the locks on all shards.
 """
 
 from __future__ import annotations
@@ -83,10 +85,10 @@ async def run_beside_source(shards: Shards, command: Command, args: list[bytes])
 
 
 async def evaluate(shards: Shards, parts: dict[int, list[list[bytes]]]) -> list[bytes]:
-    """Run the commands that `parts` lists for each shard, and return their raw replies.
+    """Run commands on shards, and return all their raw replies in order.
 
-    The replies form one list, in the order of `parts`. The commands treat expired keys as still
-    present, because only the primary decides when a key expires.
+    `parts` maps each shard to its commands. They see expired keys as still present, because only
+    the primary may expire keys.
     """
     select = [b"SELECT", b"%d" % shards.database]
     steps = [

@@ -1,8 +1,8 @@
-"""Sets up the Unix socket through which shards connect to the replicator (the replication process).
+"""Sets up the Unix socket through which shards connect to the replication process.
 
-The replication stream is on while the replicator listens at `stream_path`. Each shard connects and
-passes the shared ring buffer in which it records its writes. The connection then carries only
-wake-ups, and closes when either side stops or dies.
+1. That process turns replication on by listening at `stream_path`.
+2. Each shard connects, and passes a shared ring buffer in which it records its writes.
+3. From then on, the connection carries only wake-ups. It closes when either side stops or dies.
 """
 
 from __future__ import annotations

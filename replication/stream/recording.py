@@ -30,9 +30,7 @@ EXIT_POLL_SECONDS: Final = 0.001
 class Recording:
     """Records a shard's writes in a shared ring buffer, for the replication process to read.
 
-    If `published` is true, PUBLISH messages are recorded too. The writes are also counted in
-    `board` (shared memory), so that min-sync-replicas can hold back a reply until replicas have
-    confirmed its write.
+    If `published` is true, PUBLISH messages are recorded too.
     """
 
     def __init__(
@@ -44,6 +42,7 @@ class Recording:
         published: bool,
         board: Confirmations | None = None,
     ) -> None:
+        # Counts the writes in shared memory, so that min-sync-replicas can hold back their replies.
         self._board = board or Confirmations()
         self._path = stream_path(directory)
         self._loop = loop
@@ -120,10 +119,10 @@ class Recording:
             self._connection = None
 
     def finish(self) -> None:
-        """Hand the shard's last writes to the replication process, before a planned exit.
+        """Flush and close the shard's buffer of writes for replication, before a planned exit.
 
-        This flushes them into the shared ring buffer, waiting up to EXIT_SECONDS_MAX for room. It
-        then closes the buffer, so that replication can continue without this shard.
+        This lets replication continue without the shard. It blocks for up to EXIT_SECONDS_MAX if
+        the buffer is full.
         """
         if self._producer is not None:
             deadline = time.monotonic() + EXIT_SECONDS_MAX

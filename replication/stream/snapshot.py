@@ -1,8 +1,10 @@
-"""Joins the snapshots that the shards send for a full sync into one RDB.
+"""Merges the shards' snapshots into one RDB file, for a full sync.
 
-The shards serialize and compress in parallel, and send their output in chunks (see
-persistence/snapshot/snapshot_file.pxd). The RDB interleaves these chunks, but switches to another
-shard only between values. A slow reader slows down the shards' snapshots, but not their clients.
+The shards serialize and compress their keys in parallel, and send the output in chunks (see
+persistence/snapshot/snapshot_file.pxd). The chunks are added to the RDB as they arrive, except that
+one shard's value is never interrupted by another shard's data.
+
+If the RDB is read slowly, the snapshots slow down too, but the shards keep serving clients.
 """
 
 from __future__ import annotations
@@ -93,13 +95,10 @@ async def _chunks(
 async def _forward(
     reader: asyncio.StreamReader, turn: asyncio.Lock, queue: asyncio.Queue[bytes | SyncError | None]
 ) -> None:
-    """Copy one shard's snapshot from `reader` to `queue`, in chunks.
+    """Copy one shard's snapshot from `reader` to `queue`, which all shards share.
 
-    The last item queued is None on success, or a SyncError on failure.
-
-    All shards share `queue` and the `turn` lock. A shard holds the lock until it has queued a whole
-    value, so that values are never interleaved. After a failure in the middle of a value, the lock
-    stays held, so that no other shard's data follows the partial value.
+    The last item queued is None on success, or a SyncError on failure. The lock `turn` keeps other
+    shards' chunks out of the middle of a value.
     """
     ending = None
     try:
@@ -113,6 +112,7 @@ async def _forward(
             if ending != ENDS_INSIDE_VALUE:
                 turn.release()
     except SyncError as error:
+        # Do not release `turn`: no other shard's data may follow a partial value.
         await queue.put(error)
     else:
         await queue.put(None)

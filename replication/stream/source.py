@@ -26,11 +26,10 @@ Cursors = tuple[dict[int, int], dict[int, tuple[int, bool]]]
 
 
 class Stream:
-    """The replication stream, merged from all shards' writes.
+    """Merges all shards' writes into one replication stream, and passes it to `emit`.
 
-    The constructor takes three callbacks. `emit` receives the stream's data, always in whole
-    commands and transactions. `broken` receives the reason if the stream has to stop because it has
-    missed a write. `ask` sends a control request to the router and returns the reply.
+    `emit` always gets whole commands and transactions. If a write is lost, the stream stops, and
+    `broken` is called with the reason. `ask` sends a request to the router.
     """
 
     def __init__(
@@ -82,11 +81,11 @@ class Stream:
             self._break(f"can't start the replication stream: {error}")
 
     async def take_over(self, cursors: Cursors | None) -> bool:
-        """Continue reading the shards' ring buffers after the replication process has crashed.
+        """Continue reading the shards' writes where a crashed replication process left off.
 
-        `cursors` are the read positions that the crashed process saved. Return True on success; the
-        stream then stays paused until `resume` is called. If `cursors` is None or the takeover
-        fails, make the shards discard their buffers and return False.
+        `cursors` are the read positions that it saved, if any. On success, return True; the caller
+        must then call `resume`. Otherwise, make the shards discard their buffered writes, and
+        return False.
         """
         with contextlib.suppress(OSError, ControlFailure):
             if cursors is not None and await self._rewind(cursors):
@@ -185,14 +184,11 @@ class Stream:
             self.collector.request_wakeups()
 
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
-        """Configure how the replication stream handles stalls and crashes.
+        """Set how hard the stream tries to deliver writes to replicas despite stalls and crashes.
 
-        Set `is_urgent` on a primary whose writes depend on its replicas keeping up, as with
-        min-sync-replicas. The stream then waits only briefly for a stalled shard, and goes on with
-        the other shards' writes. It can also resume after a crash of the replication process.
-
-        With `outlasts_shards`, the stream continues for some seconds after a shard crashes, so that
-        the replicas get the remaining writes.
+        With `is_urgent`, it skips a stalled shard after a short wait, and survives a crash of the
+        replication process. With `outlasts_shards`, it delivers the remaining writes for some
+        seconds after a shard has crashed.
         """
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):
             return
@@ -240,9 +236,8 @@ class Stream:
         Unless `diskless`, the RDB is first written to a temporary file. With `only_functions`, it
         has the function libraries but no keys. Leaving the block aborts the snapshot.
 
-        `on_cut` is called at the snapshot point, while the shards are paused. If the replication
-        stream is running, it has by then output every write that the snapshot contains. If it is
-        not running and `record` is true, it is started at the snapshot point.
+        The shards pause briefly at the start. During that pause, `record` starts the replication
+        stream if it is off. `on_cut` is then called to get the offset that matches the snapshot.
         """
         await self.drain()  # so that little is left to drain while the shards are paused
         path = Path(self._directory, next(self._snapshot_names))
@@ -273,11 +268,10 @@ class Stream:
             yield rdb
 
     async def cut(self, path: str) -> tuple[str, int, int] | None:
-        """Handle the router's notice that all shards are paused for a snapshot.
+        """Return the (replication ID, offset, selected database) to store in a snapshot.
 
-        `path` identifies the snapshot: it is the path of the socket that receives the data. Return
-        the stream's (replication ID, offset, selected database) at this point, or None if the
-        snapshot is unknown or has failed.
+        The router asks for this while it has paused all shards. `path` is the socket that will
+        receive the snapshot. Return None if that snapshot is unknown or has failed.
         """
         try:
             return await self._cuts[path]() if path in self._cuts else None

@@ -1,7 +1,6 @@
-"""Applies ACL rules to a user, and formats the user's rules. Does no I/O.
+"""Applies ACL rules, such as `+get` or `~key:*`, to a user, and formats them for ACL LIST.
 
-Rules are bytes, because keys and channels need not be UTF-8. As in Redis, a keyword or command name
-ends at its first NUL. Passwords may contain NUL, but key and channel patterns may not.
+Rules are bytes, because keys and channels need not be UTF-8. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -73,6 +72,7 @@ class Selector:
 
     def apply(self, rule: bytes, catalog: Catalog) -> None:
         """Apply one ACL rule, such as +get or ~key:*, to this selector. Raises RuleError."""
+        # As in Redis, a keyword or command name ends at its first NUL.
         word = rule.partition(b"\0")[0]
         match word.lower():
             case b"allkeys" | b"~*":
@@ -207,10 +207,10 @@ class Selector:
         return b" ".join(filter(None, parts))
 
     def _withheld(self) -> set[str]:
-        """Return the SHARDIS subcommands that are denied because their older alias is denied.
+        """Return the SHARDIS subcommands to deny because an equivalent command is denied.
 
-        For example, SHUTDOWN RESTART is an alias of SHARDIS RESTART, so `+@all -shutdown` denies
-        both. An explicit rule that allows SHARDIS or the subcommand overrides this.
+        For example, SHUTDOWN RESTART does the same as SHARDIS RESTART, so `+@all -shutdown` denies
+        both. Adding `+shardis` or `+shardis|restart` allows the latter again.
         """
         return {
             name
@@ -345,6 +345,7 @@ class Rules:
     def _apply_prefixed(self, user: User, rule: bytes) -> None:
         sign, rest = rule[:1], rule[1:]
         if sign in b"><#!":
+            # Unlike a key or channel pattern, a password may contain NUL.
             password = hashed(rest) if sign in b"><" else _checked_hash(rest)
             if sign in b">#":
                 user.passwords[password] = None

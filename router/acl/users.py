@@ -294,17 +294,16 @@ class Acl:
         return users, errors
 
     def _apply_line(self, user: User, words: list[bytes], place: bytes) -> list[bytes]:
-        """Apply the rules of one ACL file line to `user`, and return the error messages.
+        """Apply the rules in one line of an ACL file to `user`, and return any error messages.
 
-        Every unknown command is reported, but only the first error of any other kind. Each message
-        starts with `place`, the file name and line number.
+        Each message starts with `place`, the file name and line number.
         """
         errors: list[bytes] = []
         try:
             rules = joined_selectors(words)
         except UnmatchedParenthesis:
             return [place + b": Unmatched parenthesis in selector definition."]
-        told = False
+        told = False  # every unknown command is reported, but only the first of any other errors
         for rule in rules:
             rule = rule.strip(b"\t\r\n")
             try:

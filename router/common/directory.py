@@ -55,8 +55,8 @@ class PrivateDirectory:
     def set_loading(self, port: int | None) -> None:
         """Create the marker file loading-PORT in the directory, or remove it if `port` is None.
 
-        The file tells health checks that the server is loading. A check without a password cannot
-        ask the server, because it gets NOAUTH instead of LOADING.
+        The file lets a health check see that the server is loading, even without a password. Over a
+        connection, such a check would only get NOAUTH.
         """
         with contextlib.suppress(OSError):
             os.unlink(self._loading_flag)

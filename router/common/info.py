@@ -35,11 +35,10 @@ WORKER_COUNTERS: Final = {
 
 
 class Sections(TypedDict):
-    """The router's reply to a worker's request for INFO sections.
+    """The INFO sections that the router sends to a worker, which caches them.
 
-    `texts` has each section's text, which the worker caches. The other fields record when the stats
-    were collected, and some counters' values at that time. With those, the worker can update the
-    counters in its cached text without asking the router again.
+    `texts` maps each section's name to its text. The other fields are the counters' values behind
+    that text, so that the worker can update them in its cache without asking again.
     """
 
     texts: dict[str, bytes]

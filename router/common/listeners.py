@@ -1,14 +1,16 @@
 """Binds the server's listening sockets in the router, for all workers to share.
 
-Because the router holds the sockets, a worker's death loses no connection in the accept queue. They
-are bound exclusively, so a second server on the same port fails at once.
+The workers inherit the sockets. Because the router keeps them open, a worker's death loses no
+connection in the accept queue.
 
-    start:       Listeners.open -> workers inherit them
-    CONFIG SET:  stage (binds what is new) -> commit -> workers take them over -> +OK
+CONFIG SET changes the addresses or ports in these steps:
 
-No socket is closed until all new ones are bound, so a failed change can be rolled back. An
-unchanged address and port keeps its socket and accept queue, even when switching between TCP and
-TLS.
+1. `Listeners.stage` binds the new sockets. No old one is closed yet, so a failure can be undone.
+2. `Listeners.commit` makes them the current ones.
+3. The workers take them over, and then the client gets +OK.
+
+An unchanged address and port keeps its socket and accept queue, even when it switches between TCP
+and TLS.
 """
 
 from __future__ import annotations
@@ -138,9 +140,8 @@ class Listeners:
     def stage(self, settings: Settings) -> Staged:
         """Bind the new sockets that `settings` needs, and return them as a pending change.
 
-        The caller then commits or abandons the change. A new address, such as a wildcard, may
-        conflict with our old sockets on the same port. The old sockets then stop listening, but
-        stay bound so that the change can be rolled back. Raises ListenError.
+        Pass the result to `commit`, or call its `abandon` to roll back. An old socket that
+        conflicts with a new one stops listening right away. Raises ListenError.
         """
         bound = {_place(listener): listener for listener in self.sockets}
         for kind in ("tcp", "tls"):
@@ -183,10 +184,10 @@ class Listeners:
         self._is_primary_port_open = is_open
 
     def _silence(self, port: int, staged: Staged) -> bool:
-        """Stop listening on the existing sockets on `port`, and return whether any were stopped.
+        """Stop listening on our old sockets on `port`, so that a new socket can use the port.
 
-        `staged` is the pending change to the listeners. Sockets that it reuses keep listening. The
-        stopped sockets stay bound, so that the change can be rolled back.
+        Sockets that the pending change `staged` reuses are left alone. The others are recorded in
+        it, for a rollback. Return whether any socket was stopped.
         """
         kept = {_place(listener) for listener in staged.listeners if listener.kind != "unix"}
         found = [
@@ -243,11 +244,11 @@ def check_backlog(backlog: int) -> None:
 def open_group(
     kind: str, addresses: Iterable[str], port: int, settings: Settings
 ) -> list[Listener]:
-    """Open a listener on `port` for each address, and return them. Raises ListenError.
+    """Return a listening socket on `port` for each of `addresses`, given as in `bind`.
 
-    `kind` is a key of PORTS. Unsupported address families are skipped, and so are unavailable
-    addresses that a leading "-" marks as optional. Any other failure closes the sockets opened so
-    far.
+    `kind` is "tcp", "tls" or "primary". An address is skipped if its family is unsupported, or if
+    it starts with "-" and is unavailable. Any other failure raises ListenError, and leaves no
+    socket open.
     """
     staged = Staged([])
     try:
@@ -265,12 +266,10 @@ def _bind_all(
     bound: dict[Place, Listener],
     make_room: Callable[[int, Staged], bool] = lambda port, staged: False,
 ) -> None:
-    """Open a listener for each `bind` address, and add it to the pending change `staged`.
+    """Add a listening socket to `staged` for each `bind` address, on the port for `kind`.
 
-    `kind` ("tcp", "tls" or "primary") selects the directive that gives the port. `bound` has the
-    sockets that are already open, which are reused where they match. If a port is in use,
-    `make_room` is called to shut down our own sockets on it, and returns whether there were any.
-    Raises ListenError, after which the caller must call `staged.abandon()`.
+    Sockets in `bound` are reused where the address matches. `make_room` tries to free a port that
+    is in use. Raises ListenError, after which the caller must call `staged.abandon()`.
     """
     port: int = settings.get(PORTS[kind], 0)
     for word in settings["bind"].split() if port else ():
@@ -323,13 +322,10 @@ def _bind(
     staged: Staged,
     make_room: Callable[[int, Staged], bool],
 ) -> Listener:
-    """Return a socket that listens on one of the (family, address) pairs in `found`.
+    """Return a socket that listens on the first address in `found` whose family is supported.
 
-    The first pair whose family the kernel supports is used. Raises OSError.
-
-    This server's own old sockets may still hold the port. So if the port is in use, call
-    `make_room(port, staged)` to shut them down, and retry once if it returns True. `staged` is the
-    pending change of listening sockets.
+    If the port is in use, call `make_room` to free it, and retry once if that returns True. Raises
+    OSError.
     """
     problem: OSError | None = None
     for family, address in found:
@@ -352,6 +348,7 @@ def _bind(
                 listener.bind(address)
                 listener.listen(settings["tcp-backlog"])
             except OSError as error:
+                # Our own old sockets may hold the port, as when switching to a wildcard address.
                 if error.errno != errno.EADDRINUSE or not make_room(address[1], staged):
                     raise
                 _bind_and_listen_again(listener, address, settings["tcp-backlog"])

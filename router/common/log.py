@@ -1,8 +1,7 @@
-"""The server log, in redis-server's line format: `pid:role date sign message`.
+"""Writes the server log, in redis-server's line format: `pid:role date sign message`.
 
-All processes of a server write to the same log. As in redis-server, the file is reopened for each
-line, so log rotation can rename it without sending a signal. Each line is a single write, so lines
-from different processes never mix.
+All of a server's processes share the log. Each line is a single write, so their lines never mix.
+The file is reopened for each line, so log rotation can rename it without sending a signal.
 """
 
 from __future__ import annotations
@@ -115,10 +114,10 @@ class SyslogHandler(logging.Handler):
 
 
 def set_up(path: str, router: int = 0) -> LineHandler:
-    """Log to a file, or to stdout if `path` is empty. Raises OSError if it is not writable.
+    """Send the server log to the file `path`, or to stdout if `path` is empty.
 
-    `router` is the router's PID, or 0 if this process is the router. Lines from any other process
-    get the role letter C (child), as in Redis.
+    In a child process, pass the router's PID as `router`, so that the lines are marked as a
+    child's. Raises OSError if the file is not writable.
     """
     if path:
         with open(path, "ab"):

@@ -1,18 +1,21 @@
 """Keeps a running server on the code that it started with, when the installed files change.
 
-Importing search, JSON and their libraries at startup would multiply an idle server's memory use.
-They are imported on first use instead, by which time `pip install` may have replaced them. `pin`
-therefore preserves ("pins") the files of modules that are not imported yet. Later imports,
-including those in forked processes, read the installed file if it is unchanged, and the pinned one
-otherwise.
+To save memory, the server imports search, JSON and their libraries only on first use. By then, pip
+may have replaced them with another version. This module keeps the server from mixing versions:
 
-Our own sources are copied into memory. Other files are memory-mapped, which keeps a deleted file
-alive at no cost in memory, but does not protect against an overwrite in place, as by `cp`. Add any
-library that is imported after startup to SERVER_LIBRARIES.
+1. At startup, `pin` preserves ("pins") the file of each module that is not imported yet.
+2. A later import, even in a forked process, reads the installed file if it is unchanged, and the
+   pinned one otherwise.
 
-The alternatives are worse. Importing everything at startup would also start numpy's threads, so the
-router could not fork safely. Refusing late imports would keep a restarted shard from loading its
-data. A copy of the installation would exceed 100 MB, and could not be loaded from a noexec mount.
+Our own sources are pinned by copying them into memory. Other files are memory-mapped, which costs
+no memory but does not survive an overwrite in place, as by `cp`.
+
+The alternatives are worse:
+
+- Importing everything at startup would multiply an idle server's memory use. It would also start
+  numpy's threads, so the router could not fork safely.
+- Refusing late imports would keep a restarted shard from loading its data.
+- A copy of the installation would exceed 100 MB, and could not be loaded from a noexec mount.
 """
 
 from __future__ import annotations
@@ -45,16 +48,18 @@ SERVER_LIBRARIES: Final = (
     *("cbor2", "numkong", "numpy", "orjson", "pyroaring", "re2", "Stemmer", "tqdm", "usearch"),
     *("sortedcontainers", "zmq"),
 )
-"""Third-party packages that the server imports after startup, in whole or in part."""
+"""Third-party packages that the server imports after startup, in whole or in part.
+
+Any such package must be listed here, or an upgrade could replace it under a running server.
+"""
 UNUSED_FOLDERS: Final = frozenset({"__pycache__", "distutils", "f2py", "tests", "testing"})
 SUFFIXES: Final = frozenset({".py", *EXTENSION_SUFFIXES})
 
 
 class PinnedFinder:
-    """A sys.meta_path finder that imports a module's original version after an upgrade.
+    """An import hook that keeps loading a package's old version after pip has replaced it.
 
-    `add` preserves a package's files as they are at that moment. Later imports use those files,
-    even if pip has replaced them on disk. Other packages are imported normally.
+    It affects only the packages passed to `add`, and loads their files as they were at that time.
     """
 
     def __init__(self) -> None:
@@ -114,8 +119,7 @@ def pin(packages: Iterable[str], libraries: Iterable[str] = ()) -> None:
     """Make later imports load the files as they are now, even if a reinstall replaces them.
 
     Call it after the startup imports. `packages` names shardis's own packages, and `libraries`
-    names third-party ones. The source files of `packages` are copied into memory, which also
-    protects against editing them in place.
+    names third-party ones.
     """
     finder = next((entry for entry in sys.meta_path if isinstance(entry, PinnedFinder)), None)
     if finder is None:
@@ -139,11 +143,8 @@ def _modules(package: str, folder: str) -> Iterator[tuple[str, str]]:
 
 
 def _restored_path(file: PinnedFile) -> str:
-    """Return a path to an in-memory copy of `file`, with the contents that it had at startup.
-
-    The copy's descriptor is left open so that its path is never reused, because dlopen identifies a
-    library by its path.
-    """
+    """Return a /proc path to an in-memory copy of `file`, as it was at startup."""
+    # Never close the descriptor: dlopen identifies a library by its path, so none may be reused.
     return f"/proc/{os.readlink('/proc/self')}/fd/{file.restore()}"
 
 

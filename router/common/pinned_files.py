@@ -21,10 +21,9 @@ _mmap.restype = ctypes.c_ssize_t
 
 
 class OverwrittenError(CommandError):
-    """An installed file that the running server needs was overwritten in place.
+    """Raised when an installed file that the running server needs was overwritten in place.
 
-    The server memory-maps its installed files, so that it can still read them after they are
-    deleted or replaced. That does not help if the same file is overwritten.
+    The server can cope with a file being deleted or replaced, as by pip, but not with that.
     """
 
     def __init__(self, path: str) -> None:
@@ -35,18 +34,15 @@ class OverwrittenError(CommandError):
 
 
 class PinnedFile:
-    """Preserves a file's contents, so that they stay readable if the file is deleted or replaced.
-
-    It holds either a copy or a memory mapping. A mapping takes no memory, but loses the contents if
-    the file is overwritten in place.
-    """
+    """Keeps a file's contents readable, even if the file is later deleted or replaced."""
 
     __slots__ = ("_address", "_copy", "_inode", "_modified_ns", "_size", "path")
 
     def __init__(self, path: str, *, copy: bool) -> None:
         """Keep the file readable even if it is later deleted or replaced. Raises OSError.
 
-        With `copy`, its contents are read into memory. Otherwise it is memory-mapped.
+        With `copy`, its contents are read into memory. Otherwise it is memory-mapped, which takes
+        no memory but loses the contents if the file is overwritten in place.
         """
         self.path = path
         self._address, self._copy = 0, b""
@@ -64,15 +60,15 @@ class PinnedFile:
         return _identity(self.path) == (self._inode, self._size, self._modified_ns)
 
     def restore(self) -> int:
-        """Create an in-memory file with the contents at the time of pinning. Return its fd.
+        """Return the descriptor of a new in-memory file that has the original contents.
 
-        Raises OSError. Raises OverwrittenError if those contents are lost, because the file on disk
-        was overwritten in place. An overwrite that keeps the file's size goes undetected.
+        Raises OverwrittenError if they are lost because the file was overwritten in place. May also
+        raise OSError.
         """
         contents = memoryview(self._copy)
         if self._address:
             inode, size, _ = _identity(self.path)
-            if inode == self._inode and size != self._size:
+            if inode == self._inode and size != self._size:  # misses a same-size overwrite
                 raise OverwrittenError(self.path)
             # Only the kernel reads the mapping, so a truncated file cannot cause SIGBUS.
             contents = memoryview((ctypes.c_char * self._size).from_address(self._address))

@@ -1,7 +1,7 @@
 """Checks for host settings that can slow the server down or get it killed.
 
-`shardis-server --check-system` shows every check, startup logs the failures, and `shardctl doctor`
-runs the checks for a local server. `ignore-warnings` lists the checks not to warn about.
+The server logs the failed checks at startup, except those listed in `ignore-warnings`. Operators
+can also run the checks with `shardis-server --check-system` or `shardctl doctor`.
 """
 
 from __future__ import annotations

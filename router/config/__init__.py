@@ -14,25 +14,21 @@
     rewriter        CONFIG REWRITE
     saved_primary   removes `replicaof` from the config file
 
-How a directive takes effect:
+The router holds the current values, as `config[name]`. Each child process gets a copy when it
+starts, as `Boot.config`. Both are keyed by a directive's name, never by an alias.
 
-1. It is declared in `directives.py`, and not listed in `no_effect.py` or documented as ignored.
-2. A process gets all values at startup: `Boot.config` is `Config.snapshot()`, keyed by name,
-   never by an alias. In the router, `config[name]` is the current value.
-3. CONFIG SET (router/control/configurator.py) takes these steps, in order:
-   a. `Config.prepare` validates all pairs, and changes nothing.
-   b. `Endpoint.stage` prepares sockets and certificates, and `RouterSettings.apply(changes)`
-      updates the router. Either may raise SetError, and must then have changed nothing.
-   c. `Config.commit` stores the new values.
-   d. The router broadcasts {"op": "config", "changes": changes}. Workers handle it in
-      `Worker._apply`, and shards in `LiveConfig.apply`.
-   All live processes acknowledge the broadcast before +OK is sent, and all see changes in the same
-   order. A process that starts meanwhile gets the new values in `Boot.config`.
-4. `changes` maps each directive named in the command to its parsed value, even if that value is
-   unchanged. Applying a value must therefore be idempotent.
-5. The `user` and `rename-command` lines set no value. `Config.lines[name]` holds the arguments of
-   each such line.
-6. `is_sensitive(name)` says whether SLOWLOG and MONITOR must hide a directive's value.
+CONFIG SET (router/control/configurator.py) updates them all in these steps:
+
+1. `Config.prepare` validates the new values, and changes nothing.
+2. `Endpoint.stage` prepares sockets and certificates, and `RouterSettings.apply` updates the
+   router. If either raises SetError, it must have changed nothing.
+3. `Config.commit` stores the values. Any process that starts from now on gets them.
+4. The router broadcasts {"op": "config", "changes": changes}. Workers handle it in
+   `Worker._apply`, and shards in `LiveConfig.apply`.
+5. The client gets +OK once all live processes have acknowledged the broadcast.
+
+All processes see the changes in the same order. `changes` has every directive that the command
+named, even if its value is the same as before. Applying a value must therefore be idempotent.
 """
 
 from router.config.directives import BY_NAME, DIRECTIVES, Directive, Mark, is_sensitive, lookup

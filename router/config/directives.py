@@ -1,7 +1,6 @@
-"""The table of directives: all of Redis 7.2's, some from newer servers, and our own.
+"""Declares the config directives: all of Redis 7.2's, some from newer servers, and our own.
 
-Each entry has a name, a value type, a default, flags and an optional alias. CONFIG GET lists
-aliases too. Directives without effect are also listed in `no_effect.py`.
+Some are declared only for compatibility. `no_effect.py` lists those.
 """
 
 from __future__ import annotations
@@ -75,7 +74,7 @@ class Directive:
     kind: Kind
     default: str
     marks: Mark = Mark.NONE
-    alias: str = ""
+    alias: str = ""  # another name, which CONFIG GET lists too
     clamp: tuple[int, int] | None = None  # as in Redis, out-of-range values are clamped
 
     def default_value(self) -> Any:

@@ -1,9 +1,13 @@
-"""Parses the `key-group` directive, whose rules give keys an implied hash tag by prefix.
+"""Parses the `key-group` directive, which keeps related keys in one slot without hash tags.
 
-For example, the rule `bull: 2` hashes keys that start with `bull:` up to their second colon.
+For example, with the rule `bull: 2`, a key that starts with `bull:` is hashed only up to its second
+colon. So `bull:mail:1` and `bull:mail:2` get the same slot.
 
-The directive's value is stored as one string that lists all rules, such as "bull: 2 user: 2". The
-string is "none" if key groups are turned off, and "" if the directive is unset or "auto".
+The parsed value is one of these strings:
+
+    "bull: 2 user: 2"   all the rules
+    "none"              key groups are turned off
+    ""                  the directive is unset or "auto"
 """
 
 from __future__ import annotations
@@ -44,10 +48,10 @@ def value_in(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class GroupRules:
-    """Key group rules, which give keys with a common prefix an implied hash tag.
+    """Parses and formats the `key-group` directive, whose rules hash keys by their prefix.
 
-    Each `key-group` line in the config file adds to the rules of earlier lines. A line with the
-    value "none", "auto" or "" discards all earlier rules.
+    Each line in the config file adds its rules to those of earlier lines. The value "none", "auto"
+    or "" discards the earlier rules.
     """
 
     several: bool = True

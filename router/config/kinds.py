@@ -1,12 +1,11 @@
 """Value types of directives: how each is parsed, displayed and written to a config file.
 
-Each directive in the table has a value type, called its kind. `parse` has no side effects and
-raises ValueRefused with Redis's message. It returns a bool, number, str or list, so values can be
-sent to other processes unchanged. `rewrite` returns the lines for CONFIG REWRITE.
+Each directive has a value type, such as `Bool` or `Integer`, that implements the `Kind` protocol.
+Parsing has no side effects. It returns a bool, number, str or list, so that values can be sent to
+other processes unchanged.
 
-Numbers are parsed as in C wherever a client could notice: sizes wrap at 64 bits, and `strtoll`
-accepts leading whitespace and an empty string. tests/differential/test_config.py compares this with
-redis-server.
+Numbers are parsed as Redis's C code parses them, wherever a client could notice. For example, sizes
+wrap at 64 bits. tests/differential/test_config.py compares the results with redis-server's.
 """
 
 from __future__ import annotations
@@ -63,9 +62,8 @@ class ValueRefused(Exception):
 class Rewritten:
     """The lines that CONFIG REWRITE produces for a directive.
 
-    Each new line replaces one of the directive's old lines in the file, even if it only sets the
-    default value. Leftover old lines are removed. A leftover new line, `lines[i]`, is appended only
-    if `forced[i]` is true. A line is usually forced if it sets a non-default value.
+    They replace the directive's old lines in the file. If there is no old line for `lines[i]` to
+    replace, it is written only if `forced[i]` is true. That keeps default values out of the file.
     """
 
     lines: tuple[str, ...] = ()
@@ -620,10 +618,10 @@ def decimal(text: str) -> int | None:
 
 
 def c_number(text: str, pattern: re.Pattern[str] = C_NUMBER, base: int = 10) -> int | None:
-    """Parse an integer like C's strtoll. Return None unless the whole string is consumed.
+    """Parse all of `text` as an integer, like C's strtoll. Return None if it is invalid.
 
-    An empty string is 0; any other string needs digits. Decimal numbers are clamped to the signed
-    64-bit range. `pattern` must match the digits of `base`.
+    An empty string is 0, and decimal numbers are clamped to the signed 64-bit range. For another
+    `base`, pass a `pattern` that matches its digits.
     """
     text = text.partition("\0")[0]
     if not text:

@@ -1,11 +1,7 @@
 """Lists directives of Redis 7.4, Redis 8 and Valkey, so that their config files load here.
 
-ALIASES has alternative names, which work wherever the original name does.
-
-WITHOUT_EFFECT has directives that shardis does not implement. They are valid in files and on the
-command line, and CONFIG REWRITE keeps their lines. CONFIG SET rejects them, unless they belong to a
-module. Each is declared with `harmless` (any value is accepted and ignored) or `refuses` (only the
-default is accepted). Use `refuses` if the directive restricts access or changes what clients see.
+Some are just new names for directives that shardis has (ALIASES). Others are not implemented
+(WITHOUT_EFFECT).
 """
 
 from __future__ import annotations
@@ -35,6 +31,7 @@ ALIASES: Final = {
     "primaryauth": "masterauth",
     "primaryuser": "masteruser",
 }
+"""Alternative names, which work wherever the original name does."""
 
 SUBSTITUTES: Final = {
     ("repl-diskless-load", "flushdb"): "on-empty-db",
@@ -78,3 +75,11 @@ WITHOUT_EFFECT: Final[dict[str, Pending]] = {
         "setting the socket's group is not supported; put it in a setgid directory", ""
     ),
 }
+"""Directives that shardis does not implement.
+
+They are valid in files and on the command line, and CONFIG REWRITE keeps their lines. CONFIG SET
+rejects them, unless they belong to a module.
+
+Use `refuses`, which accepts only the default, if the directive restricts access or changes what
+clients see. Otherwise use `harmless`, which ignores any value.
+"""

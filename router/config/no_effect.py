@@ -1,13 +1,12 @@
 """Lists the config directives that are recognized but have no effect.
 
-Each entry is one of two kinds:
+Each is declared in one of two ways:
 
-refuses(reason)     only the default is accepted, at startup and by CONFIG SET. Use this when
-                    ignoring the directive would break a safety guarantee.
-harmless(reason)    any value is accepted and ignored, with a log message at startup
+    harmless(reason)   Any value is accepted and ignored, with a log message at startup.
+    refuses(reason)    Only the default is accepted, at startup and by CONFIG SET. Use this if
+                       ignoring the directive would break a safety guarantee.
 
-After implementing a directive, delete its entry here and run `make reference`. The server then
-accepts it like any other directive.
+After implementing a directive, delete its entry here and run `make reference`.
 """
 
 from __future__ import annotations
@@ -18,10 +17,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """Describes a config directive that has no effect in shardis.
-
-    It gives the reason, and says which values are accepted anyway.
-    """
+    """Says why a config directive has no effect in shardis, and which values it still accepts."""
 
     reason: str
     taken: bool = True  # non-default values are accepted

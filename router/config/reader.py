@@ -80,14 +80,13 @@ def read_lines(
     finish: Callable[[], None],
     files: list[str] | None = None,
 ) -> None:
-    """Call `apply` for each line of a config text in order, expanding includes in place.
+    """Call `apply` with the words of each line of a config text, expanding includes in place.
 
-    `apply` gets the words of a line, with the first in lower case. `finish` is called at the end of
-    the text and of each included file, unless a line was bad. Both may raise ValueRefused. The
-    paths of included files are appended to `files`.
+    `finish` is called at the end of the text and of each included file, unless there was an error.
+    The paths of included files are appended to `files`.
 
-    Raises ConfigError, which lists the bad lines. Its message starts exactly like that of Redis,
-    which reports only the first bad line.
+    Either callback may raise ValueRefused. Reading then continues, and the errors are raised
+    together as one ConfigError.
     """
     errors: list[str] = []
 
@@ -130,6 +129,7 @@ def read_lines(
             raise
         errors.append(str(error))
     if errors:
+        # The message starts exactly like Redis's, which reports only the first bad line.
         raise ConfigError(fatal_message("\n\n".join(dict.fromkeys(errors))))
 
 

@@ -1,7 +1,7 @@
 """Removes `replicaof` from the config file, so that a restart does not resume replication.
 
-SHARDIS MIGRATE-FROM needs this. If the server replicated the migration's source again after a
-restart, it would lose every write made since clients switched over.
+SHARDIS MIGRATE-FROM copies another server's data by replicating it, and then clients switch to this
+server. If a restart made it a replica again, it would lose every write since that switch.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ DIRECTIVE: Final = "replicaof"
 
 
 def check_removable(config: Config) -> None:
-    """Check that the server can remove `replicaof` from its startup configuration by itself.
+    """Raise ValueRefused if `replicaof` is set where the server cannot remove it.
 
-    Raises ValueRefused if the directive is on the command line, in an included file, or in a file
-    that cannot be rewritten. Raises ConfigError if a file cannot be read.
+    That means the command line, an included file, or a config file that cannot be rewritten. Raises
+    ConfigError if a file cannot be read.
     """
     if DIRECTIVE in config.options and config.loaded[DIRECTIVE]:
         raise ValueRefused("replicaof is set on the command line")

@@ -22,25 +22,24 @@ WORKERS_PER_SHARD_MAX: Final = 7
 
 
 def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
-    """Return the shard count that uses the whole machine. `shards auto` grows up to this.
+    """Return the number of shards that makes full use of `cpus` CPUs (0 means all available).
 
-    That is about one shard per three CPUs, leaving the rest for workers. With `cluster`, clients
-    connect to the shards directly, so there is one shard per CPU. `cpus` defaults to the number of
-    CPUs available.
+    That is about one shard per three CPUs, which leaves the rest for workers. With `cluster`, it is
+    one per CPU, because clients then connect to the shards directly.
     """
     cpus = cpus or processors()
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))
 
 
 def default_workers(*, cpus: int = 0, auto: bool = False) -> int:
-    """Return the default worker count: one per CPU that is not used by a shard or kept spare.
+    """Return the default number of I/O workers for `cpus` CPUs (0 means all available).
 
-    `cpus` is the number of CPUs, or 0 to detect it. Pass `auto` for `shards auto`, under which the
-    server may run only one shard and so have more CPUs for workers. The result then includes those
-    extra workers. They must exist from the start, because open connections cannot move to a worker
-    that is added later.
+    That is about one for each CPU that the shards leave free. Pass `auto` for `shards auto`, where
+    the server may run just one shard and so has room for more workers.
     """
     cpus = cpus or processors()
+    # The extra workers must exist from the start, because open connections cannot move to a worker
+    # that is added later.
     beside_one = min(cpus - 1, WORKERS_PER_SHARD_MAX) if auto else 0
     return max(1, beside_one, cpus - default_shards(cpus=cpus) - cpus // CPUS_PER_SPARE)
 
@@ -50,11 +49,10 @@ def has_explicit_shards(config: Config) -> bool:
 
 
 def resolve_sizing(config: Config, stored_shards: int = 0, *, auto: bool = True) -> None:
-    """Replace the automatic shard, worker and scheduling settings with concrete values.
+    """Compute `shards`, `io-workers` and `sched-batch` where `config` leaves them automatic.
 
-    This is called once the configuration is parsed, and again once the data directory has been
-    read. `stored_shards` is the shard count found there, or 0 if there is none. `auto` says whether
-    the directory is in `shards auto` mode, in which the server chooses its own shard count.
+    Call it again once the data directory has been read. `stored_shards` is the shard count found
+    there, or 0 if none. `auto` says whether the directory is in `shards auto` mode.
     """
     auto = auto and not has_explicit_shards(config) and not config["cluster-enabled"]
     if not has_explicit_shards(config):

@@ -53,7 +53,8 @@ class Config:
     values: dict[str, Any] = field(default_factory=dict)
     accepted: list[str] = field(default_factory=list)  # directives that are set, but ignored
     remarks: list[str] = field(default_factory=list)  # messages to log at startup
-    lines: dict[str, list[list[str]]] = field(default_factory=dict)  # args of `user` lines etc.
+    # The arguments of each `user` and `rename-command` line, as those set no value.
+    lines: dict[str, list[list[str]]] = field(default_factory=dict)
     derived: dict[str, Any] = field(default_factory=dict)  # configured values that `derive` hid
     given: set[str] = field(default_factory=set)  # directives that were loaded, or set later
     files: list[str] = field(default_factory=list)  # every file read, includes too
@@ -237,11 +238,11 @@ class Config:
         *,
         upgrading: bool = False,
     ) -> dict[str, Any]:
-        """Validate a CONFIG SET and return the new values by directive. Raises SetError.
+        """Validate the (name, value) `pairs` of a CONFIG SET, and return the parsed values by name.
 
-        `local` means that the client is on this machine, which matters for protected directives.
-        `loading` means that the dataset is still loading. `upgrading` means that the values come
-        from the old server in a live upgrade, so Redis 7.4's narrower ranges are not enforced.
+        Nothing is changed. `local` means that the client is on this machine, and `loading` that the
+        dataset is still loading. `upgrading` means that the values come from the old server in a
+        live upgrade. Raises SetError.
         """
         allowed = self["enable-protected-configs"]
         protected = (
@@ -278,6 +279,7 @@ class Config:
         changes: dict[str, Any] = {}
         for name, (directive, text) in chosen.items():
             kind = directive.kind
+            # Enforce Redis 7.4's narrower ranges, but not on a value that is already in use.
             if name in KINDS_74 and REPORTED.has_74 and not upgrading and text != self.show(name):
                 kind = KINDS_74[name]
             # Unlike in a config file, split on spaces only, without quoting.
@@ -319,9 +321,8 @@ class Config:
     def rewrite(self, all_values: bool = False, users: Sequence[str] = ()) -> None:
         """Write the current values and the ACL lines in `users` to the config file. Raises OSError.
 
-        With `all_values`, write every directive. Otherwise, a directive at its default value is
-        normally not added. But if it was set explicitly and redis-server has a different default,
-        it is added, so that redis-server would get the same value from the file.
+        A directive at its default value is normally not added to the file, unless `all_values` is
+        set.
         """
         skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
         new = [
@@ -348,6 +349,7 @@ class Config:
 
         Return None if the directive must be written whatever its value.
         """
+        # redis-server has a different default, so it needs the line to get the same value.
         if Mark.OUR_DEFAULT in directive.marks and directive.name in self.given:
             return None
         return None if directive.name in self.module_options else directive.default_value()

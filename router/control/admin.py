@@ -141,9 +141,8 @@ class Admin:
     def _rename_refusal(self, name: str) -> bytes | None:
         """Return an error if the command `name` would bypass `rename-command`, or else None.
 
-        Some SHARDIS subcommands have an older alias under BGSAVE or SHUTDOWN. For example, BGSAVE
-        MOVE is an alias of SHARDIS MOVE. An operator who renames BGSAVE expects both to be blocked,
-        so SHARDIS MOVE is refused unless SHARDIS has been renamed too.
+        For example, SHARDIS MOVE does the same as BGSAVE MOVE. So if BGSAVE is renamed, SHARDIS
+        MOVE is refused, unless SHARDIS is renamed too.
         """
         former = FORMER_COMMANDS.get(name)
         if former and is_renamed(self.config, former) and not is_renamed(self.config, "shardis"):

@@ -1,8 +1,7 @@
-"""Builds the components of the control process, in dependency order.
+"""Creates the router's components, such as the supervisor, and connects them to each other.
 
-Some components, such as the supervisor, must notify others that are built after them. They do so
-through the callback methods at the end of `Assembly`, which are only called once everything is
-built.
+They are built in dependency order. If a component must notify one that is built later, it gets a
+callback method of `Assembly` instead. Those callbacks run only after everything has been built.
 """
 
 from __future__ import annotations

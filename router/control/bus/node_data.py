@@ -1,7 +1,8 @@
 """Carries out the cluster bus's requests that involve this server's workers and shards.
 
-It sends them the cluster's state, counts and deletes keys, and relays pub/sub messages. It is used
-only when the whole server is one cluster node (`cluster-member server`).
+With `cluster-member server`, the whole server is one cluster node, and a separate bus process talks
+to the other nodes. That process has no keys or clients. So it asks the router to publish the
+cluster's state, to count and delete keys, and to deliver pub/sub messages.
 """
 
 from __future__ import annotations
@@ -30,11 +31,10 @@ FLUSH_WAIT_SECONDS: Final = 2.0
 
 
 class NodeData:
-    """Connects the cluster bus process to this server's workers and shards.
+    """Gives the cluster bus process access to this server's keys, subscribers and routing state.
 
-    It sends the cluster's state to the workers and shards, deletes the keys of slots that other
-    nodes now own, and relays pub/sub messages. Before the server accepts clients, set `to_bus` to a
-    function that sends pub/sub messages to the bus.
+    Before the server accepts clients, set `to_bus` to a function that sends pub/sub messages to
+    that process.
     """
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
@@ -55,10 +55,10 @@ class NodeData:
         return any(slot == one for one, _ in (*self.view.migrating, *self.view.importing))
 
     async def publish_view(self, view: ClusterView, lost_slots: Sequence[int] = ()) -> bool:
-        """Publish the cluster's new state, and wait until every responsive process has applied it.
+        """Send the cluster's new state to the workers and shards, and wait for the responsive ones.
 
-        `lost_slots` are slots that this node no longer owns. Return True if all shards confirm that
-        they have no keys in those slots. Takes no locks.
+        Return True if all shards confirm that they have no keys in `lost_slots`, the slots that
+        this node no longer owns. This takes no locks.
         """
         before, self.is_up = self.view, view.ok
         self.shared_view.publish(view)

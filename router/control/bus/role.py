@@ -107,12 +107,7 @@ class NodeRole:
                 self.on_change()
 
     async def apply(self, assignment: Assignment) -> None:
-        """Apply the role, cluster view and write pause that the bus has assigned to this node.
-
-        Workers and shards use the view to redirect clients. A demotion updates the view before the
-        role, so that clients are already being redirected when the role changes. A promotion
-        updates the view after the role, so that clients are served only once the node is a primary.
-        """
+        """Apply the role, slot ownership and write pause that the cluster bus has decided on."""
         async with self._applying:
             if assignment.is_replica:
                 await self._be_replica(assignment)
@@ -123,6 +118,7 @@ class NodeRole:
 
     async def _be_replica(self, assignment: Assignment) -> None:
         before, address = self.data.view, (assignment.primary_ip, assignment.primary_port)
+        # Publish first, so that clients are already being redirected when the role changes.
         await self.data.publish_view(assignment.view)
         self._is_replica = True
         if all(address) and address != self._replication.primary:
@@ -136,6 +132,7 @@ class NodeRole:
         if self._is_replica:
             self._replication.promote()
             await self._role_in_force()
+        # Publish after the promotion, so that clients are served only once this is a primary.
         are_empty = await self.data.publish_view(assignment.view, assignment.lost_slots)
         self._is_replica, self._contact_at = False, None
         if assignment.flush:
@@ -162,9 +159,8 @@ class NodeRole:
     async def _hand_over(self, seconds: float) -> None:
         """Pause writes for `seconds`, so that a replica can catch up for a manual failover.
 
-        Then keep reporting two things to the cluster bus: the replication offset at which writes
-        stopped, and the replicas that have synced with this server's current replication ID. This
-        runs until its task is cancelled.
+        Then, until cancelled, keep the cluster bus informed of the final replication offset and of
+        which replicas are synced.
         """
         replication = self._replication
         replication.writes.hold(FAILOVER, seconds)

@@ -1,7 +1,7 @@
 """Spreads a new cluster node's slots over its shards, round-robin in small blocks.
 
-Any slot range that the node is assigned then uses all shards. This applies only when the whole
-server is one cluster node (`cluster-member server`).
+With `cluster-member server`, the whole server is one node, which usually owns a contiguous range of
+slots. If each shard had one contiguous range too, the node's keys would land on only a few shards.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from router.control.durability.aof.location import AofLocation
 
 
 def stripe_new_node(config: Config, place: AofLocation) -> None:
-    """Store a slot map that interleaves a new cluster node's slots across its shards.
+    """Write a slot map that spreads a new cluster node's slots round-robin over its shards.
 
-    Any slot range that the node is assigned then uses all shards. Do nothing if a map for this
-    shard count exists, or if there is an AOF, which depends on the map that it was written with.
-    Raises LayoutError, OSError.
+    Do nothing if the data directory already has an AOF, or a map for this shard count. Raises
+    LayoutError, OSError.
     """
     shards = config["shards"]
+    # An AOF depends on the slot map that it was written with.
     if not is_cluster_node(config.values) or shards == 1 or place.has_aof:
         return
     if len(slot_files.read_slot_map(place.path) or ()) != shards:

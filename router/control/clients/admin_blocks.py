@@ -1,16 +1,18 @@
 """Runs an EXEC that contains admin commands (an "admin block") while nothing else runs.
 
-Admin commands change or read state that key locks do not cover. So before such an EXEC takes its
-locks, the router suspends all other clients, key expiry and the replication stream from the
-primary. It then waits for the commands in flight.
+Key locks isolate an ordinary EXEC. They do not cover the state that admin commands such as CONFIG
+SET use, so the router pauses the whole server instead:
 
-The EXEC may change CLIENT PAUSE, the role, ACLs or the configuration. So each suspended command is
-checked again afterwards, to see whether it may still run. The processes that serve clients do their
-part in sessions/host/admin_blocks.
+1. The client's process (sessions/host/admin_blocks) asks the router for permission.
+2. The router suspends all other clients, key expiry and the stream from the primary. It then waits
+   for the commands in flight.
+3. The EXEC takes its locks and runs.
+4. The other clients resume. Their waiting commands are checked again, because the EXEC may have
+   changed CLIENT PAUSE, the role, ACLs or the configuration.
 
-An EXEC whose admin commands only read state, such as one from a monitoring client, must not delay
-other clients much. The router therefore enforces a gap between such EXECs, and resumes the other
-clients early if a process is slow.
+Monitoring clients often send an EXEC whose admin commands only read state, such as INFO. To keep
+these from delaying other clients much, the router enforces a gap between them. It also resumes the
+other clients early if a process is slow.
 """
 
 from __future__ import annotations
@@ -70,19 +72,14 @@ class Block:
 class AdminBlocks:
     """Suspends all other clients while an EXEC that contains admin commands runs.
 
-    Only one such EXEC runs at a time. The constructor takes three callbacks:
-
-    - `_drain_stream` waits until all writes so far are in the replication stream.
-    - `_check_scripts` raises CommandError if a script is running past busy-reply-threshold.
-    - `_is_configuring` returns whether a CONFIG SET is in progress. That CONFIG SET may itself be
-      waiting for the EXEC.
+    Only one such EXEC runs at a time.
     """
 
     _supervisor: Supervisor
     _pause: ClientPause
-    _drain_stream: Callable[[], Awaitable[object]]
-    _check_scripts: Callable[[], None]
-    _is_configuring: Callable[[], bool]
+    _drain_stream: Callable[[], Awaitable[object]]  # waits for all writes to reach the stream
+    _check_scripts: Callable[[], None]  # raises CommandError if a script is busy for too long
+    _is_configuring: Callable[[], bool]  # whether a CONFIG SET is in progress
 
     def __post_init__(self) -> None:
         self._block: Block | None = None
@@ -92,10 +89,8 @@ class AdminBlocks:
     async def begin(self, process: Child, names: Collection[str]) -> Grant:
         """Try to suspend all other clients for an EXEC that contains the admin commands `names`.
 
-        `process` is the process that serves the EXEC's client. The EXEC may run if the result's
-        `granted` is true. Otherwise, `error` is the error to send to the client. An empty `error`
-        means "retry", since requests are never queued. Before it retries, `process` must check
-        again that the EXEC is allowed.
+        `process` serves the EXEC's client. The result tells it to run the EXEC (`granted`), to fail
+        it (`error`), or, if neither is set, to retry. Requests are never queued.
         """
         observes, now = all(map(_only_observes, names)), self._pause.clock()
         is_early = observes and now < self._next_observer_at
@@ -107,6 +102,7 @@ class AdminBlocks:
         self._pause.for_block = EXCLUSIVE
         grant = Grant(granted=False, error=b"")
         try:
+            # No write may complete after CLIENT PAUSE, so it cannot skip the wait.
             await self._settle(block, must="CLIENT|PAUSE" in names)
             grant["granted"] = self._block is block and not self._awaits_config(names)
         except CommandError as error:
@@ -121,18 +117,15 @@ class AdminBlocks:
             self._release(self._block)
 
     def _awaits_config(self, names: Collection[str]) -> bool:
+        # Such an EXEC must retry, because the CONFIG SET in progress may itself be waiting for it.
         return not CONFIGURING.isdisjoint(names) and self._is_configuring()
 
     async def _settle(self, block: Block, *, must: bool) -> None:
-        """Pause all other clients before the EXEC `block` runs, and wait for commands in flight.
+        """Pause all other clients for the EXEC `block`, and wait for their commands in flight.
 
-        If `must` is false, stop waiting and return on a timeout, or as soon as a process is stuck.
-        A failover sends REPLICAOF in an EXEC, which has to run even on a stuck server.
-
-        If `must` is true, never return early, and raise CommandError on a timeout. This is for an
-        EXEC with CLIENT PAUSE, after which no write may complete.
-
-        In both cases, raise CommandError if a script is running past busy-reply-threshold.
+        With `must`, a timeout raises CommandError. Without it, just stop waiting on a timeout or if
+        a process is stuck. Either way, a script that runs past busy-reply-threshold raises
+        CommandError.
         """
         supervisor, deadline = self._supervisor, time.monotonic() + SETTLE_SECONDS_MAX
         message: Pause = {**self._pause.announcement(), "for_block": True}
@@ -147,23 +140,23 @@ class AdminBlocks:
             is_late = time.monotonic() > deadline
             if must and is_late:
                 raise CommandError(NOT_SETTLED)
+            # A failover sends REPLICAOF in an EXEC, which has to run even on a stuck server.
             if not must and (is_late or any(one.is_stuck for one in supervisor.everyone)):
                 return
             await asyncio.wait([settled], timeout=POLL_SECONDS)
         await self._drain_stream()  # so that the replication offset includes those commands
 
     def _watch(self, block: Block) -> None:
-        """Check periodically whether the other clients must stay paused for the EXEC `block`.
+        """Periodically check on the EXEC `block`, for which all other clients are paused.
 
-        An EXEC with admin commands pauses all other clients. If the process that runs it has died,
-        end the pause. If any script or process is busy or stuck, relax the pause, so that PING,
-        SCRIPT KILL and reads from healthy shards get through. Writes then resume too, but only if
-        all of the EXEC's admin commands are read-only.
+        End the pause if the EXEC's process has died. Relax it if any script or process is busy or
+        stuck.
         """
         if block.process.epoch != block.epoch or block.process.link is None:
             self._release(block)
             return
         if self._pause.for_block == EXCLUSIVE and self._is_held_up():
+            # Let PING, SCRIPT KILL and reads through. For a read-only EXEC, allow writes too.
             self._suspend("" if block.observes else "write")
         self._timer = asyncio.get_running_loop().call_later(POLL_SECONDS, self._watch, block)
 

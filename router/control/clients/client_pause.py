@@ -16,10 +16,10 @@ INDEFINITE_SECONDS: Final = 365 * 86400.0
 
 @dataclass(slots=True)
 class ClientPause:
-    """The state of CLIENT PAUSE and of the server's internal pauses.
+    """Combines CLIENT PAUSE and the server's internal pauses into one mode and end time.
 
-    A second CLIENT PAUSE can only make the pause longer or stricter. Each process ends a pause by
-    itself when it expires, since all processes share the same clock.
+    That result is sent to the workers and shards. They share a clock, so each ends the pause by
+    itself at that time.
     """
 
     mode: str = ""
@@ -48,11 +48,11 @@ class ClientPause:
         return bool(self.fenced_until)
 
     def fence(self, is_fenced: bool) -> None:
-        """Pause all writes except PUBLISH if `is_fenced`, and otherwise end that pause.
+        """Start (if `is_fenced`) or end an indefinite pause of all writes except PUBLISH.
 
-        A primary uses this while one of its processes is stalled. PUBLISH is exempt because
-        sentinels publish hello messages, and their PINGs would queue behind a paused one.
+        A primary uses this while one of its processes is stalled.
         """
+        # PUBLISH is exempt because a sentinel's PINGs would queue behind its paused hello message.
         self.fenced_until = self.clock() + INDEFINITE_SECONDS if is_fenced else 0.0
 
     @property
@@ -73,8 +73,7 @@ class ClientPause:
     def is_outdated(self) -> bool:
         """Whether the pause state has changed since it was last sent to the workers and shards.
 
-        They know only the effective mode and its end time. So if CLIENT PAUSE ALL expires during a
-        longer internal write pause, for example, they need an update to resume reads.
+        Time alone can change it, as when CLIENT PAUSE ALL expires during a longer write pause.
         """
         return self.state != self._announced
 

@@ -1,15 +1,15 @@
 """Merges the commands of all processes into one chronological stream, for MONITOR.
 
-Each process buffers its own MONITOR lines (sessions/stats/feed). While a MONITOR client is
-connected and there are lines, the router repeats these steps, called a round:
+While a MONITOR client is connected, each process buffers a timestamped line for each command that
+it runs (sessions/stats/feed). The router collects those lines in rounds:
 
-1. All processes send their lines, which include everything that ran before the round began.
-2. The lines are merged by time. Lines from after the start of the round wait for the next round.
-3. The merged lines go to the processes that have MONITOR clients. Each forwards them, and replies
-   with its number of such clients.
+1. It notes the time, and asks every process for its lines.
+2. It merges the lines from before that time. Newer lines wait for the next round, because a process
+   that replied early may since have run a command that belongs before them.
+3. It sends the merged lines to the processes that have MONITOR clients. Each replies with how many
+   such clients it still has.
 
-The lines are therefore in order even if a process is slow to reply. A round does not wait for a
-process that is stuck or running a busy script.
+A round does not wait for a process that is stuck or running a busy script.
 """
 
 from __future__ import annotations

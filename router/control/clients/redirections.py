@@ -7,10 +7,10 @@ from router.control.supervisor.supervisor import Supervisor
 
 
 async def find_client(supervisor: Supervisor, client: int) -> str | None:
-    """Find the process that serves the client with ID `client`, for CLIENT TRACKING REDIRECT.
+    """Return the socket path for sending CLIENT TRACKING invalidations to the client with this ID.
 
-    Return the path of the socket on which that process receives invalidations. Return None if there
-    is no such client, or if the socket directory is unusable.
+    The socket belongs to the process that serves the client. Return None if there is no such
+    client, or if the directory for sockets is unusable.
     """
     if not supervisor.relinker.repair_directory():
         return None

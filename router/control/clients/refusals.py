@@ -1,10 +1,9 @@
-"""Decides which commands all processes must currently refuse.
+"""Decides which commands the whole server must refuse for now, and tells every process.
 
-Most commands are refused while data loads, and writes are refused after a disk error. The
-replication state can rule out further commands.
+For example, most commands get LOADING while data loads. Writes get MISCONF after a disk error, and
+READONLY on a replica.
 
-A restart of a single shard is not handled here. Workers learn of it from the topology that the
-router publishes, and refuse only the commands on that shard's keys.
+The restart of a single shard affects only that shard's keys, so the workers handle it themselves.
 """
 
 from __future__ import annotations
@@ -67,8 +66,8 @@ class Refusals:
     def hold_during_load(self, *, is_replicated: bool) -> None:
         """Make commands wait for the initial load instead of failing with LOADING.
 
-        `is_replicated` means that the server is a replica or expects replicas. PING then still gets
-        LOADING at once, because sentinels would take silence for a crash.
+        Pass `is_replicated` if the server is a replica or expects replicas. PING then still gets
+        LOADING at once, so that sentinels do not mistake the wait for a crash.
         """
         self._holds_commands = True
         self._loading_ping = LOADING if is_replicated else b""

@@ -1,7 +1,8 @@
 """Implements the CLUSTER subcommands that change slot ownership, and CLUSTER SLOT-STATS.
 
-Each shard appears as a cluster node with its own port (router/control/topology/shard_ports). A
-CLUSTER subcommand sent to the server's main port generally acts as if it was sent to shard 0.
+In cluster mode, clients see each shard as a node with its own port
+(router/control/topology/shard_ports). A command applies to the shard whose port it arrived on. On
+the server's main port, most commands apply to shard 0.
 """
 
 from __future__ import annotations
@@ -50,14 +51,12 @@ def ids_of(supervisor: Supervisor) -> list[bytes]:
 
 
 def node_to_change(config: Config, caller: Caller) -> int:
-    """Return the index of the node that a command such as CLUSTER ADDSLOTS applies to.
+    """Return the index of the shard that a command such as CLUSTER ADDSLOTS applies to.
 
-    That is the shard whose port the caller is connected to, or 0 for the main port.
-
-    Raises CommandError if cluster mode is off or the caller is a script. A shard cannot change its
-    slots while it runs a script.
+    That is the shard whose port the caller connected to, or shard 0 for the server's main port.
+    Raises CommandError if cluster mode is off or the caller is a script.
     """
-    if caller.get("script"):
+    if caller.get("script"):  # a shard cannot change its slots while it runs a script
         raise CommandError(NOT_FROM_SCRIPT)
     return node_of(config, caller)
 
@@ -92,10 +91,10 @@ async def delslots(call: Call, config: Config, claims: SlotAssignment) -> None:
 async def slot_stats(
     call: Call, config: Config, moves: SlotMover, claims: SlotAssignment, bus: Bus | None
 ) -> None:
-    """Return the number of keys in each of this node's slots. O(slots)
+    """Reply with the number of keys in each selected slot of this node. O(slots)
 
-    The arguments are SLOTSRANGE first last, or ORDERBY key-count [LIMIT n] [ASC | DESC]. When sent
-    to the main port instead of a shard's port, the command covers all of the server's slots.
+    On a shard's own port, the node is that shard. On the server's main port, it is the whole
+    server.
     """
     node_of(config, call.caller)
     node = call.node
@@ -170,10 +169,10 @@ async def flushslots(
 
 @admin_command("CLUSTER|BUMPEPOCH", arity=2, tips=("nondeterministic_output",), **CHANGES)
 async def bumpepoch(call: Call, config: Config, supervisor: Supervisor) -> None:
-    """Handle CLUSTER BUMPEPOCH: reply STILL with this node's config epoch, unchanged. O(1)
+    """Reply STILL with this node's config epoch, without raising it. O(1)
 
-    In Redis, the node with the highest epoch wins a disputed slot. Here the router decides who owns
-    each slot, so a higher epoch would have no use.
+    Redis raises the epoch to win disputes over slots. Shards have no such disputes, because the
+    router assigns their slots.
     """
     node = node_of(config, call.caller)
     call.reply.status(b"STILL %d" % supervisor.plan.nodes[node][2])

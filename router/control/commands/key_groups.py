@@ -102,11 +102,10 @@ async def shardis_set_key_groups(
 
 @admin_command("SHARDIS|REGROUP", arity=-3, flags=DATA | F.NO_MULTI)
 async def shardis_regroup(call: Call, config: Config, acl: Acl, regrouping: Regrouping) -> None:
-    """Start adding or removing a key group, which gives keys with a prefix an implied hash tag.
+    """Start adding or removing a rule that hashes keys by their prefix. Needs a single shard.
 
-    For example, `SHARDIS REGROUP bull: 2` hashes the keys that start with `bull:` up to their
-    second colon, and `SHARDIS REGROUP bull:` removes that group. This works only while the server
-    has a single shard.
+    For example, after `SHARDIS REGROUP bull: 2`, a key that starts with `bull:` is hashed only up
+    to its second colon. `SHARDIS REGROUP bull:` removes that rule.
     """
     if len(call.args) > REGROUP_ARGUMENTS_MAX:
         raise CommandError(SYNTAX)
@@ -130,14 +129,14 @@ def _require_permission(config: Config, acl: Acl, caller: Caller) -> None:
 async def _store(
     config: Config, regrouping: Regrouping, groups: KeyGroups, *, is_pending: bool = False
 ) -> None:
-    """Store the key group rules `groups` for the server's next start. Raises RegroupError.
+    """Save the key hashing rules `groups` for the server's next start. Raises RegroupError.
 
-    They go to the config file if the `key-group` directive is set, and otherwise to the data
-    directory. Pass `is_pending` if the running server keeps its old rules until the restart. If the
-    new rules differ, this tells `regrouping` to stop learning rules from traffic.
+    They go to the config file if `key-group` is set, and otherwise to the data directory. Pass
+    `is_pending` if the running server keeps its old rules until then.
     """
     had_pending = regrouping.has_pending
-    # Set this before the write, so that the server learns no key groups of its own meanwhile.
+    # Pending rules keep the server from learning rules of its own from traffic. Set this before the
+    # write, so that it learns none meanwhile.
     regrouping.has_pending = is_pending and groups != active_groups()
     try:
         if config.requested(DIRECTIVE):
