@@ -1,11 +1,11 @@
-"""Lists the parts of the control process that admin commands and INFO sections can use.
+"""Passes the router's components to admin commands and INFO sections, by parameter name.
 
-A command handler or INFO section function declares one parameter for each component that it uses,
-and `inject` passes the components by name:
+A handler names the components that it needs as parameters, and `inject` supplies them. For example,
+this one receives `Components.saver`:
 
     async def last_save(call: Call, saver: Saver) -> None: ...
 
-A unit test checks that the names and types of these parameters match `Components`.
+A unit test checks that the names and types of such parameters match `Components`.
 """
 
 from __future__ import annotations
@@ -92,10 +92,10 @@ class Components:
 
 
 def inject(function: Callable[..., T], components: object, **given: object) -> T:
-    """Call `function`, and return its result. Each argument is looked up by its parameter's name.
+    """Call `function` with arguments chosen by parameter name, and return its result.
 
-    The value comes from `given` if it is there, and otherwise from the attributes of `components`.
-    A parameter named `components` gets that object itself.
+    For example, a parameter named `saver` gets `given["saver"]`, or else `components.saver`. A
+    parameter named `components` gets that object itself.
     """
     given["components"], names = components, _parameters(function)
     return function(*(given[x] if x in given else getattr(components, x) for x in names))

@@ -67,11 +67,10 @@ class Configurator:
     async def set_directives(
         self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
     ) -> None:
-        """Run a client's CONFIG SET of the (name, value) `pairs`. Raises CommandError, SetError.
+        """Run CONFIG SET with the (name, value) `pairs`. Raises CommandError, SetError.
 
-        In a sentinel group, changes to shared directives also go to the other members. `local`
-        means that the client is on this machine, which matters for `enable-protected-configs
-        local`.
+        Settings that a sentinel group shares are also sent to the group's other servers. `local`
+        means that the client is on this machine, as `enable-protected-configs local` requires.
         """
         in_exec = bool(caller.get("exec"))
         named = ((lookup(text_of(name).lower()), value) for name, value in pairs)
@@ -92,15 +91,13 @@ class Configurator:
         *,
         keeps_users: bool = False,
     ) -> None:
-        """Set the directives in `pairs` atomically, in all processes. Raises SetError.
+        """Apply the (name, value) `pairs` atomically, in all this server's processes.
 
-        Changes are serialized, so all processes see them in the same order. The caller may reply
-        +OK once this returns.
-
-        `local` means that the client is on this machine, which matters for protected directives.
-        `in_exec` means that the CONFIG SET is inside an EXEC, which holds locks. With
-        `keeps_users`, setting requirepass does not change the default user's password.
+        `local` means that the client is on this machine, and `in_exec` that it is running an EXEC.
+        With `keeps_users`, setting requirepass does not change the default user's password. Raises
+        SetError.
         """
+        # Changes run one at a time, so that all processes see them in the same order.
         for may_wait in (True, False):
             async with self.scheduler.run(Operation.CONFIGURE):
                 changes = self._check(pairs, local, in_exec)
@@ -135,12 +132,10 @@ class Configurator:
         logger.info("CONFIG REWRITE executed with success.")
 
     async def reload_certificates(self) -> None:
-        """Make every process reload the TLS files. Raises TlsError if they are invalid.
-
-        Unlike CONFIG SET, this does not mark any directive as changed at run time. That matters
-        because an upgrade passes the directives marked that way on to the new version.
-        """
+        """Make every process reload the TLS files. Raises TlsError if they are invalid."""
         async with self.scheduler.run(Operation.CONFIGURE):
+            # Reapply the current value, but skip `config.commit`. That would mark the directive as
+            # changed at run time, and an upgrade would pass it on to the new version.
             same = {"tls-cert-file": self.config["tls-cert-file"]}
             try:
                 if self.bus is not None:

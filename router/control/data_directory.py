@@ -1,8 +1,8 @@
 """Keeps file paths valid when the data directory, or one of its parents, is renamed.
 
 As in Redis, the data directory (`dir`) is the working directory, so relative paths survive a
-rename. But the server's processes exchange absolute paths, which do not. So before the router uses
-the data files, it looks up the directory's current path, and updates the stored paths.
+rename. But the server's processes also store absolute paths, which a rename breaks. The router
+therefore calls `follow_rename` to update them before it uses the data files.
 """
 
 from __future__ import annotations

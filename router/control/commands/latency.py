@@ -136,10 +136,9 @@ def graph(name: str, event: Event, now: int) -> str:
 
 
 def _mark(height: int) -> str:
-    """Return the character for one cell of a bar in the output of LATENCY GRAPH.
+    """Return the character for one cell of a bar in LATENCY GRAPH's bar chart.
 
-    `height` is how far the bar rises above the bottom of the cell. It is negative if the bar ends
-    below the cell.
+    `height` is how far the bar rises above the cell's bottom, and is negative for an empty cell.
     """
     if height < 0:
         return " "

@@ -1,7 +1,7 @@
-"""Valkey 9's CLUSTER MIGRATESLOTS commands, which move whole slots with their keys.
+"""Implements Valkey 9's CLUSTER MIGRATESLOTS commands, which move slots between shards.
 
-On a shard's own port, where the shard acts as a cluster node, they apply to that shard's slots. On
-the server's main port, they apply to the slots of all shards.
+In cluster mode, each shard acts as a cluster node with its own port. A command sent to that port
+applies to the shard's slots. A command sent to the server's main port applies to all slots.
 """
 
 from __future__ import annotations
@@ -112,11 +112,10 @@ class MigrationParser:
         return found
 
     def source(self, ranges: Ranges) -> int:
-        """Validate the slot `ranges` of one SLOTSRANGE clause, and return their owner's node index.
+        """Return the index of the node that owns the slot `ranges` of one SLOTSRANGE clause.
 
-        Raises CommandError if the owner is not an allowed source, or if a slot is already
-        migrating. The slots are remembered, so that a later clause that repeats one is rejected
-        too.
+        Raises CommandError if that node is not in `self.nodes`, or if a slot is already migrating
+        or was listed in an earlier clause.
         """
         source = self.owners[ranges[0][0]]
         if source is None or source not in self.nodes:

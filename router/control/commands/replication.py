@@ -303,9 +303,8 @@ async def waitaof(
 ) -> None:
     """Wait until this client's writes are fsynced to the AOF, here and on replicas. O(shards)
 
-    If numlocal is 1, this forces an fsync. With waitaof-forces-fsync off, it waits for the periodic
-    fsync instead, and forces one only as a fallback. Inside EXEC, that setting is ignored and the
-    fsync is always forced.
+    By default, a numlocal of 1 forces an fsync. With `waitaof-forces-fsync no`, the command first
+    waits for the periodic fsync, unless it runs inside EXEC.
     """
     local = int64(call.args[1])
     if not 0 <= local <= 1:
@@ -342,11 +341,9 @@ async def waitaof(
 
 
 async def _await_regular_fsync(config: Config, supervisor: Supervisor, rewriter: Rewriter) -> bool:
-    """Wait until each shard's periodic fsync covers the writes so far, without forcing one.
+    """Wait for every shard's periodic AOF fsync, and return whether earlier writes are durable.
 
-    Return whether those writes are now durable. The result is False after a timeout, or if a shard
-    has failed or the AOF was turned off meanwhile. It is also False if the AOF is incomplete,
-    because it has no base file yet or an fsync has failed.
+    Return False after FSYNC_WAIT_SECONDS_MAX, or if a shard fails or the AOF is turned off.
     """
     deadline, epochs = time.monotonic() + FSYNC_WAIT_SECONDS_MAX, rewriter.barrier.epochs
     wanted: list[int] = []
@@ -356,6 +353,7 @@ async def _await_regular_fsync(config: Config, supervisor: Supervisor, rewriter:
             break
         wanted = wanted or [logged for logged, _ in positions]
         if all(synced >= goal for (_, synced), goal in zip(positions, wanted, strict=True)):
+            # An fsync is not enough if the AOF has no base file yet, or an earlier fsync failed.
             return rewriter.is_whole.is_set()
         await asyncio.sleep(FSYNC_POLL_SECONDS)
     return False

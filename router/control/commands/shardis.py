@@ -201,11 +201,12 @@ async def shardis_accept_loss(
 
 @admin_command("SHARDIS|ELECT", arity=-3, flags=LIFECYCLE)
 async def shardis_elect(call: Call, config: Config, elections: Elections | None) -> None:
-    """Handle one step of the election of a new primary, at a sentinel's request.
+    """Run one step of a failover election. Sentinels send this if min-sync-replicas is set.
 
-    Sentinels send this command when min-sync-replicas is set. PROMISE makes this server stop
-    accepting writes and report how recent its data is. FLUSH does the same, but a primary first
-    lets its replicas catch up. LEAD makes this server the primary. CHECK only replies OK.
+    PROMISE epoch leader        stop accepting writes, and report how recent our data is
+    FLUSH epoch leader          the same, but a primary first lets its replicas catch up
+    LEAD epoch leader [YIELD]   become the primary; with YIELD, then ask for another failover
+    CHECK                       only reply OK
     """
     _require_own_port(config, call.caller)
     if elections is None:
@@ -288,10 +289,10 @@ def parse_slots(text: bytes) -> list[int]:
 
 
 def _require_own_port(config: Config, caller: Caller) -> None:
-    """Raise CommandError if the client connected through a sentinel group's `primary-port`.
+    """Raise CommandError if the client connected to `primary-port` instead of the main port.
 
-    On every server of the group, that port forwards clients to the current primary. The command
-    could therefore run on a server that the client did not intend.
+    In a sentinel group, `primary-port` forwards clients to whichever server is the primary. The
+    command could therefore reach the wrong server.
     """
     if caller.get("primary-port") and config["sentinel-group"]:
         raise CommandError(

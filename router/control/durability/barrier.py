@@ -1,21 +1,18 @@
-"""Pauses all shards at one point in time, with no transaction half done.
+"""Pauses all shards at one point in time, with no transaction half done, as for a snapshot.
 
-Each batch of requests from a worker gets a number from a shared counter, and shards admit the
-batches in that order (actors/ipc/rounds). The barrier takes one position in this order. At that
-position, each shard requests a lock on all its keys, as for a transaction that needs all shards.
-The barrier thus waits only for earlier requests, which never wait for it. So traffic can neither
-deadlock with it nor starve it.
+Workers number their batches of requests from one shared counter, and shards admit the batches in
+that order (actors/ipc/rounds). The pause takes one position in this order:
 
-The router, which runs the barrier, sends no batches itself. Instead, it announces a position far
-ahead of the counter, and advances the counter to that position once every shard knows it.
+1. The router picks a position far ahead of the counter, and announces it to every shard.
+2. Once all shards know the position, the router advances the counter to it.
+3. When a shard reaches the position, it requests a lock on all its keys.
+4. The pause is complete when every shard has its lock.
 
-The barrier is one of three mechanisms that make work wait:
+The pause waits only for earlier requests, which never wait for it. So traffic can neither deadlock
+with it nor starve it.
 
-- The scheduler (router/control/maintenance/scheduler) decides which maintenance operations may run.
-  It never pauses clients. The operations do that themselves, with the two mechanisms below.
-- The barrier pauses commands inside the shards, to get a consistent snapshot of all keys.
-- `SlotPauses` (router/control/topology/slot_pauses) pauses commands before they are routed, so that
-  they can go to another shard afterwards.
+Paused commands wait inside their shard. To pause commands that may have to go to another shard
+afterwards, use router/control/topology/slot_pauses instead.
 """
 
 from __future__ import annotations
@@ -77,21 +74,20 @@ class Barrier:
         alone: bool = False,
         epochs: Sequence[int] | None = None,
     ) -> list[Any]:
-        """Pause all shards, send them `questions` in turn, and resume them.
+        """Pause all shards, send them `questions` in turn, and return their last replies.
 
-        Return the replies to the last question. Each question is a request, or a function that
-        builds one from the previous replies. The pause blocks writes, and also reads if `alone`.
+        A question is a request, or a function that builds one from the previous replies. The pause
+        blocks writes, and also reads if `alone`. It ends before this returns.
 
-        Raises SaveError, for example if a shard restarts: its new process is not paused, and has
-        missed the earlier requests. To detect restarts before this call too, save `self.epochs`
-        (the shards' restart counters) beforehand and pass it as `epochs`.
+        Raises SaveError if a request fails or a shard restarts. To also detect restarts before this
+        call, pass an earlier value of `self.epochs` as `epochs`.
         """
         answers: list[Any] = []
         epochs = epochs or self.epochs
         try:
             await self.hold(alone=alone)
             for question in questions:
-                if self.epochs != epochs:
+                if self.epochs != epochs:  # a new process is unpaused, and missed earlier requests
                     raise SaveError("a shard restarted during the operation")
                 answers = await self.ask_all(question(answers) if callable(question) else question)
         finally:
@@ -116,8 +112,8 @@ class Barrier:
     async def hold(self, alone: bool) -> None:
         """Pause writes on all shards at one point in time; with `alone`, pause reads too.
 
-        This also calls `pause(True)`, which stops replication and key expiry. To resume everything,
-        the caller must call both `release` and `pause(False)`. Raises SaveError.
+        Replication and key expiry also stop. To resume, call `release` for the commands and
+        `pause(False)` for replication and expiry. Raises SaveError.
         """
         try:
             while not await self._try_hold(alone):
@@ -147,10 +143,9 @@ class Barrier:
         return living == self._living
 
     async def _while_progressing(self, answers: Awaitable[object]) -> None:
-        """Wait for the shards' `answers`, but give up if the shards stop making progress.
+        """Wait for the shards' `answers` for as long as the shards work through their queues.
 
-        A shard answers only after it has run the requests already in its queue, which can take
-        long. Raises SaveError if those requests make no progress for HOLD_SECONDS_MAX.
+        Raises SaveError if the queued requests make no progress for HOLD_SECONDS_MAX.
         """
         future = asyncio.ensure_future(answers)
         progress, stall = None, StallTimer(HOLD_SECONDS_MAX)
@@ -164,16 +159,14 @@ class Barrier:
             _discard(future)
 
     async def _progress(self, before: list[Any] | None) -> list[Any]:
-        """Return an opaque value per shard, to detect progress towards a pause of all shards.
+        """Return one value per shard, which changes as the shard runs its queued requests.
 
-        A shard's value changes as it runs the requests that were queued before the pause. `before`
-        is the previous result, or None on the first call.
-
-        A shard may not reply, for example during a slow script. On the first call, its value is
-        then None. Later calls return `before`, which means no progress.
+        `before` is the previous result, or None on the first call. An unchanged result means that
+        the shards have come no closer to pausing.
         """
         shards = self._supervisor.shards
         answers = await self._supervisor.ask(shards, {"op": "hold-progress"}, patient=False)
+        # A shard that does not reply, as during a slow script, counts as making no progress.
         return before if before is not None and None in answers else answers
 
     @property
@@ -182,10 +175,10 @@ class Barrier:
         return [0 if replicator is None else replicator.epoch, *self.epochs]
 
     async def pause(self, paused: bool) -> None:
-        """Pause or resume the dataset changes that do not come from clients.
+        """Pause or resume incoming replication and key expiry, to freeze the replication offset.
 
-        While `paused`, a replica stops applying its primary's stream, and reads stop deleting
-        expired keys, so the replication offset stays fixed. Resuming leaves CLIENT PAUSE in effect.
+        While `paused`, a replica does not apply its primary's writes, and reads do not delete
+        expired keys. Resuming does not end a CLIENT PAUSE.
         """
         supervisor, replicator = self._supervisor, self._supervisor.replicator
         if replicator is None and not self.client_pause.for_snapshot:

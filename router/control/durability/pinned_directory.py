@@ -16,10 +16,9 @@ from actors.system.disk_queue import DATA_DISK
 def run_pinned(directory: Path, job: Callable[[Path], None]) -> asyncio.Future[None]:
     """Run `job(path)` on the disk thread, where `path` refers to `directory`.
 
-    If `directory` is the working directory, it is opened now, and `path` is /proc/self/fd/N. That
-    path stays valid even if the directory is renamed. Any other directory is passed as it is,
-    because opening it might need disk I/O, which would block the event loop.
+    If `directory` is the working directory, `path` stays valid even if that directory is renamed.
     """
+    # Open only the working directory. Opening another might block the event loop on disk I/O.
     try:
         descriptor = os.open(".", os.O_PATH) if directory == Path.cwd() else None
     except OSError:  # the working directory was deleted, or no descriptor is left

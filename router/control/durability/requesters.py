@@ -1,7 +1,7 @@
-"""Lets one BGSAVE or BGREWRITEAOF serve the requests that arrive on several shards' ports.
+"""Lets one BGSAVE or BGREWRITEAOF answer the same command sent to every shard.
 
-Cluster clients see each shard as a node, and send these commands to every node. The first request
-starts a job that covers all shards, so the later ones can share it.
+In cluster mode, each shard acts as a node with its own port, and clients send these commands to
+every node. The first request starts a job that covers all shards, so the others can share that job.
 """
 
 from __future__ import annotations
@@ -20,11 +20,10 @@ class Requesters:
         self._nodes = set() if node is None else {node}
 
     def join(self, node: int | None) -> bool:
-        """Try to let the running BGSAVE or BGREWRITEAOF serve one more request; True if it can.
+        """Try to add shard `node`'s request to the running BGSAVE or BGREWRITEAOF; True on success.
 
-        Cluster clients send these commands to every shard's port, so one job serves one request per
-        shard. `node` is the shard that received the request, or None for the main port. A request
-        on the main port never shares a job with another request.
+        One job serves at most one request from each shard's port. A request on the server's main
+        port (`node` is None) never shares a job.
         """
         if node is None or not self._nodes or node in self._nodes:
             return False

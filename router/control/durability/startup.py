@@ -34,16 +34,15 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     with contextlib.suppress(manifests.ManifestError):  # the shard logs Redis's error for it
         for warning in validate(root, names, aof=logged, shards=shards):
             logger.warning("%s", warning)
+        # Several shards check this during AOF recovery, but a single shard skips that step.
         if logged and len(found := expected_logs(logs, names, shards)) == 1:
             _require_all_slots(logs, found[0], read(found[0]))
 
 
 def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:
-    """Raise LayoutError if a one-shard server's AOF does not cover all slots.
+    """Raise LayoutError if a one-shard server's AOF was written while other shards owned slots.
 
-    That happens if other shards still owned slots when the AOF was last written: their keys are
-    missing from it. A server with several shards makes this check during AOF recovery, but a
-    one-shard server skips that step.
+    Such an AOF lacks the keys in those slots. `log` is the shard's AOF directory, under `root`.
     """
     try:
         plan = plan_sole(root, log, manifest)

@@ -26,16 +26,12 @@ Pairs = list[tuple[bytes, bytes]]
 
 @dataclass(eq=False, repr=False)
 class Applier:
-    """Updates this server with its sentinel group's shared users, settings and scripts.
-
-    The callback `send_users` sends changed ACL users to the other processes. The callback
-    `configure` runs CONFIG SET with the given (name, value) pairs, and raises SetError.
-    """
+    """Applies a sentinel group's shared ACL users, settings and scripts to this server."""
 
     _state: SharedState
     _supervisor: Supervisor
-    _send_users: Callable[[ChangeUsers], Awaitable[None]]
-    configure: Callable[[Pairs], Awaitable[None]]
+    _send_users: Callable[[ChangeUsers], Awaitable[None]]  # to this server's other processes
+    configure: Callable[[Pairs], Awaitable[None]]  # runs CONFIG SET; raises SetError
 
     def __post_init__(self) -> None:
         self.rejected: set[str] = set()  # the group's settings that this server cannot apply
@@ -46,11 +42,11 @@ class Applier:
         self._has_revoked_links = False
 
     async def apply_users(self, caller: int, *, was_stale: bool) -> None:
-        """Apply the group's pending ACL changes, and disconnect clients whose password is revoked.
+        """Apply the sentinel group's ACL changes, and disconnect clients with revoked passwords.
 
-        `caller` is the ID of the client whose command led to this call, or 0. It stays connected.
-        `was_stale` means that this server's users were out of date and may have let anyone in. In
-        that case, all other clients of the changed users are disconnected.
+        `was_stale` means that this server's ACL may have been out of date, so all clients of the
+        changed users are disconnected. The client with ID `caller` (0 for none) always stays
+        connected.
         """
         if (message := self._state.adopt_users()) is None:
             return
@@ -74,12 +70,12 @@ class Applier:
     def drop_revoked_links(self, members: Collection[str]) -> None:
         """Start disconnecting the replicas that logged in with a password that is now revoked.
 
-        The servers of this sentinel group stay connected: `members` has the source addresses of
-        their replication links. A member behind NAT is not recognized, so it is disconnected and
-        must log in again. So that it is not locked out, this method does nothing while the ACL
-        rejects masteruser and masterauth.
+        Replicas that connect from an address in `members`, the sentinel group's own servers, stay
+        connected.
         """
         is_idle = self._dropping is None or self._dropping.done()
+        # A member behind NAT is not recognized, so it is disconnected and must log in again. To
+        # avoid locking it out, do nothing while the ACL rejects masteruser and masterauth.
         if self._has_revoked_links and is_idle and self._state.accepts(self._state.login):
             self._dropping = asyncio.ensure_future(self._drop_links(members))
 

@@ -1,16 +1,17 @@
-"""Implements the ledger: a map of the users, settings and scripts that a sentinel group shares.
+"""Implements the ledger: a map of the ACL users, settings and scripts that a sentinel group shares.
 
-Each server in the group has a copy. Every entry has a timestamp, and the last writer wins, so the
-copies converge in whatever order they merge. This module does no I/O. The keys and values are:
+Each server in the group has its own copy, and the servers merge their copies. Every entry has a
+timestamp, and in a merge the later entry wins. So the copies end up equal, in whatever order they
+merge. This module does no I/O. The keys and their values are:
 
-set NAME          a directive's value
-user NAME FACET   one part of an ACL user, such as a password; see users.py
-login HASH        a (masteruser, masterauth) pair that a server has used; HASH is the pair's hash
-script SHA1       a script's text
-flush             marks the last SCRIPT FLUSH, which removes all earlier scripts
-edit KEY          records that the entry KEY was edited in a config or ACL file, with a hash of the
-                  new value, so that the same edit on another server is not applied twice
-settled           marks that all servers have stored the changes up to this entry's timestamp
+    set NAME          a directive's value
+    user NAME FACET   one property of an ACL user, such as a password (see users.py)
+    login HASH        a (masteruser, masterauth) pair that a server has used, keyed by its hash
+    script SHA1       a script's text
+    flush             no value. Its timestamp is that of the last SCRIPT FLUSH
+    edit KEY          a hash of the value that an operator gave KEY in a config or ACL file. It
+                      keeps the same edit on another server from being applied again
+    settled           no value. All servers have stored the changes up to its timestamp
 """
 
 from __future__ import annotations
@@ -82,11 +83,10 @@ def parse_entries(data: object) -> Entries:
 
 
 class Ledger:
-    """One server's copy of a last-writer-wins map that all servers in a sentinel group share.
+    """One server's copy of the map of users, settings and scripts that a sentinel group shares.
 
-    `clock` returns the time in seconds, and is used to timestamp changes. A new change always gets
-    a later timestamp than every change that this server has seen. So clock skew between servers
-    affects only the order of concurrent changes.
+    When two copies merge, each key keeps the entry with the later timestamp. `clock` returns the
+    time in seconds, for those timestamps.
     """
 
     def __init__(self, clock: Callable[[], float], entries: Mapping[str, Entry]) -> None:
@@ -105,20 +105,19 @@ class Ledger:
         return self._digest
 
     def settle(self) -> None:
-        """Record that every server in the sentinel group has stored all the current entries.
+        """Record that all servers of the sentinel group have stored the current entries.
 
-        A deleted user's entry is normally kept until every server knows of the deletion, so this
-        lets `trim` drop old entries of that kind. The caller must first check that all servers have
-        stored this version of the ledger.
+        The caller must have checked that. It allows `trim` to drop the records of old user
+        deletions.
         """
         if len(self.entries) > DELETED_USERS_KEPT and self._deleted()[DELETED_USERS_KEPT:]:
             self.merge({SETTLED: Entry(self.highest, "")})
 
     def _deleted(self) -> list[tuple[int, str]]:
-        """Return (timestamp, name) for each deleted user that can be forgotten, newest first.
+        """Return (deletion timestamp, name) for the deleted ACL users, newest first.
 
-        A deletion is recorded as a tombstone. It can be dropped once no config or ACL file defines
-        the user, because a restart then cannot bring the user back.
+        Users that a config or ACL file still defines are left out, as their deletion must never be
+        forgotten.
         """
         users = self.newest_first(USER)
         return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
@@ -128,6 +127,7 @@ class Ledger:
 
         Call `trim` afterwards to enforce the size limits.
         """
+        # Timestamps never go back, so clock skew affects only the order of concurrent changes.
         self.highest = max(self.highest + 1, int(1000 * self._clock()))
         self.entries[key], self._digest = Entry(self.highest, value), ""
 
@@ -152,10 +152,9 @@ class Ledger:
         return [(key, entry) for entry, key in sorted(found, reverse=True)]
 
     def index(self) -> Entries:
-        """Return the ledger's entries with each value replaced by its hash, and timestamps intact.
+        """Return a copy of the entries in which each value is replaced by its hash.
 
-        The ledger is the map of users, settings and scripts that a sentinel group shares. Another
-        server passes this result to `compare`, to find the entries that differ from its own.
+        Another server passes this to `compare`, to find the entries that differ from its own.
         """
         return {key: Entry(one.stamp, fingerprint(one.value)) for key, one in self.entries.items()}
 
@@ -172,11 +171,10 @@ class Ledger:
         return {key: self.entries[key] for key in keys if key in self.entries}
 
     def trim(self) -> None:
-        """Drop the scripts that predate the last SCRIPT FLUSH, and enforce the size limits.
+        """Drop the scripts that predate the last SCRIPT FLUSH, and old entries beyond the limits.
 
-        The ledger keeps a limited number of scripts, masteruser/masterauth pairs and deleted users,
-        and prefers the newest. Trimming is deterministic, so all servers of the sentinel group drop
-        the same entries.
+        The limits apply to scripts, masteruser/masterauth pairs and deleted users. Servers that
+        have the same entries drop the same ones.
         """
         dropped = [key for key, _ in self.newest_first(LOGIN)[LOGINS_MAX:]]
         flushed = self.entries.get(FLUSH, Entry(WEAK, "")).stamp

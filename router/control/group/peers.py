@@ -1,17 +1,16 @@
-"""Syncs shared ACL users, settings and scripts within a sentinel group, by SHARDIS SHARE.
+"""Syncs ACL users, settings and scripts with the other servers (peers) of a sentinel group.
 
-Each server stores this shared state in a map called the *ledger*. What is in effect on a server may
-differ from its ledger. So it also hashes each user and setting in effect, and these hashes form its
-*view*.
+Each server keeps this shared state in a map called the *ledger*. Two servers sync their ledgers by
+exchanging JSON objects in SHARDIS SHARE commands:
 
-Requests and replies are JSON objects. An exchange with a peer goes like this:
+1. We send a hash of our whole ledger. If the peer's hash is the same, the sync is done.
+2. Otherwise the peer replies with an `index`: its ledger with each value replaced by a hash.
+3. We send the `entries` that the peer needs, and list the keys that we need in `wants`.
+4. The peer merges our entries, and replies with those that we asked for.
 
-1. We send one hash of our whole ledger, and one of our view.
-2. If the peer's ledger differs, it replies with an `index`: a copy of its ledger in which each
-   value is replaced by a hash. If only its view differs, it replies with that view, so that we can
-   report the differences.
-3. If we got an index, we send the `entries` that the peer needs, and list those that we need in
-   `wants`.
+Servers with equal ledgers can still differ, for example if one of them cannot apply a setting. So
+step 1 also compares the users and settings in effect, called the `view`. If only the views differ,
+the peer replies with its own, and we report the differences in INFO.
 """
 
 from __future__ import annotations
@@ -51,18 +50,13 @@ class Kind(Enum):
 
 @dataclass(slots=True)
 class Peer:
-    """Another server of the sentinel group, and the state of our sync with it.
-
-    What is synced is the ledger, the group's map of shared ACL users, settings and scripts. Syncs
-    run in numbered rounds. `tried` is the last round in which we contacted the server, `answered`
-    the last in which it replied, and `stored` the last in which it stored our ledger.
-    """
+    """Another server of the sentinel group, and how far our shared config has synced with it."""
 
     address: Address
     kind: Kind = Kind.UNKNOWN
-    tried: int = 0
-    answered: int = 0
-    stored: int = 0
+    tried: int = 0  # the last sync round in which we contacted it (see `Peers`)
+    answered: int = 0  # the last round in which it replied
+    stored: int = 0  # the last round in which it stored our ledger
     stored_digest: str = ""  # the digest of our ledger in round `stored`
     is_primary: bool = False
     link: str = ""  # the source address of its replication link
@@ -80,19 +74,15 @@ class Peer:
 class Peers:
     """Syncs the shared users, settings and scripts with the other servers of a sentinel group.
 
-    Syncing runs in numbered *rounds*. A round makes one new exchange with every other server, and
-    ignores exchanges that were already in flight. So a caller that needs up-to-date replies can
-    start a round and wait for it.
-
-    `group` is the group's name. `receive` merges the entries that another server has sent.
-    `is_changing` returns whether this server is in the middle of applying a change.
+    Syncs run in numbered *rounds*, each of which contacts every other server anew. To get
+    up-to-date replies, start a round and wait for it.
     """
 
     _state: SharedState
     _queries: Queries
-    _group: str
-    _receive: Callable[[Entries], Awaitable[None]]
-    _is_changing: Callable[[], bool]
+    _group: str  # the group's name
+    _receive: Callable[[Entries], Awaitable[None]]  # merges the entries that a peer has sent
+    _is_changing: Callable[[], bool]  # whether this server is in the middle of applying a change
 
     def __post_init__(self) -> None:
         self._queries.reply_bytes_max = REPLY_BYTES_MAX
@@ -110,13 +100,10 @@ class Peers:
 
     @property
     def size(self) -> int:
-        """The number of other servers in the group.
-
-        The configured addresses normally include this server's own, but at first we do not know
-        which one it is. So one address is left out of the count. If all of them turn out to be
-        other servers, they all count.
-        """
+        """The number of servers in the sentinel group, not counting this one."""
         others = self.others
+        # The addresses normally include our own. Until we know which it is, assume that one of them
+        # is ours, unless all have replied as other servers.
         has_own = len(others) == len(self._peers) and not all(one.answered for one in others)
         return len(others) - has_own
 
@@ -147,9 +134,8 @@ class Peers:
     async def run_round(self, is_enough: Callable[[int], bool]) -> int:
         """Try once to sync with each other server of the group, and return this round's number.
 
-        `is_enough` is called with that number, and says whether enough servers have synced. Wait
-        until it returns True, all servers have been tried, or WAIT_SECONDS_MAX has passed. Servers
-        that are not known to be slow always get at least GRACE_SECONDS to answer.
+        Wait until `is_enough(number)` is true or all servers have been tried, for at most
+        WAIT_SECONDS_MAX.
         """
         round, started = self.begin_round(), time.monotonic()
 
@@ -157,6 +143,7 @@ class Peers:
             return [one for one in self.others if one.tried < round and not one.is_slow]
 
         await self.wait(round, lambda: is_enough(round), WAIT_SECONDS_MAX)
+        # Give the remaining servers at least GRACE_SECONDS, unless they are known to be slow.
         await self.wait(round, lambda: not awaited(), started + GRACE_SECONDS - time.monotonic())
         for peer in awaited():
             peer.is_slow = True
@@ -196,10 +183,9 @@ class Peers:
         peer.answered, peer.is_slow = round, False
 
     async def _identify(self, peer: Peer) -> bool:
-        """Read the peer's INFO, and return whether it can share our users, settings and scripts.
+        """Return whether `peer`'s INFO shows another server that supports SHARDIS SHARE.
 
-        The peer can if it is another server of the sentinel group and supports SHARDIS SHARE. When
-        returning False, set `peer.kind` and `peer.error` to record why.
+        If not, record the reason in `peer.kind` and `peer.error`.
         """
         info = info_fields(str(await self._call(peer, "INFO", "server", "replication")))
         peer.is_primary = info.get("role") == "master"

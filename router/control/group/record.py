@@ -26,15 +26,14 @@ Settings that have their default value are left out.
 
 @dataclass(slots=True)
 class Record:
-    """What a server stores on disk about its sentinel group's users, settings and scripts.
+    """A server's on-disk copy of the users, settings and scripts that its sentinel group shares.
 
-    `entries` is the server's copy of that shared data. The record also remembers which users and
-    settings the server's own config and ACL files held. That makes it possible to tell a file that
-    an operator edited from one that is merely out of date.
+    It also stores what the server's own config and ACL files last contained, so that the next
+    startup can detect an operator's edits.
     """
 
     monitors: Sequence[str]  # "GROUP at ADDRESS" for each sentinel and server; identifies the group
-    entries: Entries = field(default_factory=dict)
+    entries: Entries = field(default_factory=dict)  # the shared users, settings and scripts
     # The files as they were at startup. A deployment may regenerate them, which is not an edit.
     at_start: View = field(default_factory=dict)
     current: View = field(default_factory=dict)  # the files as last loaded or written

@@ -99,10 +99,10 @@ class Sharing:
     # Startup
 
     async def open(self, *, is_upgrade: bool) -> None:
-        """At startup, apply the ACL users and settings shared within this sentinel group.
+        """At startup, apply the ACL users and settings that this server's sentinel group shares.
 
-        Apply the copy on disk first, then wait briefly for newer changes from the group's other
-        servers. The wait is skipped if this start is part of an upgrade (`is_upgrade`).
+        Apply the copy on disk first. Then, unless `is_upgrade`, wait briefly for newer changes from
+        the other servers.
         """
         config, state = self._config, self.state
 
@@ -214,25 +214,21 @@ class Sharing:
 
     @property
     def _is_unverified(self) -> bool:
-        """Whether this server is still waiting for its first reply from its sentinel group.
+        """Whether this server has yet to hear from its sentinel group after startup.
 
-        The reply must come from another server that has accepted this one's credentials. Until
-        then, the local ACL may be out of date, and accept passwords that the group has revoked.
+        Until another server accepts its login and replies, its ACL may be out of date, and accept
+        passwords that the group has revoked.
         """
         others = self.peers.others
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
 
     def _has_heard_enough(self) -> bool:
-        """Whether enough servers have answered for this one to know every acknowledged change.
-
-        The changes are those to the group's shared users and settings. An answer from the primary
-        is enough. Otherwise, at most one server's copy may be missing, because every acknowledged
-        change is stored on two servers. This server's own copy counts as missing if it was not on
-        disk at startup.
-        """
+        """Whether enough servers have replied for us to know every acknowledged config change."""
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
             return True
+        # Every acknowledged change is stored on two servers, so one server's copy may be missing.
+        # If ours was not on disk at startup, it is the missing one.
         return len(heard) >= max(self.peers.size - self._had_record, 1)
 
     def _review(self) -> None:
@@ -271,10 +267,10 @@ class Sharing:
                 yield f"{peer.name} differs in {labels(peer.differences)}"
 
     def denial(self) -> str | None:
-        """Return a message naming a server that denies SHARDIS SHARE to masteruser, or None.
+        """Return a warning that names a server whose ACL denies us SHARDIS SHARE, or None.
 
-        The servers of a sentinel group use that command to exchange changes to users, settings and
-        scripts. A server whose ACL denies it can miss a change, which a failover could then undo.
+        That command syncs users, settings and scripts within a sentinel group. A server that denies
+        it can miss a change, which a failover to that server could undo.
         """
         denying = (one.name for one in self._members if one.kind is Kind.DENYING)
         return next((f"{name} denies SHARDIS SHARE to masteruser" for name in denying), None)
@@ -283,49 +279,45 @@ class Sharing:
 
     @property
     def _can_confirm(self) -> bool:
-        """Whether other servers in the sentinel group can store a copy of a config change.
+        """Whether the other servers of the sentinel group are able to store our config changes.
 
-        False if any of them runs an older release or has no sentinel-group setting. Also false if
-        all of them deny SHARDIS SHARE, the command that sends the copy. This server then accepts
-        changes without a copy, so that an operator can repair the group or finish an upgrade.
+        If not, changes are accepted without a second copy, so that an operator can repair the group
+        or finish an upgrade.
         """
         kinds = {one.kind for one in self._members}
         return kinds != {Kind.DENYING} and kinds.isdisjoint((Kind.OLDER, Kind.STRANGER))
 
     @property
     def _wants_quorum(self) -> bool:
-        """Whether a change to shared users, settings or scripts must be stored on two servers.
+        """Whether `shared-config-quorum` asks that config changes be stored on two servers.
 
-        `shared-config-quorum` decides. Its default, `auto`, requires two servers only if
-        min-sync-replicas is set. It is lenient otherwise because deployment tools often configure
-        one server before the rest of its sentinel group is up.
+        Its default, `auto`, asks for that only if min-sync-replicas is set.
         """
         setting = self._config["shared-config-quorum"]
+        # `auto` is lenient because deployment tools often configure one server before the rest of
+        # its group is up.
         return bool(self._config["min-sync-replicas"] if setting == "auto" else setting == "yes")
 
     def _needs_quorum(self, is_script: bool) -> bool:
-        """Whether a change to shared users, settings or scripts must be stored on two servers.
+        """Whether a change to shared users, settings or scripts must now be stored on two servers.
 
-        `is_script` is True for SCRIPT LOAD and SCRIPT FLUSH, which are exempt unless
-        min-sync-replicas is set. Clients reload a lost script by themselves, but they would be
-        stuck if SCRIPT LOAD were refused.
+        It must if the config asks for that and the sentinel group is able to comply. `is_script` is
+        True for SCRIPT LOAD and SCRIPT FLUSH.
         """
         config = self._config
+        # Scripts are exempt unless min-sync-replicas is set. Clients reload a lost script by
+        # themselves, but they would be stuck if SCRIPT LOAD were refused.
         is_wanted = self._wants_quorum and (config["min-sync-replicas"] or not is_script)
         has_others = config["sentinel-servers"] and self.peers.size
         return bool(is_wanted and has_others and self._can_confirm)
 
     def _refusal(self, round: int, is_strict: bool) -> bytes:
-        """Return an error reply if this server may not change shared users, settings or scripts.
+        """Return an error reply if this server may be too stale to change shared config, or b"".
 
-        Return b"" if it may. A change is refused if another server of the sentinel group rejects
-        this server's login, and none has accepted it yet.
-
-        With `is_strict`, a change is also refused unless a quorum has answered recently. The
-        servers sync in numbered rounds (`Peers.run_round`), and "recently" means in `round` or
-        later.
+        With `is_strict`, a quorum of the sentinel group must have replied in sync round number
+        `round` or later.
         """
-        if any(one.error == REJECTS for one in self._members):
+        if any(one.error == REJECTS for one in self._members):  # a server rejects our masterauth
             if not any(map(self.state.accepts, self.state.logins())):
                 return b""  # the group has locked itself out, and only a change can repair that
             if self._is_unverified:
@@ -344,23 +336,16 @@ class Sharing:
     @asynccontextmanager
     async def change(
         self,
-        client: Mapping[str, Any],
-        settings: Collection[str] = (),
-        passwords: Iterable[bytes] = (),
+        client: Mapping[str, Any],  # the caller's "id" and, to check its login, its "user"
+        settings: Collection[str] = (),  # the shared directives that the command sets
+        passwords: Iterable[bytes] = (),  # those that it adds; one may replace a revoked masterauth
         *,
-        is_script: bool = False,
+        is_script: bool = False,  # True for SCRIPT LOAD and SCRIPT FLUSH
     ) -> AsyncIterator[None]:
-        """Wrap a command that changes shared users, settings or scripts. Raises CommandError.
+        """Wrap a command that changes the users, settings or scripts that a sentinel group shares.
 
-        On entry, fetch changes from the other servers of the sentinel group. On exit, record the
-        command's change and send it to those servers.
-
-        `client` describes the caller. If it includes a "user", and the fetched changes revoke that
-        user's access, the command fails. `settings` names the shared directives that the command
-        sets. `is_script` is True for SCRIPT LOAD and SCRIPT FLUSH.
-
-        `passwords` are the passwords that the command adds. If the command also revokes the
-        password in masterauth, one of the added passwords becomes the new masterauth.
+        On entry, fetch the other servers' changes. On exit, send them the command's change. Raises
+        CommandError if too few servers reply, or if the fetched changes revoke the caller's login.
         """
         state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
         before, was_informed = state.facets(user), self._is_informed
@@ -401,16 +386,15 @@ class Sharing:
             with command_waits():
                 await self._outlast_primary(round, stamp)
 
-    async def _outlast_primary(self, round: int, stamp: int) -> None:
-        """If a change revoked access, wait until the primary can no longer grant that access.
+    async def _outlast_primary(
+        self,
+        round: int,  # the first sync round that included the change
+        stamp: int,  # the ledger's latest timestamp before the change
+    ) -> None:
+        """After an ACL change that reduces access, wait until the primary stops granting it.
 
-        A primary that is cut off from the group still accepts revoked passwords on primary-port,
-        for up to min-replicas-max-lag. So wait until the primary has the change, or that time has
-        passed.
-
-        The group's servers exchange changes to users and settings in numbered rounds. `round` is
-        the first round that included this change. `stamp` is the timestamp of the latest change
-        before it.
+        A primary that is cut off from its sentinel group misses the change, and keeps serving for
+        up to min-replicas-max-lag. So wait until it has the change, or that time has passed.
         """
         config = self._config
 
@@ -440,10 +424,10 @@ class Sharing:
         logger.warning("The ACL users now reject masterauth, so members cannot connect. Set it")
 
     def has_confirmed(self, key: str) -> bool:
-        """Whether the shared entry `key` is safely stored on this server and at least one other.
+        """Whether this server and another in its sentinel group have both stored the entry `key`.
 
-        The entry is part of the ledger, the sentinel group's map of users, settings and scripts. A
-        server counts only if it has stored the whole current ledger.
+        For example, "script <sha1>" is a script's key. The result is False until the other server
+        has stored all our other shared entries too.
         """
         ledger = self.state.ledger
         has_copy = any(one.stored_digest == ledger.digest for one in self._members)
@@ -451,10 +435,9 @@ class Sharing:
 
     @asynccontextmanager
     async def writing_files(self) -> AsyncIterator[None]:
-        """Wrap a CONFIG REWRITE or ACL SAVE, and keep a record on disk of what it writes.
+        """Wrap a CONFIG REWRITE or ACL SAVE, and record on disk what it writes.
 
-        With that record, the next startup can tell that the server changed the config or ACL file
-        itself, and does not mistake the change for an operator's edit.
+        The next startup then does not mistake the file's new contents for an operator's edit.
         """
         self.state.begin_writing()
         await self._store()
@@ -467,11 +450,10 @@ class Sharing:
     # Other members
 
     async def meet_primary(self, address: Address) -> None:
-        """Exchange the shared users, settings and scripts with the primary at `address`.
+        """Sync the shared users, settings and scripts with the primary at `address`.
 
-        A replica calls this before PSYNC. A newly promoted primary may have missed a change that
-        its replicas have stored. The exchange gives it every confirmed change before it serves
-        clients.
+        A replica calls this before PSYNC, because a newly promoted primary may have missed changes.
+        The primary thus gets every confirmed change before it serves clients.
         """
         peers = self.peers
         round = peers.begin_round()
@@ -485,12 +467,10 @@ class Sharing:
             await peers.wait(round, has_met, MEETING_SECONDS_MAX)
 
     async def answer(self, data: bytes, caller: int) -> bytes:
-        """Handle SHARDIS SHARE from another server of the group, and return the JSON reply.
+        """Handle SHARDIS SHARE, by which another server syncs users, settings and scripts with us.
 
-        The servers use this command to exchange shared entries: users, settings and scripts. `data`
-        is the JSON request. Entries that the sender offers are merged into ours, and entries that
-        the sender asks for go in the reply. `caller` is the sender's client ID. Raises
-        CommandError.
+        `data` and the result are JSON (see peers.py). `caller` is the sender's client ID. Raises
+        CommandError if the request is malformed.
         """
         state, reply = self.state, dict[str, Any]()
         try:
@@ -525,15 +505,14 @@ class Sharing:
         await self._store()
 
     async def _apply(self, caller: int) -> None:
-        """Update this server's users, settings and scripts from its sentinel group's shared state.
+        """Apply the sentinel group's pending changes to this server's users, settings and scripts.
 
-        `caller` is the ID of the client whose command led to this call, or 0. That client stays
-        connected even if its password is revoked. The router's ACL is updated before the first
-        await, so no command runs under the outdated ACL.
+        The client with ID `caller` (0 for none) stays connected even if its password is revoked.
         """
         applier = self._applier
         self._changes += 1
         try:
+            # This updates the router's ACL before it yields, so no command sees the outdated ACL.
             await applier.apply_users(caller, was_stale=not self._is_informed)
             rest = [*map(self._tasks.spawn, (applier.apply_settings(), applier.apply_scripts()))]
             await asyncio.wait(rest, timeout=APPLY_SECONDS_MAX)  # an EXEC may hold them up
@@ -584,11 +563,11 @@ def _has_mark(config: Config) -> bool:
 
 
 async def _resolve_blocking(deadline: float, host: str) -> str:
-    """Return a host's IP address, or "" on failure or after the monotonic time `deadline`.
+    """Return a host's IP address, or "" on failure or if the monotonic `deadline` has passed.
 
-    This blocks the event loop, so it is only for startup. Workers normally resolve hostnames, but
-    none exists yet, and the router must not start threads.
+    This blocks the event loop, so use it only at startup.
     """
+    # Workers normally resolve hostnames, but none exists yet, and the router must not use threads.
     with contextlib.suppress(OSError, ValueError):
         if time.monotonic() < deadline:
             found = socket.getaddrinfo(host.encode(), 0, type=socket.SOCK_STREAM)

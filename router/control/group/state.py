@@ -59,26 +59,21 @@ class Due:
 
 
 class SharedState:
-    """Keeps this server's users and settings in sync with those of its sentinel group.
+    """Reconciles this server's ACL users and settings with those that its sentinel group shares.
 
-    The group's values are in a replicated map, the ledger. `stored` is the state that this server
-    last saved, if any. Comparing it with the config and ACL files reveals an operator's edits.
-    `is_rewritten` says whether CONFIG REWRITE produced the config file. If not, a deployment tool
-    may have restored the original file, which does not count as an edit.
-
-    Edits take effect on this server at once, but reach the ledger only in `commit_edits`. So an
-    edit does not spread if it keeps this server from joining its group. Nor is an edit shared if it
-    revokes masterauth, because that would lock all members out.
+    It also detects edits that an operator made to the config and ACL files while the server was
+    down. They apply to this server at once, but reach the group only through `commit_edits`. So an
+    edit that keeps this server from joining the group does not spread.
     """
 
     def __init__(
         self,
         config: Config,
         acl: Acl,
-        stored: Record | None,
+        stored: Record | None,  # what this server last saved, to compare with the files
         clock: Callable[[], float],
         *,
-        is_rewritten: bool = False,
+        is_rewritten: bool = False,  # CONFIG REWRITE produced the config file
     ) -> None:
         self._config = config
         self._acl = acl
@@ -113,6 +108,8 @@ class SharedState:
     def _find_edits(self, stored: Record, is_rewritten: bool) -> set[str]:
         def is_edited(key: str) -> bool:
             is_kept = self._config["aclfile"] if key.startswith(USER) else False
+            # Unless CONFIG REWRITE produced the file, a deployment tool may have restored its
+            # original contents. That does not count as an edit.
             at_start = None if is_kept or is_rewritten else stored.at_start
             views = stored.current, stored.writing, at_start
             return all(view is None or view.get(key) != self._files.get(key) for view in views)
@@ -120,11 +117,10 @@ class SharedState:
         return set(filter(is_edited, self._files.keys() | stored.current.keys()))
 
     def _write_edits(self, ledger: Ledger) -> list[str]:
-        """Record an operator's edits of the config and ACL files in `ledger`.
+        """Copy an operator's edits of the config and ACL files to `ledger`, the group's shared map.
 
-        The ledger holds the users and settings that the servers of a sentinel group share. A
-        password edit is ignored if it would restore a revoked password or make the user
-        passwordless. Return the names of the users with such edits.
+        A password edit is ignored if it would restore a revoked password or make a user
+        passwordless. Return the names of those users.
         """
         known, ignored, edits = users.users_in(ledger), [], []
         for key in sorted(self._edits):
@@ -150,14 +146,11 @@ class SharedState:
 
     @property
     def has_edits(self) -> bool:
-        """Whether the config or ACL file has edits that can be shared with the sentinel group.
-
-        Edits cannot be shared if they would lock the replicas out. That is the case if they change
-        the ACL user that replicas log in as (masteruser) so that it rejects their password
-        (masterauth).
-        """
+        """Whether the config or ACL file has edits that can be shared with the sentinel group."""
         if not self._edits or self.accepts(self.login):
             return bool(self._edits)
+        # The ACL rejects masterauth. Sharing edits to masteruser's account could then lock all
+        # members out.
         prefix = users.key_of(_user_of(self.login), "")
         return not any(key.startswith(prefix) for key in self._edits)
 
@@ -182,11 +175,10 @@ class SharedState:
         self._refresh()
 
     def begin_writing(self) -> None:
-        """Record the settings and users that CONFIG REWRITE or ACL SAVE is about to write.
+        """Note in `self.record` what CONFIG REWRITE or ACL SAVE is about to write.
 
-        They go into `self.record`, which the caller must save to disk before it writes the config
-        or ACL file. Otherwise, after a crash, the file's new contents could be mistaken for an
-        operator's edit.
+        The caller must save that record to disk first. Otherwise, after a crash, the file's new
+        contents would look like an operator's edit.
         """
         self.commit_edits()
         if self._edits:  # edits that cannot be shared stay local to this member
@@ -204,10 +196,9 @@ class SharedState:
         self.record.writing, self.record.as_of, self._view = None, self.ledger.highest, None
 
     def revoked_in(self, definitions: Mapping[bytes, Sequence[str]]) -> list[str]:
-        """Return the names of the users in `definitions` that still have a revoked password.
+        """Return the users to whom `definitions` gives a password that the sentinel group revoked.
 
-        `definitions` maps each user name to its ACL rules. A password is revoked if the sentinel
-        group's shared state records that it was removed from that user.
+        `definitions` maps each username to its ACL rules.
         """
         known = users.users_in(self.ledger)
         return [
@@ -223,10 +214,9 @@ class SharedState:
     # Changes made on this member
 
     def record_users(self, names: Iterable[bytes]) -> None:
-        """Copy the ACL users in `names` to the state that the sentinel group's servers share.
+        """Record a command's changes to the ACL users `names`, to share with the sentinel group.
 
-        Users that were deleted from the ACL are recorded too, even if `names` omits them. Call this
-        right after the command that changed the users.
+        Call this right after the command. Deleted users are recorded even if `names` omits them.
         """
         self.commit_edits()
         known, acl = users.users_in(self.ledger), self._acl
@@ -399,11 +389,10 @@ class SharedState:
         return list(dict.fromkeys([self.login, *self._hinted, *former, in_file]))
 
     def hint_logins(self, entries: Entries) -> None:
-        """Remember the credentials in `entries`, to try on the sentinel group's other servers.
+        """Remember the (masteruser, masterauth) pairs in `entries`, to try on the other servers.
 
-        `entries` holds the users and settings that another server sent. That server is not trusted
-        yet, so only the (masteruser, masterauth) pairs are kept. They replace the pairs from the
-        previous call.
+        `entries` is shared config from a sender that is not trusted yet, so the rest of it is
+        ignored. Each call replaces the previous pairs.
         """
         self._hinted = [one for one, _ in _logins_in(entries)[:LOGINS_MAX]]
 
@@ -437,10 +426,10 @@ def monitors_of(config: Config) -> list[str]:
 
 
 def labels(keys: Iterable[str], count_max: int = 10) -> str:
-    """Format the names of settings and users as a comma-separated list, for a message.
+    """Format the keys of shared settings and users as a list of names, for a message.
 
-    `keys` are ledger keys: "set maxmemory" gives "maxmemory", and "user bob rules" gives "user
-    'bob'". At most `count_max` names are listed, and no values.
+    For example, ["set maxmemory", "user bob rules"] gives "maxmemory, user 'bob'". Names beyond
+    `count_max` are only counted.
     """
 
     def label(key: str) -> str:

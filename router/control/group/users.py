@@ -1,8 +1,11 @@
-"""Converts ACL users to and from entries of the ledger, a sentinel group's shared map. No I/O.
+"""Converts ACL users to and from entries of the ledger, the map that a sentinel group shares.
 
-A user is stored as separate entries, called *facets*: its existence, its on/off flag, its
-permissions and each password. A change writes only the facets that it alters, so a change made on a
-stale copy cannot undo a revocation. Once a user has any entry, the ledger alone defines that user.
+Each property of a user is a separate entry, called a *facet*: that the user exists, its on/off
+flag, its permissions, and each password. A change writes only the facets that it alters. So if one
+server revokes a password while another changes the permissions, the password stays revoked.
+
+Once the ledger has any entry for a user, the ledger alone defines that user. This module does no
+I/O.
 """
 
 from __future__ import annotations
@@ -26,10 +29,10 @@ def is_credential(facet: str) -> bool:
 
 
 def facets_of(definition: Sequence[str] | None) -> Facets:
-    """Split an ACL user's rules into facets: the parts that are shared independently.
+    """Split an ACL user's rules into separate properties (facets). Return {} for None.
 
-    The facets are the user's existence, on/off flag, permissions and each password. `definition`
-    comes from `User.definition`. If it is None (no such user), return {}.
+    For example, ["on", "#<hash>", "+get"] gives {"exists": "yes", "enabled": "on", "rules":
+    '["+get"]', "#<hash>": "yes"}.
     """
     if definition is None:
         return {}
@@ -40,10 +43,9 @@ def facets_of(definition: Sequence[str] | None) -> Facets:
 
 
 def definition_of(facets: Facets) -> list[str] | None:
-    """Return the ACL rules that recreate a user, or None if it was deleted. Raises ValueError.
+    """Rebuild an ACL user's rules from its separate properties. The inverse of `facets_of`.
 
-    A sentinel group stores each user as separate entries, such as its on/off flag and each
-    password. `facets` holds this user's entries.
+    Return None if the user was deleted. Raises ValueError.
     """
     facets = live(facets)
     if EXISTS not in facets:
@@ -74,10 +76,9 @@ def by_user(items: Iterable[tuple[str, str]]) -> dict[str, Facets]:
 
 
 def users_in(ledger: Ledger) -> dict[str, Facets]:
-    """Return the ACL users in `ledger`, the state that a sentinel group shares, by username.
+    """Return {username: {property: value}} for the ACL users in a sentinel group's shared map.
 
-    Each user is a dict of its facets: separately stored parts, such as its on/off flag or one
-    password. Facets that are marked as deleted are included.
+    Deleted users and properties are included. Their values start with REMOVED.
     """
     return by_user((key, entry.value) for key, entry in ledger.entries.items())
 
@@ -113,12 +114,9 @@ def record_change(
 ) -> None:
     """Record a change to the ACL user `name` in `ledger`, the sentinel group's shared map.
 
-    `before` and `after` are the user's properties on this server. `known` has the properties that
-    the ledger already holds for the user.
-
-    An empty `after` means that the user was deleted, so the ledger gets a tombstone. If a config or
-    ACL file defines the user (`is_in_file`), the tombstone is kept forever, because a restart could
-    otherwise bring the user back.
+    `before` and `after` are the user's properties on this server, and `known` are those in the
+    ledger. An empty `after` deletes the user. `is_in_file` means that a config or ACL file defines
+    the user.
     """
     old = live(known) if known else before
     for facet, value in old.items():
@@ -127,26 +125,22 @@ def record_change(
         if old.get(facet) != after.get(facet):
             ledger.put(key_of(name, facet), after.get(facet, REMOVED))
     if not after and (old or not known):
+        # A restart could bring back a user that a file defines, so that deletion is kept forever.
         ledger.put(key_of(name, EXISTS), REMOVED if is_in_file else EXPENDABLE)
 
 
 def record_edit(
     ledger: Ledger,
     name: str,
-    known: Facets,
-    before: Facets,
-    after: Mapping[str, str],
-    edited: Collection[str],
+    known: Facets,  # the user's properties in the ledger
+    before: Facets,  # its properties in the config or ACL file, before the edit
+    after: Mapping[str, str],  # and after the edit
+    edited: Collection[str],  # the names of the properties that changed
 ) -> bool:
-    """Record in `ledger` an operator's edit of the user `name` in a config or ACL file.
+    """Record a file edit of the ACL user `name` in `ledger`, the sentinel group's shared map.
 
-    The ledger is the key-value map that the servers of a sentinel group share. It stores a user in
-    parts (facets), such as the on/off flag and each password. `known` has the ledger's facets for
-    this user. `before` and `after` have the file's old and new facets, and `edited` names those
-    that changed.
-
-    Password edits are ignored if they would restore a revoked password or make the user
-    passwordless. Return False in that case, and True otherwise.
+    Return False if the edited passwords were ignored, because they would restore a revoked password
+    or make the user passwordless.
     """
     if not after:
         if EXISTS in edited:

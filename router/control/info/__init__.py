@@ -1,6 +1,6 @@
-"""INFO: the server's statistics, summed over its processes, in Redis's format.
+"""Builds the INFO reply, in Redis's format, from the statistics of all the server's processes.
 
-Each section is a function of the collected stats (`Figures`) and of the router's components.
-rendering.py lists the sections. Fields that have no meaning in this server are omitted, because a
-missing field is better than a wrong number.
+figures.py collects the statistics, one function builds each section, and rendering.py lists the
+sections. Redis fields that have no meaning in this server are omitted, because a missing field is
+better than a wrong number.
 """

@@ -21,9 +21,8 @@ SURVEYED: Final = frozenset({"slotstats", "topkeys"})
 class Figures:
     """The stats of all processes, from which the INFO sections are built.
 
-    If a process does not reply, its last reported stats are used. Counters carry over when a
-    process is restarted (stats/ledger.py). Its other stats are missing until the new process
-    reports.
+    If a process does not reply, its last reported stats are used. After a process restarts, only
+    its cumulative counters are available until it reports again.
     """
 
     stats: ServerStats
@@ -66,11 +65,10 @@ async def collect(
     drain: bool,
     node: int | None = None,
 ) -> Figures:
-    """Collect the stats that the `chosen` INFO sections need, at least as recent as `needed`.
+    """Collect the stats for the `chosen` INFO sections. `needed` limits the age of cached stats.
 
     With `drain`, first wait until the replication offset includes all acknowledged writes. `node`
-    limits the result to one shard, for INFO on that shard's own port. All processes are queried
-    concurrently, so that a busy one delays INFO only once.
+    is a shard's index, and limits the result to that shard.
     """
     if chosen <= WITHOUT_STATS:
         status = await replication.status(drain=drain) if "replication" in chosen else None
@@ -87,6 +85,7 @@ async def collect(
         worker_answers.extend(await samples.collect("stats", supervisor.workers, needed))
         return worker_answers
 
+    # Query all processes concurrently, so that a busy one delays INFO only once.
     workers, shards, by_command, times, surveys, replicator = await asyncio.gather(
         stats.worker_ledgers.stats.complete(supervisor.workers, ask_workers()),
         stats.shard_ledgers.stats.complete(

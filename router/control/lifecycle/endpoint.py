@@ -1,8 +1,10 @@
 """Applies CONFIG SET to the listening sockets and TLS certificates, including per-shard ports.
 
-First `stage` binds the sockets and loads the certificates, which may fail. Once the configuration
-is updated, `commit` switches the router to them, and `hand_over` passes the sockets to the running
-processes. Only then does the client get +OK.
+The change takes three steps, so that a failure leaves the current sockets in use:
+
+1. `stage` binds the new sockets and loads the certificates. This is the step that can be refused.
+2. `commit` switches the router to them, once the configuration has been updated.
+3. `hand_over` passes the sockets to the running processes. Only then does the client get +OK.
 """
 
 from __future__ import annotations
@@ -81,10 +83,10 @@ class Endpoint:
         return change
 
     def commit(self, change: Change) -> None:
-        """Start using the sockets and TLS context that `stage` prepared in `change`.
+        """Switch the router to the sockets and TLS context that `stage` prepared in `change`.
 
-        This affects the router and any child that it forks later. Running children get the sockets
-        from `hand_over`. The configuration must already have the new values.
+        Update the configuration first. Child processes that are already running get the sockets
+        only when `hand_over` is called.
         """
         plan = self._supervisor.plan
         if change.tls_files is not None:

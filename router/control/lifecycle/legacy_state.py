@@ -1,14 +1,11 @@
-"""Fetches the runtime config and ACL changes from the old server during a live upgrade.
+"""Preserves CONFIG SET and ACL changes in a live upgrade from a version that cannot send them.
 
-This is the fallback for old versions that cannot send those changes themselves. The new process
-connects as the default user, with the configured password if any, and runs CONFIG GET and ACL LIST.
+The new server connects to the old one as the default user, and runs CONFIG GET and ACL LIST. Any
+value that differs from the config or ACL file counts as a runtime change, and is kept. But if the
+file was edited after the old server started, the file wins.
 
-The old server does not remember what it loaded, so any value that differs from the config or ACL
-file counts as a runtime change. But if that file was modified after the old server started, the
-file's entries win.
-
-If the old server denies access that the new configuration would grant, it was locked down at run
-time. The upgrade is then refused, because it would lift that protection.
+The old server may deny this access although the files allow it. That means that it was locked down
+at run time. The upgrade is then refused, because it would remove that protection.
 """
 
 from __future__ import annotations
@@ -46,11 +43,10 @@ LOCKED_DOWN: Final = (
 
 
 def probe(config: Config, acl: Acl, sockets: Sequence[Listener], pid: int) -> RuntimeState:
-    """Return the directives and ACL users changed at run time on the server being upgraded.
+    """Query the server being upgraded, and return the settings and ACL users changed at run time.
 
-    This connects to that server, and compares its values with `config` and `acl`, which this
-    process loaded from the files. `sockets` are the listeners inherited from that server, and `pid`
-    is its process ID. Raises UpgradeError.
+    `config` and `acl` hold the values from the files, for comparison. `sockets` and `pid` are the
+    old server's listening sockets and process ID. Raises UpgradeError.
     """
     listener = min(sockets, key=lambda one: (one.kind == "tls", not _is_local(one)))
     started = _start_time(pid)

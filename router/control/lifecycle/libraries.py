@@ -12,12 +12,12 @@ ASK_SECONDS_MAX: Final = 5.0
 
 
 async def libraries_beside(supervisor: Supervisor, child: Child) -> list[bytes] | None:
-    """Fetch the function libraries and search index definitions from a shard other than `child`.
+    """Fetch the function libraries and search index definitions for the starting shard `child`.
 
-    Return them in the format of persistence/rdb/definitions, or None if no other shard replies. The
-    result stays valid until `child` has restarted, because FUNCTION LOAD and related commands
-    cannot run while a shard is down.
+    They come from another shard, encoded as in persistence/rdb/definitions. Return None if no other
+    shard replies.
     """
+    # The result cannot go stale: FUNCTION LOAD and the like cannot run while `child` is down.
     for shard in supervisor.shards:
         if shard is child or not shard.ready:
             continue

@@ -1,14 +1,13 @@
-"""Restarts single workers or shards on request, without losing data or commands.
+"""Restarts workers or shards on request, one at a time, without losing data or commands.
 
-A worker stops accepting connections, and closes each client between two commands
-(sessions/host/draining). A client that reconnects gets another worker, or waits for the
-replacement.
+A worker stops accepting connections, and disconnects each client between two commands. A client
+that reconnects gets another worker, or waits for the new process.
 
-A shard's commands are paused, as in a slot migration. The shard then fsyncs its AOF or, without
-one, dumps its data to a file for its replacement. The commands resume once the replacement has
-loaded the data.
+A shard restarts in three steps:
 
-Processes restart one at a time, so that the others keep serving.
+1. Commands for the shard are paused.
+2. The shard fsyncs its AOF. If the AOF is off, it saves its data to a temporary file instead.
+3. The new process loads the data, and the commands resume.
 """
 
 from __future__ import annotations
@@ -149,12 +148,11 @@ class Restarts:
         """Make `processes` stop accepting connections, and disconnect clients between commands.
 
         Clients that are blocked, subscribed or in a transaction get `grace_seconds` to finish. Pass
-        `alone` if no other process will accept connections on the port. The processes then wait for
-        blocked and subscribed clients before they stop accepting, which shortens the outage.
+        `alone` if no other process accepts connections on the port, so that they keep accepting for
+        longer.
 
-        Return a report from each process that replied. In it, "since" is when the process stopped
-        accepting, and "late" counts the clients that did not finish in time. See
-        sessions/host/draining.
+        Return {"since": when it stopped accepting, "late": how many clients did not finish in time}
+        for each process that replied.
         """
         message: Drain = {"op": "drain", "grace": grace_seconds, "alone": alone}
         seconds_max = 2 * grace_seconds + FAREWELL_SECONDS + self._end_seconds

@@ -19,19 +19,18 @@ from router.control.supervisor.plan import Plan
 
 @dataclass(eq=False, repr=False)
 class AofAudit:
-    """Detects data lost from the AOF of a shard that exits and restarts.
+    """Detects writes lost from the AOF of a shard that exits and restarts.
 
-    A permanent loss is reported as `on_loss(reason, None)`.
-
-    If the shard's files were truncated or deleted, someone may still put them back. That loss is
-    reported as `on_loss(reason, shard_index)`. After the shard restarts, `on_reload(shard_index,
-    is_complete)` reports whether it has loaded all its writes after all.
+    Each loss is reported to the `_on_loss` callback.
     """
 
     _config: Config
     _plan: Plan
     _rewriter: Rewriter
+    # Called with (reason, shard index) if the shard's files were truncated or deleted, as someone
+    # may still put them back. Called with (reason, None) if the loss is permanent.
     _on_loss: Callable[[str, int | None], None]
+    # Called once such a shard has restarted, with its index and whether it loaded all its writes.
     _on_reload: Callable[[int, bool], None]
 
     def __post_init__(self) -> None:
@@ -62,13 +61,10 @@ class AofAudit:
             self._check_reload(child)
 
     def _check_reload(self, child: Child) -> None:
-        """Check whether a restarted shard has loaded all its writes, and report the result.
+        """Check whether a restarted shard has loaded all the writes that it had logged.
 
-        Call `on_loss` if writes are missing. That can happen when loading or a manual repair cuts a
-        corrupt part off the AOF.
-
-        If `on_loss` was already called when the shard exited, call `on_reload` instead. It is told
-        whether the data is complete now, since a missing file may have been put back.
+        If a loss was reported when the shard exited, pass the result to `_on_reload`. Otherwise,
+        call `_on_loss` if writes are missing.
         """
         if (shard := child.index) not in self._written:
             return
@@ -79,7 +75,7 @@ class AofAudit:
         if shard in self._reported:
             self._reported.remove(shard)
             self._on_reload(shard, is_logged and not has_shrunk)
-        elif has_shrunk:
+        elif has_shrunk:  # for example, loading or a manual repair cut off a corrupt tail
             self._on_loss(f"the AOF of {child.name} was loaded only in part", None)
         del self._written[shard]
 

@@ -1,16 +1,12 @@
-"""Tracks the directory that holds the AOF, which can differ from `dir` after CONFIG SET dir.
+"""Tracks which directory holds the AOF, and decides whether startup loads it.
 
-As in Redis, CONFIG SET dir leaves the AOF where it is, and the next rewrite creates the new files
-in `dir`. Unlike Redis, the server finds its AOF whether it restarts with the old `dir` or the new
-one. The directory without the AOF has a pointer file that names the other
-(persistence/aof/log_layout.place_of). The server locks both `dir` and the AOF's directory
-(persistence/files/ownership).
+The AOF is normally in `dir`, but CONFIG SET dir separates the two for a while:
 
-`AofLocation.find` also decides whether startup loads the AOF. Turning `appendonly` on starts a
-rewrite, and the new AOF is unusable until that rewrite finishes. If the server stops earlier, the
-next start loads the last snapshot or the previous AOF, whichever is newer, and begins a new AOF.
-Slots may have moved since the previous AOF was written, so it is loaded with its own saved slot
-map.
+1. As in Redis, the AOF stays in the old directory. The new `dir` gets a pointer file that names the
+   old one, and the server keeps both locked.
+2. The next rewrite creates the AOF in the new `dir`. Now the old directory gets the pointer file.
+
+So, unlike Redis, the server finds its AOF whether it restarts with the old `dir` or the new one.
 """
 
 from __future__ import annotations
@@ -106,11 +102,10 @@ class AofLocation:
         return has_mode() and self.base not in self._nested
 
     def nest(self) -> None:
-        """Move the AOF to the nested layout, if needed, before the server gets more shards.
+        """Move the AOF to appenddirname/shards if needed, before the server gets more shards.
 
-        That layout keeps the files of all shards inside appenddirname. This blocks on disk I/O, so
-        call it through `DATA_DISK.run`. Then send the new `self.path` to the shards. Raises
-        OSError.
+        This blocks on disk I/O, so call it through `DATA_DISK.run`. Afterwards, send the new
+        `self.path` to the shards. Raises OSError.
         """
         base = self.base
         if self.awaits_nesting and nesting.can_nest(base, self._name):
@@ -121,10 +116,10 @@ class AofLocation:
             logger.info("The AOF files of all shards are now in %s", self.path)
 
     def unnest(self) -> None:
-        """Move the AOF files back to where Redis keeps them, directly in appenddirname.
+        """Move the AOF from appenddirname/shards back to appenddirname, where Redis keeps it.
 
-        This undoes `nest`, which moved them into a subdirectory. Call it before the shard of a
-        single-shard server starts. If it fails, the files stay where they are.
+        Call this when a single-shard server starts, before the shard loads its data. If the move
+        fails, the files stay where they are.
         """
         if self.is_loaded and (base := self.base) in self._nested:
             with contextlib.suppress(OSError):
@@ -204,10 +199,10 @@ class AofLocation:
             await asyncio.sleep(POLL_SECONDS)
 
     def keep_start(self) -> None:
-        """Remember the current `dir` as a directory in which the server may restart.
+        """Remember the current `dir` as one that a restarted server may use.
 
-        Call this when `dir` matches the command line or the config file. If the AOF moves later,
-        each remembered directory gets a file that points to the AOF's new location.
+        Call this at startup and after CONFIG REWRITE. If the AOF moves later, each remembered
+        directory gets a file that points to the new location.
         """
         self._starts.add(Path(self._config["dir"]))
 
@@ -233,14 +228,14 @@ class AofLocation:
         if self.is_loaded:
             # An unfinished rewrite's marker would not match the AOF after new writes.
             log_layout.unmark_first_rewrite(self.path)
-            slot_files.restore_logged_map(self.path)
+            slot_files.restore_logged_map(self.path)  # the map that the AOF was written with
 
     @property
     def unloaded(self) -> str:
-        """The kind of data files ("rdb" or "aof") that startup may have skipped by mistake.
+        """The kind of file, "rdb" or "aof", that startup skipped but the operator may want loaded.
 
-        For example, a restored snapshot is skipped because `appendonly` is yes. The value is "" if
-        no such files were skipped, or if they have changed since startup.
+        For example, startup skips a restored snapshot if `appendonly` is yes. The value is "" if
+        there is no such file, or if it has changed since startup.
         """
         if self._unloaded is None:
             return ""
@@ -248,10 +243,10 @@ class AofLocation:
         return files.kind if files.fingerprint() == fingerprint else ""
 
     def _require_restored_name(self) -> None:
-        """Raise LayoutError if an AOF was restored under names that this server does not use.
+        """Raise LayoutError if a restored AOF does not match appenddirname and appendfilename.
 
-        The server's names are set by appenddirname and appendfilename. `shardctl restore` can get
-        them wrong when it writes to an empty directory, which has no files to take them from.
+        This can happen after `shardctl restore` into an empty directory, where it has to guess
+        those names.
         """
         own = self._name
         if (self.path / MARKER).exists() and own not in (names := stored_names(self.path)):
@@ -333,6 +328,11 @@ class AofLocation:
         return not all(map(is_signpost, paths))
 
     def _counts(self) -> bool:
+        """Return whether startup should load the AOF rather than the snapshot.
+
+        If the server stopped during the first rewrite after `appendonly` was turned on, the new AOF
+        is unusable. Startup then loads the previous AOF or the last snapshot, whichever is newer.
+        """
         if log_layout.has_all_bases(self.path):
             return True
         if which_is_newer(*self._files()) is Newer.AOF:
@@ -352,10 +352,10 @@ class AofLocation:
         return self.path, folder, file, Path(self._config["dir"]), name
 
     def stay(self, directory: Path) -> None:
-        """Record that the AOF stays where it is, just before CONFIG SET changes `dir`.
+        """Keep the AOF in its current directory when CONFIG SET changes `dir` to `directory`.
 
-        `directory` is the new `dir`. Unless the AOF is already there, write a file in `directory`
-        that points to the AOF, so that a restart finds it.
+        Call this just before the change. If the AOF is not in `directory`, a file written there
+        points to it, so that a restart finds it.
         """
         place = self.base
         if Path(self._config["dir"]) != directory:
@@ -365,29 +365,25 @@ class AofLocation:
             DATA_DISK.post(_note_place, directory, place)
 
     def _forget_note(self) -> None:
-        """Remove the pointer file in `dir`, which names the directory that holds the AOF.
-
-        The file is kept if `dir` has AOF files of its own, which would otherwise be loaded by
-        mistake. It is also kept if a restarted server may use this `dir`, and so need it to find
-        the AOF.
-        """
+        """Delete the file in `dir` that points to the AOF's directory, if no longer needed."""
 
         def forget() -> None:
+            # If `dir` has old AOF files, the pointer must stay, or a restart would load them.
             if not self._has_logs(directory):
-                # With the pointer, another server started there would use our AOF.
+                # Another server started there would follow the pointer, and use our AOF.
                 with contextlib.suppress(OSError):
                     log_layout.remove_pointer(directory)
 
         directory = Path(self._config["dir"])
+        # A directory in which this server may restart needs its pointer to find the AOF.
         if directory not in (self.base, *self._starts):
             DATA_DISK.post(forget)
 
     def leave(self, *, is_whole: bool) -> None:
-        """Save what is needed to load the AOF later, now that `appendonly` has been turned off.
+        """Handle `appendonly` being turned off, so that the AOF can still be loaded later.
 
-        That includes a copy of the slot map that the AOF was written with. Pass `is_whole=True` if
-        the AOF has every write so far. The AOF is then also marked as newer than the snapshot. All
-        files are written in the background.
+        `is_whole` means that the AOF has every write so far, so it is marked as newer than the
+        snapshot. The disk I/O runs in the background.
         """
         self._forget_note()
         DATA_DISK.post(self._close_logs, self.path, is_whole=is_whole)
@@ -396,25 +392,24 @@ class AofLocation:
         self._elsewhere = None
 
     def _close_logs(self, place: Path, *, is_whole: bool) -> None:
-        """Finalize the AOF files in `place` after `appendonly` is turned off.
+        """Finalize the AOF in the directory `place` after `appendonly` is turned off.
 
-        The slot map is saved with the files, so that they can still be loaded after slots move. A
-        map saved earlier is replaced only if `is_whole`, meaning that the AOF has every write so
-        far. This blocks, so it runs on the disk thread.
+        `is_whole` means that the AOF has every write so far. This blocks on disk I/O.
         """
         with contextlib.suppress(OSError):  # the next start then creates a new AOF
             log_layout.install_first_rewrite(place)
             log_layout.unmark_first_rewrite(place)
+            # Store the slot map with the AOF, so that it can be loaded after slots move. An
+            # incomplete AOF keeps the map that it already has.
             if is_whole:
                 slot_files.keep_logged_map(place)
             else:
                 self.keep_logged_map(place)
 
     def keep_logged_map(self, place: Path) -> None:
-        """Save a copy of the slot map for the AOF in `place`, unless it already has one.
+        """Store the slot-to-shard map with the inactive AOF in `place`, unless it already has one.
 
-        Use this for an AOF that is no longer being written. With the copy, it can be loaded even
-        after slots have moved. Raises OSError.
+        The AOF can then be loaded even after slots have moved to other shards. Raises OSError.
         """
         if self._has_logs(place) and not (place / slot_files.LOGGED_MAP).exists():
             slot_files.keep_logged_map(place)

@@ -1,16 +1,17 @@
-"""Coordinates AOF recovery, which the shards carry out (shards/durability/log_recovery).
+"""Tells each starting shard how to load its AOF, so that the shards end up consistent.
 
-When all shards start together, shard 0 recovers all their AOFs. This is a "joint recovery". Shards
-send these requests to the router:
+After a crash, the shards' AOFs may end at different points. So when all shards start together,
+shard 0 first repairs all the AOFs. This is called a joint recovery:
 
-    recover     asks how to load the shard's AOF. In a joint recovery, the router waits until all
-                have asked. It tells shard 0 to begin, and answers the others when that is done
-    recovered   reports shard 0's result, and asks how to load its own AOF
-    together    waits until all shards have finished a given step (shards/durability/resharding)
+1. Each shard sends "recover" to the router, and waits for the reply.
+2. Once all have asked, the router tells shard 0 to repair the AOFs.
+3. Shard 0 does so, and sends "recovered".
+4. The router replies to all shards, and each loads its own AOF.
 
-A shard that restarts on its own receives the outcomes of the transactions that were in flight when
-it died (persistence/commit/debts). It redoes its part of a committed transaction unless its AOF has
-that part, and discards its part of an aborted one.
+A shard that restarts on its own is told the outcome of each transaction that was in flight when it
+died. It redoes the committed writes that its AOF lacks, and discards the aborted ones.
+
+The shards' side is in shards/durability/log_recovery.
 """
 
 from __future__ import annotations
@@ -45,10 +46,10 @@ class Recovery:
         self.begin_anew()
 
     def begin_anew(self) -> None:
-        """Reset the recovery state, so that the next shards to start do a full AOF recovery.
+        """Reset the state, so that all shards' AOFs are recovered together, as at server startup.
 
-        A full recovery checks all shards' AOFs against each other, as at server startup. Call this
-        only after every shard process that has served clients has exited.
+        Call this before restarting all shards, once every shard process that has served clients has
+        exited.
         """
         # The workers' pending transactions whose outcome the joint recovery decides.
         self._resolved: set[int] = set()
@@ -67,11 +68,10 @@ class Recovery:
         self._recovered.set()
 
     def next_generation(self, positions: Iterable[Sequence[int] | None]) -> Generation | None:
-        """Begin a new AOF generation and return it, or None if there is only one shard.
+        """Begin and return a new generation: a section that starts at the same point in all AOFs.
 
-        A generation starts with a common header in all shards' AOFs, and recovery examines only the
-        writes after it. All shards must be paused. `positions` has the position up to which each
-        shard's AOF is durable, or None for an AOF that is new.
+        All shards must be paused. `positions` says how far each shard's AOF is fsynced, with None
+        for a new AOF. Return None if there is only one shard.
         """
         generation = Generation.after(self._last_number, positions, is_start=False)
         self._last_number = generation.number
@@ -79,28 +79,24 @@ class Recovery:
         return self.generation
 
     def answer(self, shard: Child, message: Recovering) -> Any:
-        """Handle a shard's request during AOF recovery. Return the reply, or an awaitable of it.
-
-        "recover" asks how the shard should load its AOF. "recovered" asks the same, after reporting
-        the result of repairing all AOFs. "together" waits until all shards have finished a step.
-        """
+        """Handle a shard's request during AOF recovery. Return the reply, or an awaitable of it."""
         match message["op"]:
             case "recover":
                 return self._recover(shard)
-            case "recovered":
+            case "recovered":  # shard 0 has repaired all AOFs
                 self._adopt(message)
                 return self._outcome(shard.index)
-            case _:
+            case _:  # "together": wait until all shards have finished the same startup step
                 return None if self._serving else self._step(message["step"]).done(shard.index)
 
     def _step(self, name: str) -> Step:
         return self._steps.setdefault(name, Step(self.shards))
 
     async def _recover(self, shard: Child) -> dict[str, Any] | None:
-        """Return the reply to a starting shard's "recover" request: how to load its AOF.
+        """Wait until a starting shard may load its AOF, and return instructions for doing so.
 
-        If all shards are starting, shard 0 is told to recover all AOFs, and the others wait for it.
-        Return None if the shard dies while it waits.
+        If all shards are starting, shard 0 is instead told to repair all AOFs while the others
+        wait. Return None if the shard dies meanwhile.
         """
         index, epoch = shard.index, shard.epoch
         if self.settlement is not None:

@@ -9,11 +9,10 @@ from router.control.supervisor.child import Child
 
 
 class Respawns:
-    """Tracks the shards that are down and need special handling when they reload their data.
+    """Tracks the shards that are down and will not load their data in the usual way.
 
-    There are two cases. A `pinned` shard must load its AOF, even though `appendonly` was turned off
-    while the shard was down. An `abandoned` shard starts empty if loading fails again. Both marks
-    are cleared once the shard is ready.
+    A `pinned` shard loads its AOF, although `appendonly` was turned off while it was down. An
+    `abandoned` shard starts empty if its next load fails.
     """
 
     def __init__(self) -> None:
@@ -24,8 +23,8 @@ class Respawns:
     def pin(self, shards: Iterable[Child], place: Path) -> None:
         """Make the shards that are down load the AOF in the directory `place` when they restart.
 
-        Call this when `appendonly` is turned off, because the AOF still has the latest data of
-        those shards. Do not call it if the AOF has no base file yet.
+        Call this when `appendonly` is turned off, because only the AOF has those shards' latest
+        data. The AOF must have a base file.
         """
         for shard in shards:
             if shard.joined and not shard.ready:

@@ -1,28 +1,21 @@
 """Runs AOF rewrites: for BGREWRITEAOF, when the AOF has grown, and on enabling `appendonly`.
 
-Each shard has its own AOF. A rewrite has these steps:
+Each shard has its own AOF: a base file, incr files and a manifest, as in Redis. The shards rewrite
+their AOFs together, in these steps:
 
     prepare     each shard creates its next incr file, and adds it to its manifest
-    cut         the snapshot point. With all shards paused, every AOF is fsynced, and each shard
-                switches to its new incr file and starts writing a base file of its current data
+    cut         all shards pause and fsync their AOFs. Each switches to its new incr file, starts
+                writing a base file of its current data, and resumes
     saved       the base files are on disk
     finish      each shard writes a manifest in which the new base replaces the files it covers
     commit      that manifest replaces the old one
 
-A crash at any step is safe. Until the commit, an AOF consists of its old files plus the new incr
-file, so it is complete. It also does not matter if only some shards have committed: the fsync at
-the cut made every earlier transaction durable on all its shards. The cut starts a new section of
-every AOF, called a generation (see persistence/aof/recovery).
+A crash at any step is safe. Until the commit, the old files and the new incr file hold every write.
+It is also safe if only some shards have committed, because the fsync at the cut made every earlier
+transaction durable on all its shards.
 
-In two cases the AOF is incomplete until a rewrite succeeds. WAITAOF then waits (`is_whole`), and
-the rewrite is retried as often as needed:
-- `appendonly` has just been enabled, so there is no base file yet (`has_base`). A shard that dies
-  at this stage loads its last snapshot.
-- An fsync has failed, so any part of the AOF may be lost.
-
-After CONFIG SET dir, the new incr and base files are created in the new directory. The old AOFs
-stay in use, and link to the new incr files, until all base files are complete (`_move`). If the
-rewrite fails, another one is scheduled to bring the files back into one directory.
+The AOF is *incomplete* just after `appendonly` is enabled, and after a failed fsync. Only a rewrite
+can fix that, so rewrites are retried until one succeeds. WAITAOF waits meanwhile.
 """
 
 from __future__ import annotations
@@ -114,7 +107,9 @@ class Rewriter:
         self.rewrites = 0
         self.failures = 0  # consecutive failures
         self.copied_bytes = 0
-        self.has_base = True  # also True if the AOF is disabled
+        # False from enabling the AOF until its first rewrite ends. A shard that dies meanwhile
+        # loads its last snapshot.
+        self.has_base = True
         self.is_whole = asyncio.Event()  # set unless the AOF lacks a base or an fsync failed
         self.is_whole.set()
         self._has_stale_aof = False  # an old AOF may still need its own copy of the slot map
@@ -124,8 +119,7 @@ class Rewriter:
     def settle(self) -> bool:
         """Prepare the AOF at startup, and return whether to load it.
 
-        Delete any temporary AOF backups that the last run left behind. If the AOF is enabled but
-        will not be loaded, schedule a rewrite to create it.
+        If the AOF is enabled but will not be loaded, schedule a rewrite to create it.
         """
         for left in (self.place.base / BACKUPS).glob(f"{UNFINISHED}*"):  # abandoned backups
             shutil.rmtree(left, ignore_errors=True)
@@ -182,6 +176,8 @@ class Rewriter:
             # After a resize to one shard, the AOF still has the layout of the count at startup.
             if max(len(self._supervisor.shards), self._supervisor.plan.shards) > 1:
                 await self.nest(is_required=False)
+            # After CONFIG SET dir, the new files go to the new directory. The old AOFs stay in use,
+            # and link to the new incr files, until `_move` switches over.
             directory = self._target = self.place.home if self.has_base else self.place.path
             if not self.has_base or directory != self.place.path:
                 await self._mark_pending(directory)
@@ -199,21 +195,20 @@ class Rewriter:
         self._tasks.spawn(self._finish(switched, second, epochs))
 
     async def _cut(self, directory: Path, *, base: bool) -> list[int]:
-        """Switch all AOFs to new incr files in `directory` at one point in time.
+        """Switch all shards to new AOF incr files in `directory`, at one point in time.
 
-        With `base`, the shards also start writing new base files. Return each shard's epoch, a
-        number that changes when the shard restarts. Raises SaveError.
+        With `base`, they also start writing new base files. Return each shard's restart count.
+        Raises SaveError.
         """
         return await (await self._prepare_cut(directory, base=base))()
 
     async def _prepare_cut(
         self, directory: Path, *, base: bool
     ) -> Callable[[], Awaitable[list[int]]]:
-        """Create new incr files in `directory`, and return a function that switches to them.
+        """Create new AOF incr files in `directory`, and return a function that switches to them.
 
-        The shards are paused only while the returned function runs. With `base`, they also start
-        writing new base files at the switch. The function returns each shard's epoch (restart
-        counter), so that the caller can detect a later restart.
+        That function pauses all shards for the switch, and returns each shard's restart count. With
+        `base`, it also makes the shards start writing new base files.
         """
         epochs, switched = self.barrier.epochs, self._switched
         log, target = self._config["appendonly"], str(directory)
@@ -250,11 +245,10 @@ class Rewriter:
             raise SaveError("appendonly was changed during the rewrite")
 
     async def nest(self, *, is_required: bool) -> None:
-        """Move the AOF to appenddirname/shards, where shards added later will also keep theirs.
+        """Move the AOF to appenddirname/shards, so that a backup of appenddirname gets all shards.
 
-        A backup job that copies only appenddirname then still gets every shard's AOF (see
-        persistence/aof/nesting). Call this before adding a shard, while holding Resource.DATASET. A
-        failure raises SaveError if `is_required`, and is otherwise only logged.
+        Call this before adding a shard, while holding the Resource.DATASET lock. A failure raises
+        SaveError if `is_required`, and is otherwise only logged.
         """
         if not self.place.awaits_nesting:
             return
@@ -277,10 +271,8 @@ class Rewriter:
     async def prepare_generation(self) -> Callable[[], Awaitable[None]]:
         """Create each shard's next AOF incr file, and return a function that switches to them.
 
-        That function briefly pauses clients, so that all shards switch at the same point. This
-        point starts a new "generation" of the AOFs. Creating the files pauses nothing.
-
-        Hold Resource.DATASET for both calls. Both can raise SaveError, and do nothing if the AOF is
+        That function briefly pauses clients, so that all shards switch at the same point. Hold the
+        Resource.DATASET lock for both calls. Both can raise SaveError, and do nothing if the AOF is
         off.
         """
         switch = await self._prepare_cut(self.place.path, base=False) if self.is_on else None
@@ -297,12 +289,10 @@ class Rewriter:
 
     @contextlib.asynccontextmanager
     async def when_complete(self, operation: Operation) -> AsyncIterator[None]:
-        """Wait until the AOF is complete or disabled, then run the `with` block.
+        """Wait until the AOF is complete or off, then hold `operation`'s locks for the block.
 
-        The AOF is incomplete if it has no base file yet or an fsync has failed, and only a rewrite
-        can fix that. Raises SaveError if the rewrite fails or does not start.
-
-        The block holds the locks that the scheduler requires for `operation`.
+        The AOF is incomplete just after it is enabled and after a failed fsync, until a rewrite
+        succeeds. Raises SaveError if that rewrite fails or does not start.
         """
         while True:
             async with self._scheduler.run(operation):
@@ -349,13 +339,13 @@ class Rewriter:
 
         await DATA_DISK.run(write)
 
-    async def _finish(self, switched: int, second: int, epochs: Sequence[int]) -> None:
-        """Wait for the shards' new base files, commit them, and record the rewrite's result.
-
-        The arguments date from the start of the rewrite, and `second` is that Unix time. `switched`
-        is a copy of the counter `self._switched`, which is incremented to cancel a rewrite.
-        `epochs` identifies each shard's process, to detect a restart.
-        """
+    async def _finish(
+        self,
+        switched: int,  # `self._switched` when the rewrite began, to detect a cancellation
+        second: int,  # the Unix time when it began
+        epochs: Sequence[int],  # each shard's restart count when it began
+    ) -> None:
+        """Wait for the shards' new AOF base files, commit them, and record the rewrite's result."""
         began = self.started or time.monotonic()
         counts = False  # whether some shards may have committed the new base
         try:
@@ -425,22 +415,18 @@ class Rewriter:
     async def _commit_first(self, switched: int) -> None:
         """Commit the first rewrite after enabling `appendonly`, which makes older AOFs obsolete.
 
-        Raises SaveError on failure, or if `appendonly` was toggled during the rewrite. `switched`
-        detects that: it is the number of toggles (`_switched`) when the rewrite began.
+        Raises SaveError on failure, or if the rewrite was cancelled. `switched` is the cancellation
+        counter (`self._switched`) from when the rewrite began.
         """
         async with self._scheduler.run(Operation.COMMIT_AOF):
             self._require_unswitched(switched)
             await _on_disk(log_layout.commit_first_rewrite, self.place.path)
 
     async def _move(self, directory: Path, switched: int, epochs: Sequence[int]) -> None:
-        """Finish a rewrite into a new `directory` by making the files there the current AOF.
+        """Switch to the AOF that a rewrite has written to a new `directory`, after CONFIG SET dir.
 
-        The old files are not deleted. Raises SaveError on failure.
-
-        The move is refused if `appendonly` was toggled or a shard restarted during the rewrite. (A
-        restarted shard would still be writing to the old files.) To detect this, the caller passes
-        two counters as they were when the rewrite began: `switched` is `self._switched`, and
-        `epochs` has each shard's restart count.
+        The old files are not deleted. Raises SaveError on failure, or if the rewrite was cancelled
+        or a shard has restarted.
         """
 
         def move() -> None:
@@ -452,7 +438,7 @@ class Rewriter:
 
         async with self._scheduler.run(Operation.MOVE_AOF):
             self._require_unswitched(switched)
-            if epochs != self.barrier.epochs:
+            if epochs != self.barrier.epochs:  # a restarted shard still writes to the old files
                 raise SaveError("a shard restarted during the operation")
             await _on_disk(move)
 
@@ -593,9 +579,7 @@ class Rewriter:
     async def is_complete(self, seconds_max: float) -> bool:
         """Fsync the AOFs. Return whether they are loadable and have all acknowledged writes.
 
-        Wait up to `seconds_max` for the shards to fsync. A timeout does not make the result False:
-        a slow shard has already written its acknowledged commands to its AOF, and will fsync them
-        when it exits.
+        Wait up to `seconds_max` for the fsyncs. A timeout does not make the result False.
         """
         message: SyncAof = {"op": "settle-log"}
         links = [shard.link for shard in self._supervisor.shards if shard.link is not None]
@@ -605,18 +589,20 @@ class Rewriter:
         problems = [request.exception() for request in requests if request.done()]
         for request in requests:
             request.cancel()
+        # A slow shard is not a failure: it has already written its acknowledged commands to its
+        # AOF, and will fsync them when it exits.
         failed = any(isinstance(problem, ControlFailure) for problem in problems)
         if not self.is_whole.is_set():
             self.failures = 0  # shutdown is waiting, so skip the backoff
         return not failed and self.is_whole.is_set()
 
     async def begin_log(self, in_exec: bool) -> None:
-        """Enable the AOF by starting a rewrite. Writes are logged from its snapshot point on.
+        """Start the rewrite that creates the AOF after `appendonly` is turned on. Raises SaveError.
 
-        The rewrite is scheduled for later if another operation, such as a save, holds
-        Resource.DATASET. The same goes inside EXEC (`in_exec`), where the rewrite would wait for
-        the EXEC's own locks. Raises SaveError.
+        Inside EXEC (`in_exec`), or during another operation such as a save, only schedule it.
+        Writes are not logged until the rewrite has started.
         """
+        # Inside EXEC, the rewrite would wait for the EXEC's own locks.
         if in_exec or self._scheduler.in_use(Resource.DATASET):
             await self._mark_pending(self.place.path)
             self.scheduled = True

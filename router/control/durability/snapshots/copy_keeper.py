@@ -1,10 +1,11 @@
-"""Keeps dir/dbfilename up to date as a single-file copy of a multi-shard snapshot.
+"""Merges the shards' snapshot files into one ordinary RDB file, dir/dbfilename, for backups.
 
-With `rdb-merged-copy no`, the copy is removed instead.
+Each shard saves its own RDB file, and those files are the real snapshot. The merged file is only a
+copy, made with each save unless `rdb-merged-copy` is off. So a failed merge loses no data. It is
+retried, and LASTSAVE does not advance until it succeeds.
 
-The copy is made by merging the shards' files, which are the real snapshot. So a failed merge loses
-nothing: it is retried, and LASTSAVE does not advance until it succeeds. To distinguish the copy
-from a file that an operator put there, see persistence/files/merged_copy.py.
+An operator may also put a backup at dir/dbfilename. persistence/files/merged_copy tells such a file
+from the server's own copy.
 """
 
 from __future__ import annotations
@@ -138,12 +139,10 @@ class CopyKeeper:
                 job.discard()
 
     async def publish(self, directory: Path, name: str, last_save: float) -> str:
-        """After a save, merge the shards' RDB files into the single file `directory`/`name`.
+        """After a save, merge the shards' RDB files into directory/name. Return an error, or "".
 
-        Wait for the merge, and return an error message, or "" on success. Until a merge succeeds,
-        LASTSAVE keeps reporting `last_save`, the time of the previous save.
-
-        With `rdb-merged-copy no`, remove any earlier merged file instead.
+        Until a merge succeeds, LASTSAVE keeps reporting `last_save`, the time of the previous save.
+        With `rdb-merged-copy no`, this removes any earlier merged file instead.
         """
         if self._task is not None:
             self._task.cancel()
@@ -158,11 +157,10 @@ class CopyKeeper:
         return (self.error or INTERRUPTED) if self._is_due else ""
 
     async def tick(self, *, may_merge: bool) -> None:
-        """Do the periodic upkeep of the RDB file that is merged from the shards' snapshots.
+        """Keep dir/dbfilename, the merged copy of the shards' RDB files, up to date.
 
-        If `rdb-merged-copy` has changed since the last call, apply the change: remove the file if
-        it is now off, or check whether the file is outdated if it is now on. If it has not changed
-        and `may_merge` is true, start a merge if one is due.
+        Call this periodically, and after CONFIG SET. It applies a change of `rdb-merged-copy`, or
+        else starts a pending merge if `may_merge`.
         """
         has_waited = self._ticking.locked()  # a save may have begun meanwhile
         async with self._ticking:
@@ -193,11 +191,10 @@ class CopyKeeper:
         self._next_try, self._delay = 0.0, RETRY_SECONDS
 
     async def _merge(self, directory: Path, name: str, *, is_retry: bool) -> None:
-        """Merge the shards' snapshot files into directory/name.
+        """Merge the shards' RDB files into directory/name.
 
-        `is_retry` means that this merge makes up for a failed or skipped one, instead of being part
-        of a save. A retry never overwrites a file that an operator has put there. A save does, as
-        in Redis.
+        `is_retry` means that the merge is not part of a save. Unlike a save, a retry never
+        overwrites a file that an operator has put there.
         """
         find = _snapshot_to_copy if is_retry else lambda directory, _: read_manifest(directory)
 
@@ -249,10 +246,10 @@ class CopyKeeper:
 
 
 def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
-    """Check whether the shards' RDB files must be merged again into the file directory/name.
+    """Check whether directory/name, the merged copy of the shards' RDB files, needs a new merge.
 
-    Return (whether they must, a time or None). If the existing file was merged from an older
-    snapshot, the time says when that file was created. Raises LayoutError, OSError.
+    Return (needs a merge, creation time). The time is None unless the file is a copy of an older
+    snapshot. Raises LayoutError, OSError.
     """
     if (manifest := _snapshot_to_copy(directory, name)) is None:
         return False, None
@@ -262,10 +259,10 @@ def _inspect_copy(directory: Path, name: str) -> tuple[bool, float | None]:
 
 
 def _remove_copy(directory: Path, name: str) -> None:
-    """Delete directory/name, the RDB file that this server merged from the shards' files.
+    """Delete directory/name, the merged copy of the shards' RDB files.
 
-    A file that is not known to be such a merged copy is moved aside instead. A file that the next
-    startup would load, such as one that an operator has restored, is left alone.
+    If this server may not have written the file, move it aside instead. If a restart would load the
+    file, such as a restored backup, leave it in place.
     """
     path = directory / name
     if (manifest := _snapshot_to_copy(directory, name)) is None:
@@ -282,11 +279,10 @@ def _remove_copy(directory: Path, name: str) -> None:
 
 
 def _snapshot_to_copy(directory: Path, name: str) -> Manifest | None:
-    """Return the manifest of the per-shard snapshot to merge into the RDB file directory/name.
+    """Return the manifest of the shards' RDB files, if they may be merged into directory/name.
 
-    Return None if the per-shard files are missing. Also return None if a restart would load
-    directory/name instead, for example because an operator has put a backup there. Raises
-    LayoutError, OSError.
+    Return None if those files are missing, or if the merge would overwrite a file that a restart
+    would load, such as a restored backup. Raises LayoutError, OSError.
     """
     manifest = read_manifest(directory)
     if manifest is None or not merged_copy.has_shard_files(directory, name, manifest):

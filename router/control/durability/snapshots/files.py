@@ -59,21 +59,16 @@ class SnapshotFiles:
             self.loaded_position = startup.saved_position(*self.saved_in)
 
     async def loaded(self, *, skipped: bool = False) -> None:
-        """Tidy up the snapshot files after the shards have loaded their data.
-
-        If the shards loaded a backup that an operator put at dir/dbfilename, move the old per-shard
-        files aside (restoring.py).
-
-        With `rdb-merged-copy`, the server keeps a merged copy of the per-shard files at
-        dir/dbfilename. If that copy is out of date, schedule a new merge.
+        """Tidy up the snapshot files once the shards have loaded their data.
 
         `skipped` means that the snapshot on disk was not loaded, and must be left as it is.
         """
         if not skipped:
             self.copy.found(*self.saved_in)
+        # If the shards loaded an operator's backup, move their old RDB files aside.
         with contextlib.suppress(SaveError):  # the next save tries again
             await self._finish_restore()
-        await self.copy.tick(may_merge=False)
+        await self.copy.tick(may_merge=False)  # check whether dir/dbfilename needs a new merge
 
     async def _finish_restore(self) -> None:
         async with self._finishing_restore:
@@ -108,8 +103,8 @@ class SnapshotFiles:
     async def prepare(self, pid: int) -> int:
         """Choose the temporary file paths for a new save, and return the save's sequence number.
 
-        On a single-shard server, the file is named temp-<pid>.rdb, as in Redis. A `pid` of 0 stands
-        for the shard's PID. With several shards, `pid` is ignored. Raises SaveError.
+        `pid` only names a single-shard server's file: temp-<pid>.rdb, as in Redis. Pass 0 to use
+        the shard's PID. Raises SaveError.
         """
         await self._finish_restore()
         self.target = directory, _ = self.place()
@@ -161,11 +156,9 @@ class SnapshotFiles:
         """Make the RDB files that were just written to `directory` the current snapshot.
 
         With one shard, rename the file `temporary` to dbfilename. With several, write a manifest
-        that records the save's `number` and each shard's `slots`.
-
-        This runs in the disk thread. It may read the router's state, which cannot change during a
-        save.
+        that records the save's sequence `number` and each shard's `slots`.
         """
+        # This runs on the disk thread, but the state that it reads cannot change during a save.
         _, name = self.target
         shards = len(self._supervisor.shards)
         if shards == 1:

@@ -1,8 +1,8 @@
 """Merges the shards' RDB files into one temporary file, in a child process if they are large.
 
-The child reports its result on a pipe. After a success, it keeps the old snapshot files open until
-it is killed. Otherwise the router, when it renames new files over them, would have to wait while
-their disk blocks are freed. That can take half as long as writing the files did.
+The child reports its result on a pipe. After a success, it stays alive until it is killed, to keep
+the previous snapshot's files open. Replacing a file that nobody has open frees its disk blocks,
+which can take half as long as writing them did. This way the child waits for that, not the router.
 """
 
 from __future__ import annotations
@@ -53,10 +53,9 @@ class MergeJob:
     ) -> None:
         """Start merging the RDB files at `paths`. Raises MergeError, OSError.
 
-        `growing` means that the shards are still writing those files.
-
-        `replaced` lists old files that the caller is about to replace by renaming. They are kept
-        open until `discard`, so that the renames need not wait for their disk blocks to be freed.
+        `growing` means that the shards are still writing those files. `replaced` lists old files
+        that the caller will rename new ones over. They are held open until `discard`, which makes
+        those renames fast.
         """
         try:
             opened = await DATA_DISK.run(self._open, paths, growing, replaced)
@@ -76,13 +75,10 @@ class MergeJob:
     def _open(
         self, paths: Sequence[Path], growing: bool, replaced: Sequence[Path]
     ) -> tuple[Sequence[BinaryIO], BinaryIO, list[int]] | None:
-        """Open the RDB files to merge and the output, and return (sources, output, descriptors).
+        """Open the files for a merge, and return (sources, output, descriptors to keep open).
 
-        The merge process must keep the descriptors open. They belong to the sources, the output,
-        and the old files in `replaced` (see `start`).
-
-        `growing` means that the shards are still writing `paths`. If the files are complete and
-        small, merge them right here instead, and return None.
+        Small RDB files are merged right away instead, and the result is None. That does not apply
+        while the shards are still writing them (`growing`).
         """
         sources = [self._files.enter_context(path.open("rb")) for path in paths]
         output = self._files.enter_context(self.path.open("wb"))

@@ -1,7 +1,8 @@
-"""Decides whether to load a snapshot from dir/dbfilename or from the per-shard RDB files.
+"""Decides whether startup loads the shards' own RDB files or the single file dir/dbfilename.
 
-An operator restores a backup by replacing dir/dbfilename. The shards' files stay in place until
-that backup has loaded successfully, so a corrupt backup changes nothing.
+A server with several shards normally loads one RDB file per shard. To restore a backup, an operator
+puts it at dir/dbfilename, and the next start loads that file instead. The shards' files stay in
+place until the backup has loaded, so a corrupt backup changes nothing.
 """
 
 from __future__ import annotations
@@ -17,13 +18,10 @@ from router.control.durability.snapshots.merge_job import TEMPORARY
 
 
 def settle_copy(directory: Path, name: str) -> None:
-    """At startup, move the RDB file `name` aside if the per-shard snapshots take precedence.
+    """At startup, move the RDB file directory/name aside if the shards' RDB files supersede it.
 
-    The file stays if this server created it by merging per-shard snapshots. Either way, the
-    snapshot manifest then records the file's fingerprint, or that the file is absent.
-
-    Neither the file nor the manifest changes if the file is the one to load, as when an operator
-    has restored it from a backup.
+    The file stays if startup will load it, as with a backup that an operator has just restored. It
+    also stays if this server created it by merging the shards' files.
     """
     path = directory / name
     try:
@@ -48,6 +46,7 @@ def settle_copy(directory: Path, name: str) -> None:
                 path,
             )
             logger.warning("Moved %s to %s", path, superseded.set_aside_plain(directory, name))
+        # Record the file's hash, or its absence, to recognize a backup that is put there later.
         merged_copy.record_present(directory, name, manifest)
     except LayoutError:
         pass  # the code that loads the snapshot reports it
@@ -56,13 +55,10 @@ def settle_copy(directory: Path, name: str) -> None:
 
 
 def begin_restore(directory: Path, name: str) -> bool:
-    """Return whether an operator has replaced the RDB file `name`, for example with a backup.
+    """Return whether to load the RDB file directory/name instead of the shards' own RDB files.
 
-    `directory` and `name` are dir and dbfilename. A replaced file is loaded instead of the shards'
-    own RDB files, and this function logs a warning about that.
-
-    If there is no sharded snapshot, return False, and log at info level that the file is being
-    loaded, if it exists. Raises LayoutError, OSError.
+    That is the case if an operator has put a backup there, or if the shards' files are incomplete.
+    Return False if there is no per-shard snapshot at all. Raises LayoutError, OSError.
     """
     if is_restored := snapshot_set.is_restored(directory, name):
         logger.warning(

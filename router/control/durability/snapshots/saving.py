@@ -1,10 +1,9 @@
 """Saves a snapshot of all shards: on request, after FLUSHALL and at shutdown.
 
-1. All shards pause (../barrier.py).
-2. Each shard starts its snapshot. The code calls this snapshot point the "cut".
-3. The shards resume, and write their files in the background.
-4. The files are committed together (persistence/files/snapshot_set).
-5. They are merged into one RDB file, dir/dbfilename, called the "merged copy" (copy_keeper.py).
+1. All shards pause, so that they save the same point in time. The code calls that point the "cut".
+2. Each shard starts its snapshot and resumes. It writes its own RDB file in the background.
+3. Once all files are written, they replace the previous snapshot together.
+4. The files are also merged into one RDB file, dir/dbfilename, for backups (copy_keeper.py).
 
 The shard's side is in shards/durability/saving.
 """
@@ -123,19 +122,14 @@ class Saver:
     async def save(self, *, keep: bool = False) -> str:
         """Save the dataset, and wait until it is on disk. Raises SaveError.
 
-        Return "", or an error message if the shards' files were saved but could not be merged into
-        dir/dbfilename. Shards normally resume as soon as the snapshot has begun. With `keep`, they
-        stay paused until the caller calls `barrier.release`.
+        Return "", or an error message if the shards' RDB files were saved but could not be merged
+        into dir/dbfilename. With `keep`, writes stay paused until `barrier.release` is called.
         """
         async with self._scheduler.run(Operation.SAVE):
             return await self._save(keep=keep)
 
     async def _save(self, *, keep: bool = False) -> str:
-        """Save the dataset as `save` does, for a caller that already holds Resource.DATASET.
-
-        Return "", or an error message if the shards' files could not be merged into one RDB file.
-        With `keep`, the shards stay paused until the caller calls `barrier.release`.
-        """
+        """Save the dataset like `save`, for a caller that holds the Resource.DATASET lock."""
         number = await self._cut(keep=keep, pid=os.getpid())
         self.saves += 1
         try:
@@ -282,26 +276,22 @@ class Saver:
     def flushed(self, shard: Child, changes: int) -> None:
         """Handle a FLUSHALL on `shard`: abort any background save of the old data.
 
-        If save points are configured, an empty snapshot will replace the old one, so the shard's
-        changes so far count as saved. `changes` is the current value of the shard's change counter.
+        If save points are configured, a new save becomes due. `changes` is the shard's total count
+        of changes, including the flush.
         """
         self.abandon()
         if self._config["save"]:
-            self.unsaved.reset_shard(shard, changes)
+            self.unsaved.reset_shard(shard, changes)  # the empty snapshot will cover these changes
             self._flushes += 1
 
     async def save_flushed(self, *, patiently: bool) -> None:
-        """Save the empty dataset, so that a restart cannot bring back what FLUSHALL deleted.
+        """Save the empty dataset after FLUSHALL, if save points are set and the AOF is off.
 
-        Do nothing if no save points are configured. With the AOF on, leave the snapshot to a later
-        background save, because the AOF already records the FLUSHALL. A failed save is retried
-        later.
-
-        Another operation, such as a full sync, may have the dataset locked (Resource.DATASET). With
-        `patiently`, wait for it to finish. Otherwise return, and leave the snapshot to a background
-        save. Pass False if a shard made the request, because the shard may be blocking all clients
-        until this returns.
+        This keeps a restart from bringing the deleted keys back. If another operation has locked
+        the dataset, wait for it if `patiently`, and otherwise leave the save for later. Pass False
+        if a shard is asking, because it may be blocking all clients until this returns.
         """
+        # The AOF already records the FLUSHALL, so with it on, a later background save is enough.
         if not self._config["save"] or self._config["appendonly"]:
             return
         if patiently:
@@ -325,14 +315,17 @@ class Saver:
                 with contextlib.suppress(SaveError):  # SavePoints retries it
                     await self._save()
 
-    async def _cut(self, *, keep: bool, alone: bool = False, pid: int = 0) -> int:
+    async def _cut(
+        self,
+        *,
+        keep: bool,
+        alone: bool = False,
+        pid: int = 0,  # a single shard writes to temp-<pid>.rdb; 0 means its own PID
+    ) -> int:
         """Start all shards' snapshots at one point in time, and return the save's sequence number.
 
-        Writes are paused while the snapshots start. With `alone`, reads are paused too. With
-        `keep`, the shards stay paused afterwards. Raises SaveError.
-
-        `pid` matters only if the server has one shard. That shard writes to temp-<pid>.rdb, as
-        Redis does, and uses its own PID if `pid` is 0.
+        Writes are paused meanwhile, and also reads if `alone`. With `keep`, they stay paused
+        afterwards. Raises SaveError.
         """
         shards = self._supervisor.shards
         self._supervisor.plan.locate_files()

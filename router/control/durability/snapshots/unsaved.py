@@ -36,8 +36,8 @@ class UnsavedChanges:
     def reset(self, saved: dict[int, tuple[int, int]]) -> None:
         """Restart the count of unsaved changes after a snapshot.
 
-        `saved` maps each shard's index to its (epoch, change counter) at the snapshot point. A
-        shard's epoch changes when it restarts, so it shows whether the counter is still comparable.
+        `saved` maps each shard's index to its (restart count, change counter) when the snapshot
+        began.
         """
         self._saved = saved
         self._of_removed = 0
