@@ -89,10 +89,10 @@ class Publisher:
         self._board.changed_at[0] = time.monotonic_ns()
 
     def _info_state(self) -> object:
-        """Return a value that changes when INFO's status fields do, to invalidate cached INFO.
+        """Return the current values behind INFO's status fields, such as whether a save is running.
 
-        It covers the fields that can change without an admin command, such as whether a save is
-        running. It does not cover the processes' stats.
+        When the result changes, the workers' cached INFO text is outdated. Statistics are not
+        included.
         """
         parts = self._parts
         saver, rewriter, resync, bus = parts.saver, parts.rewriter, parts.resync, parts.bus

@@ -81,9 +81,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
 async def _run(server: Assembly) -> int:
     """Start the child processes, serve clients until a shutdown or upgrade, and stop them.
 
-    Return this process's exit code. After an upgrade, return a special value instead: REPLACED if
-    the new server has taken over, or GO_ON if the upgrade failed and this server must resume
-    serving.
+    Return the exit code, or REPLACED after a successful upgrade, or GO_ON after a failed one.
     """
     config, startup, supervisor = server.config, server.startup, server.supervisor
     logger.info("Server initialized")
@@ -167,13 +165,11 @@ async def _begin_serving(server: Assembly) -> None:
 
 
 def _background_loops(server: Assembly) -> Iterable[Awaitable[None]]:
-    """Return the background coroutines that run for as long as the server serves clients.
-
-    Some components, such as the watchdog, are built here instead of in `Assembly`. That keeps them
-    from acting while the data is loading, and lets them start afresh after a failed upgrade.
-    """
+    """Return the background coroutines that run for as long as the server serves clients."""
     config, supervisor, replication = server.config, server.supervisor, server.replication
     holds, shape = server.moves.holds, (server.reshaper, server.regrouping)
+    # Components are built here, not in `Assembly`, so that they cannot act while the data is
+    # loading, and start afresh after a failed upgrade.
     watchdog = Watchdog(
         supervisor,
         lambda: stuck_timeouts(config),

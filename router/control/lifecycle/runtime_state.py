@@ -1,13 +1,9 @@
-"""Carries the directives and ACL users that were changed at run time across an upgrade.
+"""Keeps changes made with CONFIG SET or ACL commands across a live upgrade.
 
-The new process reads the configuration files again. For each directive or user that was changed at
-run time, it then chooses between the runtime value and the file:
-
-- If the entry in the file is as the old process loaded or last wrote it, the runtime value wins.
-- If the entry in the file has been edited since, the file wins and the conflict is logged.
-
-The runtime value also wins in two special cases. One is a user whom the file would newly allow to
-log in without a password. The other is the primary or replica role, if sentinel-group is set.
+The new server reads the configuration files again, so it would lose changes that were never saved
+to them. The old server therefore sends it those changes. The new server applies each one, unless
+someone has also edited that directive or user in the file. The file then wins, and the conflict is
+logged.
 """
 
 from __future__ import annotations
@@ -76,6 +72,7 @@ class RuntimeState:
         kept = []
         for name, (loaded, current) in self.directives.items():
             in_file = name in config.given and name not in config.options
+            # In a sentinel group, the current role always wins over the file.
             in_file &= not (name == "replicaof" and config["sentinel-group"])
             if in_file and as_text(name, config.requested(name)) not in (loaded, current):
                 logger.warning("Upgrade: the edited config file overrides the value of %s", name)
@@ -95,6 +92,7 @@ class RuntimeState:
         for shown, (loaded, current) in self.users.items():
             name = bytes_of(shown)
             in_file = acl.loaded.get(name)
+            # An edited file must not newly let the user log in without a password.
             would_open = is_open(in_file) and not is_open(current)
             if in_file not in (loaded, current) and not would_open:
                 logger.warning("Upgrade: the edited configuration overrides ACL user %r", shown)
@@ -126,9 +124,6 @@ def is_open(rules: UserRules) -> bool:
 
 
 def as_text(name: str, value: Any) -> str:
-    """Format the value of directive `name` as an argument for CONFIG SET.
-
-    Strings are returned unchanged, and other values are formatted as CONFIG GET shows them. That
-    format is not used for strings, because it can drop a flag of notify-keyspace-events.
-    """
+    """Format the value of directive `name` as an argument for CONFIG SET."""
+    # Strings bypass `show`, which can drop a flag of notify-keyspace-events.
     return value if isinstance(value, str) else BY_NAME[name].kind.show(value)

@@ -11,11 +11,11 @@ from router.control.supervisor.child import Child
 
 
 async def save_for_successor(saver: Saver, shard: Child) -> tuple[Path, int]:
-    """Write a shard's data to a file for its replacement process to load. Raises SaveError.
+    """Write a shard's data to a file that its replacement process will load.
 
-    Return the file's path and the shard's number of unsaved changes. The file is not part of any
-    snapshot. The caller must have paused the shard's commands, and the shard stays paused
-    afterwards.
+    Return the file's path, and the number of writes since the last RDB snapshot. This file does not
+    count as a snapshot. Pause the shard's commands before the call; they stay paused afterwards.
+    Raises SaveError.
     """
     path = saver.files.folder_of(shard) / layout.FOR_SUCCESSOR
     try:

@@ -1,14 +1,13 @@
-"""Decides when the server shuts down, and whether a shutdown is refused or aborted.
+"""Prepares the server to shut down after a signal or the SHUTDOWN command.
 
-A shutdown starts with a signal or the SHUTDOWN command, and has these steps:
-
-1. A signal is deferred during DEBUG PAUSE-CRON. SIGTERM may then fail over to a replica.
-2. Pause writes, and wait for the replicas to catch up. Up to here, the shutdown can be aborted.
-3. Save the dataset if SAVE is given, or with save points and no NOSAVE. Writes stay paused.
+1. Pause writes, and wait for the replicas to catch up. SHUTDOWN ABORT can cancel this step.
+2. If the AOF is on, check that it has all acknowledged writes. NOSAVE and FORCE skip this step.
+3. Save a snapshot if SAVE is given, or if save points are configured and NOSAVE is not given.
 4. Set the `begun` event, which makes the server stop.
 
-If the save fails, the server keeps running unless FORCE is given. It also keeps running if the AOF
-may be missing acknowledged writes, unless NOSAVE or FORCE is given.
+If step 2 or 3 fails, the server keeps running. With FORCE, it stops even if the save fails.
+
+With handover-on-sigterm, SIGTERM makes a primary fail over to a replica before these steps.
 """
 
 from __future__ import annotations
@@ -123,10 +122,10 @@ class Shutdown:
         return True
 
     async def begin(self, flags: Collection[str]) -> None:
-        """Prepare to shut down: wait for the replicas to catch up, and save if needed.
+        """Wait for the replicas, save the dataset if needed, and tell the server to stop.
 
-        On success, set the `begun` event, which makes the server stop. Otherwise raise
-        ShutdownRefused. `flags` are the options of SHUTDOWN, in lower case.
+        `flags` are the options of SHUTDOWN in lower case, such as "nosave". Raises ShutdownRefused
+        if the shutdown is aborted or would lose data.
         """
         logger.info("User requested shutdown...")
         self._on_leaving(True)
@@ -138,11 +137,11 @@ class Shutdown:
             raise
 
     async def _wait_for_replicas(self, flags: Collection[str]) -> None:
-        """Pause writes, and wait for the replicas to catch up before shutting down.
+        """Pause writes, and wait up to shutdown-timeout for the replicas to catch up.
 
-        Concurrent shutdown requests share one wait. If `flags` contains "now" (SHUTDOWN NOW), the
-        wait ends for all of them. Raises ShutdownRefused if the shutdown is aborted.
+        Skip the wait if `flags` contains "now". Raises ShutdownRefused if the shutdown is aborted.
         """
+        # Concurrent shutdown requests share one wait, and NOW ends it for all of them.
         if self._catching_up is None or self._catching_up.done():
             seconds = 0 if "now" in flags else self._config["shutdown-timeout"]
             self._hurry.clear()
@@ -192,20 +191,15 @@ class Shutdown:
         return True
 
     def note_children_stopped(self) -> None:
-        """Record that an upgrade has stopped all child processes.
+        """Record that an upgrade has put all data on disk and stopped the child processes.
 
-        Their data is on disk, so a shutdown requested from now on needs no save. This also clears
-        the `begun` event, so that the upgrade can wait on it to notice such a request.
+        A shutdown that is requested from now on skips its save.
         """
         self._resting = True
-        self.begun.clear()
+        self.begun.clear()  # so that the upgrade can wait on it to notice a shutdown request
 
     def resume(self) -> None:
-        """Return to the normal running state after a failed upgrade.
-
-        During the upgrade, a shutdown could skip its save, because the child processes had stopped
-        and their data was on disk. From now on, a shutdown must save as usual.
-        """
+        """Reset the shutdown state after a failed upgrade, so that a shutdown saves as usual."""
         self._resting = self.saved = False
         self._on_leaving(False)
         self.begun.clear()

@@ -1,18 +1,19 @@
-"""Runs the old server's side of a live upgrade, during which new connections wait.
+"""Runs the old server's side of a live upgrade. upgrade_new.py runs the new server's side.
 
-1. Prepare: start the new server with the same command line. It receives the listening sockets, and
-   reports when it has validated its configuration and imported its code.
-2. End service: disconnect each client between two commands (sessions/host/draining), put all data
-   on disk, and stop the workers and shards.
+A live upgrade replaces the running server with the installed version. The listening sockets stay
+open throughout, so new connections wait instead of being refused.
+
+1. Prepare: start the new server with the same command line, and send it the listening sockets.
+   Keep serving clients until it has checked its configuration and imported its code.
+2. End service: disconnect each client between two commands, put all data on disk, and stop the
+   workers and shards.
 3. Hand over: wait until the new server serves clients, then notify the init system and exit.
 
-Clients are served normally until step 2. If the new server then fails before it serves, this
-process restarts the workers and shards from the old code, which it still has in memory. The new
-server's side is in router/control/lifecycle/upgrade_new.
+If the new server fails in step 3, this process restarts its own workers and shards. That fallback
+is why the upgrade starts a second process instead of calling exec, which would keep the PID.
 
-Upgrading with exec would keep the PID, but leave no old server to fall back to. Client connections
-are not handed over: both versions would have to agree on all session state, only to save clients a
-reconnect.
+Clients must reconnect. Handing over their connections would require both versions to agree on all
+session state.
 """
 
 from __future__ import annotations
@@ -140,6 +141,7 @@ def _start_program(channel: socket.socket) -> None:
         os.chdir(STARTED_IN if os.path.isdir(STARTED_IN) else "/")
         os.execve(command[0], command, environment)
     except OSError as error:
+        # Exiting with unread packets would reset the connection, and the error would be lost.
         _discard_input(channel)
         channel.send(pack(error=f"can't start the new process: {error}"))
     finally:
@@ -147,12 +149,7 @@ def _start_program(channel: socket.socket) -> None:
 
 
 def _discard_input(channel: socket.socket) -> None:
-    """Read and discard what the old server has sent on `channel`, such as its listening sockets.
-
-    The forked child calls this if it fails to exec the new server, before it sends the error. If
-    the child exited with unread packets, the connection would be reset, and the old server would
-    never see the error.
-    """
+    """Read and discard the old server's opening messages, which list its listening sockets."""
     while unpack(channel.recv(PACKET_BYTES_MAX)).get("listeners"):
         pass
 
@@ -266,12 +263,9 @@ class Upgrade:
         self._shutdown.begun.set()
 
     def _settings(self) -> object:
-        """Return the directive values and ACL users, to detect changes during the upgrade.
-
-        Values are returned as configured ("auto"), not as resolved (a shard count). An automatic
-        resize could change a resolved value, although the configuration is the same.
-        """
+        """Return the directive values and ACL users, to detect changes during the upgrade."""
         config = self._config
+        # Use configured values such as "auto", so that an automatic resize is not a change.
         return {name: config.requested(name) for name in config.values}, self._acl.definitions()
 
     def _fail(self, reason: str) -> None:
@@ -357,9 +351,10 @@ class Upgrade:
     async def hand_over(self) -> int:
         """Stop all child processes, and let the new server take over.
 
-        Return REPLACED if the new server has taken over. Return GO_ON if it has failed, so this
-        server must keep serving. If a shutdown is requested meanwhile, stop the new server too, and
-        return 0 as this process's exit code.
+        Return one of:
+        - REPLACED: the new server is serving, so this one must exit.
+        - GO_ON: the new server failed, so this one must resume serving.
+        - 0: a shutdown was requested meanwhile. The new server has been told to stop too.
         """
         successor, self._successor = self._successor, None
         assert successor is not None

@@ -1,10 +1,5 @@
 """Adds and removes I/O workers at run time, for CONFIG SET io-workers.
 
-A new worker starts only after all processes have been told about it, and the existing workers have
-finished their commands in flight. This is because a lone worker orders commands without
-coordinating with others (see router/worker/dispatch/coordinator), and must first leave that mode.
-It returns to that mode once all other workers have exited.
-
 A worker that is being removed stops accepting connections. It exits when its last client
 disconnects, or after LEAVE_SECONDS_MAX.
 """
@@ -25,16 +20,16 @@ LEAVE_SECONDS_MAX: Final = 60.0
 def check_worker_count(
     supervisor: Supervisor, changes: dict[str, Any], in_exec: bool, *, auto: bool
 ) -> None:
-    """Validate a change of io-workers, and replace 0 in `changes` with this machine's default.
+    """Validate the io-workers value in `changes`, and replace 0 with the default count.
 
-    `auto` says whether the server is in `shards auto` mode, which affects that default. Raises
-    SetError if the count would change inside an EXEC (`in_exec`), because the change would wait for
-    the EXEC itself.
+    The default depends on the machine, and on whether `shards auto` is on (`auto`). Raises SetError
+    if the count would change inside a transaction (`in_exec`).
     """
     if "io-workers" not in changes:
         return
     changes["io-workers"] = changes["io-workers"] or default_workers(auto=auto)
     if in_exec and changes["io-workers"] != len(supervisor.workers):
+        # The change would wait for commands in flight, including this EXEC.
         raise set_failed("io-workers", "can't be changed inside a transaction")
 
 
@@ -53,6 +48,9 @@ async def resize_workers(supervisor: Supervisor, count: int) -> None:
 
 async def _add_worker(supervisor: Supervisor) -> None:
     present = list(supervisor.workers)
+    # Whenever only one worker is running, it orders its commands without any coordination (see
+    # router/worker/dispatch/coordinator). So before a new one starts, all processes must know about
+    # it, and the existing workers must finish their commands in flight.
     worker = supervisor.announce_worker()
     await supervisor.all_informed()
     await supervisor.ask(present, {"op": "settle"})

@@ -1,12 +1,11 @@
-"""Schedules maintenance operations, which may overlap only if they need no common resource.
+"""Keeps conflicting maintenance operations, such as a save and a slot move, from overlapping.
 
-Each resource is granted in FIFO order, so a recurring operation, such as the batches of a slot
-migration, cannot starve the others. The scheduler only makes operations wait. A caller that must
-refuse or postpone instead, such as BGSAVE, checks `in_use` first.
+Each `Operation` lists the resources that it needs, and waits until it has locked them all. The
+locks are FIFO, so an operation that repeats cannot starve the others. A caller that must refuse
+instead of waiting, such as BGSAVE, checks `in_use` first.
 
-An operation may run others as its steps: for example, RESTART runs RELOAD_SHARD and PAUSE_SHARD. To
-rule out deadlocks, a step may only request resources that come later in `Resource` than all the
-resources already held.
+An operation may run others as its steps: for example, RESTART runs RELOAD_SHARD. To rule out
+deadlocks, locks must always be taken in the order in which `Resource` lists them, even by a step.
 """
 
 from __future__ import annotations
@@ -65,7 +64,7 @@ class Operation(Enum):
 
 
 class Scheduler:
-    """Runs each operation as soon as its resources are free."""
+    """The locks that keep conflicting maintenance operations, such as two saves, apart."""
 
     def __init__(self) -> None:
         self._locks = {resource: asyncio.Lock() for resource in Resource}

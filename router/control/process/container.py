@@ -27,10 +27,10 @@ class Process(NamedTuple):
 
 
 def waiting_init() -> str | None:
-    """Return the name of the container's init process if it would exit when this process does.
+    """Return the name of the container's init process if it would exit when this one does.
 
-    Otherwise return None. An init process is a program such as tini, or a shell script that runs as
-    PID 1. It can be this process's parent, or there can be wrapper scripts between them.
+    For example, return "tini" if tini started this server, directly or through wrapper scripts. A
+    shell script that runs as PID 1 also counts as an init. Return None if there is no such process.
     """
     pid, processes = os.getpid(), _processes()
     while (child := processes.get(pid)) and (parent := processes.get(child.parent)):

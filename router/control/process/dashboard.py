@@ -1,11 +1,10 @@
-"""Runs and supervises the dashboard process (dashboard/main.py).
+"""Runs the web dashboard (dashboard/main.py) as a child process, and restarts it if it exits.
 
-The dashboard is a separate program that connects to the server's public ports like any client. The
-router binds the dashboard's port itself, so that a port conflict is reported immediately. It passes
-the listening sockets to the dashboard, sends the configuration as JSON lines on stdin, and restarts
-the dashboard when it exits.
+The dashboard connects to the server like any other client. It inherits its listening sockets, and
+reads its settings as JSON lines on stdin. This module binds those sockets, so that a port conflict
+is reported immediately.
 
-A dashboard failure never stops the server. If the dashboard cannot start, the reason is logged.
+A dashboard failure is logged, and never stops the server.
 """
 
 from __future__ import annotations

@@ -23,12 +23,12 @@ class OomScore:
         self._base: int | None = None  # the original value; None while not adjusted
 
     def apply(self, mode: str, values: str, pids: Iterable[int], *, replica: bool = False) -> None:
-        """Set the OOM score adjustment of the processes in `pids`.
+        """Write /proc/PID/oom_score_adj for each process in `pids`.
 
-        `mode` is oom-score-adj and `values` is oom-score-adj-values, as CONFIG GET shows them.
-        `replica` selects the value for a replica instead of the one for a primary.
+        `mode` is the oom-score-adj setting, such as "relative". `values` is oom-score-adj-values,
+        such as "0 200 800". Use its second number if `replica`, and otherwise its first.
 
-        Raises OSError, in which case the processes that were already adjusted stay so.
+        Raises OSError, possibly after adjusting some of the processes.
         """
         if mode == "no":
             if self._base is None:

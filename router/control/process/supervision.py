@@ -1,7 +1,8 @@
-"""Reports the server's status to the init system: upstart, which waits for SIGSTOP, or systemd.
+"""Reports the server's status to systemd or upstart, for the `supervised` directive.
 
-systemd reads datagrams of VARIABLE=value lines from $NOTIFY_SOCKET. The router sends them, and is
-the process that systemd started, so `Type=notify` needs no NotifyAccess.
+systemd gets datagrams such as "READY=1" on $NOTIFY_SOCKET. They come from the service's main
+process, so a `Type=notify` unit needs no NotifyAccess setting. upstart instead expects the server
+to stop itself with SIGSTOP as a sign of readiness.
 """
 
 from __future__ import annotations
@@ -54,14 +55,14 @@ class Supervision:
             _notify("".join(lines))
 
     def hand_over(self, pid: int) -> None:
-        """Tell systemd that `pid` is the service's main process, and wait for it to take effect.
+        """Tell systemd that `pid` is now the service's main process.
 
-        The wait is needed because this process is about to exit, and systemd only accepts a
-        notification from a process that is still alive.
+        Block until systemd has processed the message, or for at most BARRIER_SECONDS_MAX.
         """
         if self.mode != "systemd":
             return
         _notify(f"MAINPID={pid}\n")
+        # This process is about to exit, and systemd ignores messages from a dead sender.
         reader, writer = os.pipe()
         with open(reader, "rb") as ours:
             with open(writer, "wb"):

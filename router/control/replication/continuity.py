@@ -1,7 +1,9 @@
-"""Preserves the replication ID and offset across a shutdown or upgrade, to avoid a full sync.
+"""Preserves the replication ID and offset across a restart or upgrade, to avoid a full sync.
 
-Writes are paused and the replicas catch up. The position is then stored in the final snapshot, or
-in a marker file if the AOF is on, and the next start resumes from it.
+1. Before the server stops, it pauses writes and waits for its replicas to catch up.
+2. It stores the ID and offset in the final RDB snapshot. If the AOF is on, it stores them in a
+   small marker file next to the AOF.
+3. At the next start, it reads them back, so that replication can continue with a partial resync.
 """
 
 from __future__ import annotations
@@ -49,18 +51,19 @@ class Continuity:
         return self._replication.damaged
 
     def read_marker(self) -> None:
-        """Load the replication position at which the AOF ends from its marker file, if any.
+        """Read and delete the file with the replication ID and offset at which the AOF ends.
 
-        The marker is then deleted. It is valid only while the AOF files are unchanged, so call this
-        before startup renames them after a change of shard count. Raises OSError.
+        `restore` uses the result. Call this before startup renames any AOF files, because the
+        stored offset is ignored if they have changed. Raises OSError.
         """
         self._marked = take_position(self._rewriter.place.path, self._config)
 
     def restore(self, *, from_aof: bool) -> None:
-        """Continue replication from the ID and offset stored at the last shutdown. Raises OSError.
+        """Continue replication from the ID and offset stored at the last shutdown.
 
-        They come from the AOF's marker file if `from_aof`, and otherwise from the snapshot. Call
-        this after startup has checked the data files, and before it forks any child process.
+        `from_aof` says whether the dataset will be loaded from the AOF or from the RDB snapshot.
+        Call this after startup has checked the data files, and before it forks any child. Raises
+        OSError.
         """
         replication = self._replication
         self._final = None
@@ -146,11 +149,11 @@ def _follower_lags(status: Status, offset: int) -> bool:
 
 
 def _is_behind(status: Status, final: Status) -> bool:
-    """Return whether any replica in `status` has yet to reach the offset in `final`.
+    """Return whether any replica has yet to receive this server's last write.
 
-    `final` is the status from when writes stopped. If the replication ID has changed since then,
-    replicas that have not reconnected count as behind too.
+    `status` is the current replication status, and `final` is the status when writes stopped.
     """
+    # If the replication ID has changed, replicas that have yet to reconnect are behind too.
     has_ended = final.has_backlog and status.replid != final.replid
     is_missing = has_ended and len(status.replicas) < len(final.replicas)
     return is_missing or bool(_lagging(status, final.offset))

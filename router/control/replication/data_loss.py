@@ -37,13 +37,10 @@ class DataLoss:
             self.data_lost(f"{child.name} crashed without a complete AOF")
 
     def data_lost(self, reason: str, awaited: int | None = None) -> None:
-        """Handle a loss of data: if `shard-loss-policy` is stop, mark the dataset as damaged.
+        """Handle a loss of data, by refusing data commands if `shard-loss-policy` is stop.
 
-        A damaged server refuses data commands. A server that does not use replication is never
-        marked.
-
-        If a shard's AOF files were truncated or deleted, pass that shard's index as `awaited`. An
-        operator can then undo the loss by restoring the files (see `aof_reloaded`).
+        A server that does not use replication keeps serving in any case. If restoring one shard's
+        AOF files would undo the loss, pass that shard's index as `awaited`.
         """
         self._replication.note_loss()
         if self._replication.is_replicated and self._config["shard-loss-policy"] == "stop":
@@ -52,16 +49,15 @@ class DataLoss:
             self._replication.update_refusals()
 
     def aof_reloaded(self, shard: int, is_complete: bool) -> None:
-        """Clear the dataset's damaged mark if reloading `shard`'s AOF has undone the data loss.
+        """Resume serving after a data loss, if `shard` has now recovered the data from its AOF.
 
-        `is_complete` means that the AOF has all its data again, because an operator put the files
-        back. The mark stays if another shard's AOF is still missing. It also stays on a replica,
-        which needs a full sync in any case.
+        Call this when the shard has reloaded its AOF. `is_complete` says whether the AOF had all
+        its data, for example because an operator put deleted files back.
         """
         awaited = self._replication.damage.awaited
         if not is_complete or self._replication.primary is not None:
-            awaited.clear()
-        elif awaited == {shard}:
+            awaited.clear()  # the damage stays; a replica needs a full sync in any case
+        elif awaited == {shard}:  # no other shard's AOF is still missing
             logger.warning("The AOF is complete again: the dataset is no longer damaged")
             self._clear()
         awaited.discard(shard)
@@ -75,8 +71,7 @@ class DataLoss:
     def accept_loss(self) -> Awaitable[None]:
         """Resume serving after a shard has lost data, without the keys that were lost.
 
-        This clears the "damaged" state, in which the server refuses to serve its data. Replicas
-        that sync from this server lose the same keys.
+        Replicas that sync from this server will lose the same keys.
         """
         logger.warning("Data loss accepted (%s)", self._replication.damage.reason)
         self._clear()

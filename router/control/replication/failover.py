@@ -1,8 +1,8 @@
-"""FAILOVER: swap roles with a replica without losing a write.
+"""Implements FAILOVER, in which a primary swaps roles with a replica without losing a write.
 
-This server pauses writes, and lets the commands in flight finish. It then waits until the target
-replica has acknowledged the whole replication stream. Finally it becomes a replica of the target,
-and promotes the target with PSYNC FAILOVER.
+1. Pause writes, and let the commands in flight finish.
+2. Wait until the target replica has acknowledged the whole replication stream.
+3. Become a replica of the target, and promote it with PSYNC FAILOVER.
 """
 
 from __future__ import annotations

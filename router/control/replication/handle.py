@@ -48,10 +48,9 @@ class ReplicatorHandle:
         await self.ready.wait()
 
     async def stop_if_unused(self, is_needed: Callable[[], bool]) -> None:
-        """Stop the replicator process if it reports being unused and `is_needed()` is False.
+        """Stop the replication process if it reports being unused and `is_needed()` is False.
 
-        `is_needed` checks for uses that the router has not told the replicator about yet. An unused
-        replicator is worth stopping, because cross-shard writes must take locks while it runs.
+        Stopping it speeds up cross-shard writes, which must take locks while it runs.
         """
         async with self._starting:
             if not self.ready.is_set() or is_needed():
@@ -80,12 +79,12 @@ class ReplicatorHandle:
             self.child.link.notify(order.encode())
 
     def end_history(self, crashes: int) -> None:
-        """Tell the replicator that a shard has crashed, which rules out partial resyncs.
+        """Tell the replication process that a shard has crashed, which rules out partial resyncs.
 
-        `crashes` is the number of shard crashes so far. If a replica could replace this primary,
-        the server first tries to give up the primary role. The replicator is then told after that
-        attempt.
+        `crashes` is the number of shard crashes so far.
         """
+        # A primary may first try to step down in favor of a replica. That attempt then sends this
+        # order when it ends.
         if not self.defers_end():
             self.tell(orders.EndHistory(crashes))
 
@@ -103,11 +102,10 @@ class ReplicatorHandle:
         return self.status
 
     async def locate(self, path_of: Callable[[str, int], str]) -> str:
-        """Wait until the replication process is running, and return the path of one of its sockets.
+        """Wait until the replication process is listening, and return one of its socket paths.
 
-        `path_of(directory, epoch)` builds that path. It gets the directory of the server's Unix
-        sockets, and a number that changes whenever the process restarts. Raises ControlClosed,
-        ControlFailure.
+        `path_of` builds the path from the socket directory and the process's epoch, a number that
+        changes with each restart. Raises ControlClosed, ControlFailure.
         """
         await self.ready.wait()
         if not self._supervisor.relinker.repair_directory():
@@ -130,15 +128,15 @@ class ReplicatorHandle:
         return status
 
     def died(self, crashes: int) -> None:
-        """Reset the cached status after the replicator (the replication process) has exited.
+        """Reset `status` after the replication process has exited, keeping its offset and stats.
 
-        If it left a checkpoint in shared memory, its replacement resumes the same replication
-        stream. Otherwise the replacement starts at a higher offset than the old process ever
-        reached. `crashes`, the number of shard crashes so far, is copied into the new status.
+        `crashes` is the number of shard crashes so far.
         """
         if self._supervisor.stopping or self.status.is_unused:
             self.checkpoint.use(False)
         self.ready.clear()
+        # The next process continues the same stream if this one left a checkpoint in shared memory.
+        # Otherwise it starts at a higher offset than this one ever reached.
         offset = max(self.status.offset, self.next_start[0])
         self.status = Status(
             offset=offset,

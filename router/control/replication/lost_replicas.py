@@ -19,16 +19,14 @@ class LostReplicas:
         self._online: set[str] = set()
 
     def observe(self, replicas: Sequence[ReplicaStatus]) -> None:
-        """Update the list of replicas that went offline, given the `replicas` connected now.
-
-        A replica at an address not seen before counts as replacing the one that has been offline
-        longest, because a restarted container gets a new address.
-        """
+        """Update the list of replicas that went offline, given the `replicas` connected now."""
         online = {
             f"{one.ip}:{one.port}"
             for one in replicas
             if one.state == "online" and one.port  # skip tools, which announce no port
         }
+        # A restarted container gets a new address. So each address not seen before replaces the
+        # replica that has been offline longest.
         replacements = len(online - self._online - set(self.addresses))
         lost = [address for address in self.addresses if address not in online]
         self.addresses = [*lost, *sorted(self._online - online)][replacements:][-LOST_MAX:]

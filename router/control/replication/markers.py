@@ -50,11 +50,10 @@ class Damage:
                 self.reason = " ".join(path.read_text(errors="replace").split()) or "data was lost"
 
     def set(self, reason: str, awaited: int | None = None) -> None:
-        """Mark the dataset as damaged for `reason`, and record that in a marker file.
+        """Record that the dataset has lost data for `reason`, in memory and in a marker file.
 
-        The file is written in the background. It is durable before any shard restarts, unless the
-        disk fails. If reloading one shard's complete AOF would repair the damage, pass that shard's
-        index as `awaited`. None means that no reload can repair it.
+        If restoring one shard's AOF files would undo the loss, pass that shard's index as
+        `awaited`.
         """
         if awaited is None:
             self.awaited.clear()
@@ -63,6 +62,7 @@ class Damage:
         self.reason = reason
         self._paths.add(Path(self._config["dir"]) / DAMAGE_FILE)
         for path in self._paths:
+            # This runs in the background, but finishes before any shard restarts.
             DATA_DISK.post(_write_damage, path, reason)
 
     def log(self) -> None:
@@ -134,6 +134,8 @@ def take_position(directory: Path, config: Config) -> Position | None:
         return None
     match fields:
         case {"replid": str(replid), "offset": int(offset), "database": int(db), "files": files}:
+            # The AOF may since have been restored from a backup, truncated, or appended to by a
+            # version that does not update the position.
             if _matches(files, _fingerprint(directory, config)):
                 return Position(replid, offset, db)
     return None
@@ -154,9 +156,7 @@ def _matches(recorded: object, found: dict[str, list[int | str]]) -> bool:
 def _fingerprint(directory: Path, config: Config) -> dict[str, list[int | str]]:
     """Return the size and fingerprint of each AOF file, by path relative to `directory`.
 
-    The result is stored with the replication position, so that the next startup can tell whether
-    the AOF has changed since. For example, the AOF may have been restored from a backup, truncated,
-    or appended to by a shardis version that does not update the position.
+    Comparing two results shows whether the AOF has changed in between.
     """
     return {
         str(path.relative_to(directory)): [path.stat().st_size, fingerprint(path)]

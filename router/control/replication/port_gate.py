@@ -1,7 +1,8 @@
-"""Closes `primary-port` while this server neither is the primary nor can relay to the primary.
+"""Closes `primary-port` while this server cannot connect clients to the primary.
 
-On any server of a sentinel group, that port leads to the current primary. A refused connection
-makes a client try another server, whereas an accepted one would time out.
+`primary-port` is an extra client port that always leads to the current primary: a primary serves
+it directly, and a replica relays each connection. If there is no primary to relay to, clients
+would time out. Refusing their connections makes them try another server instead.
 """
 
 from __future__ import annotations
@@ -26,19 +27,14 @@ This is longer than a replica needs to switch to a new primary.
 
 @dataclass(eq=False, repr=False)
 class PortGate:
-    """Opens and closes `primary-port`, the port that leads clients to the current primary.
+    """Keeps `primary-port` open only while this server is the primary or can relay to it.
 
-    The port starts closed, and is open only while this server is the primary or can relay clients
-    to the primary. The `set_port` callback opens or closes the port, and returns False on failure.
-
-    The `on_ready` callback tells the server that it may report itself ready. It is called once,
-    when the port first opens. If this server is a replica whose primary has no primary-port, it is
-    called when the replication link is up instead.
+    The port starts closed. The server does not report itself ready until the port first opens.
     """
 
     _replication: Replication
-    _set_port: Callable[[bool], Awaitable[bool]]
-    _on_ready: Callable[[], None]
+    _set_port: Callable[[bool], Awaitable[bool]]  # opens or closes the port; False on failure
+    _on_ready: Callable[[], None]  # called once, when the server no longer waits for the port
 
     def __post_init__(self) -> None:
         self._replication.awaits_port = True
@@ -48,10 +44,9 @@ class PortGate:
         self.is_open = False
 
     async def allow(self, is_allowed: bool) -> bool:
-        """Allow or forbid opening `primary-port`, and open or close the port accordingly.
+        """Force `primary-port` closed if `is_allowed` is False, or let it open again if True.
 
-        The caller forbids it while this server is cut off from its sentinel group. Return False if
-        the port could not be opened or closed; the caller must then retry.
+        Return False if opening or closing the port failed. The caller must then retry.
         """
         self._is_allowed = is_allowed
         return await self.check(time.monotonic())

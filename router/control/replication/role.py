@@ -1,7 +1,10 @@
-"""Manages the server's replication role, and which commands are refused because of it.
+"""Switches the server between primary and replica, and decides which commands it must refuse.
 
-`follow` and `promote` only record the new role, so they are safe inside EXEC. A background task
-then switches to the most recently recorded role, with writes paused:
+For example, a replica refuses writes with READONLY, and a primary with too few replicas refuses
+them with NOREPLICAS.
+
+`follow` (REPLICAOF host port) and `promote` (REPLICAOF NO ONE) do not wait for the switch, so they
+are safe inside EXEC. They record the new role and pause writes. A background task does the rest:
 
 - To become a replica, it finishes the commands in flight, unblocks clients and stops key expiry. It
   then waits for all writes to reach the replication stream, and connects to the new primary.
@@ -134,10 +137,10 @@ class Replication:
 
     @property
     def is_failing(self) -> bool:
-        """Whether this server cannot apply the replication stream, or is about to leave its group.
+        """Whether a fault or a shutdown makes this server unfit to be promoted.
 
-        For example, it has an AOF write error, or it is in a sentinel group and is shutting down.
-        Such a replica may be missing writes, even if it has just heard from its primary.
+        For example, a replica with an AOF write error may be missing writes even though its link is
+        up.
         """
         ignores_disk = self._config["replica-ignore-disk-write-errors"]
         awaits_disk = self._refusals.has_aof_error and not ignores_disk
@@ -226,11 +229,10 @@ class Replication:
     async def acks(self, *, in_exec: bool) -> Status:
         """Return the replication status, including the acknowledgement counts that WAIT needs.
 
-        This first waits for the writes already executed to enter the replication stream. With
-        `in_exec` (inside EXEC or a script) the wait is brief, because the caller itself may be
-        holding up that stream.
+        First wait for the writes already executed to enter the replication stream. Inside EXEC or a
+        script (`in_exec`), wait only briefly.
         """
-        if in_exec:
+        if in_exec:  # the caller itself may be holding up the stream
             return await self.replicator.refresh(DRAIN_IN_EXEC_SECONDS)
         await self.settled()
         return await self.status()
@@ -290,11 +292,8 @@ class Replication:
                 await self.replicator.stop_if_unused(self._needs_replicator)
 
     def _needs_replicator(self) -> bool:
-        """Return whether the replication process must keep running even with no replicas.
-
-        It must while the server is a replica, is changing its role, or is stopping. It also must
-        while writes are paused for an operation such as a failover, a shutdown or an upgrade.
-        """
+        """Return whether the replication process must keep running even with no replicas."""
+        # `holds` are the write pauses of operations such as a failover, shutdown or upgrade.
         is_changing = bool(self._pause.holds) or not self._settled.is_set()
         return self.primary is not None or is_changing or self._supervisor.stopping
 
@@ -322,12 +321,12 @@ class Replication:
         await self._settled.wait()
 
     async def settled_in_exec(self) -> None:
-        """Wait for a pending role change, as far as that is possible from inside an EXEC.
+        """Wait for a pending switch between primary and replica, as far as is safe inside EXEC.
 
-        For a promotion, wait until it is done or a timeout expires. A demotion cannot finish until
-        the EXEC ends, so wait only for blocked clients to be disconnected.
+        The switch may still be unfinished on return.
         """
         if self.primary is not None and self._in_force != self.primary:
+            # A demotion cannot finish until the EXEC ends, so only disconnect blocked clients.
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
         elif self.primary is None and self._in_force is not None:
             with contextlib.suppress(TimeoutError):  # a full sync may need this EXEC's locks
@@ -532,16 +531,15 @@ class Replication:
     def process_exited(self, child: Child, planned: bool) -> None:
         """Update the replication state after a child process exits, before it is restarted.
 
-        `planned` is False if the child crashed. A shard's crash rules out partial resyncs. If a
-        replica's replicator exits, the link to the primary is set up again.
+        `planned` is False if the child crashed.
         """
         if child.role is Role.REPLICATOR:
             self.writes.is_frozen = False
             self.replicator.died(self.crashes)
             if self.primary is not None and not self._supervisor.stopping:
-                self._change_role()
+                self._change_role()  # reconnect to the primary
         elif child.role is Role.SHARD and child.joined and not planned:
-            self._end_history()
+            self._end_history()  # rule out partial resyncs
 
     def _end_history(self) -> None:
         self.crashes += 1
@@ -552,11 +550,8 @@ class Replication:
         self.replicator.end_history(self.crashes)
 
     def note_loss(self) -> None:
-        """Handle a possible loss of keys on this server, by calling the `on_loss` callback.
-
-        On a replica, also start a background check of whether any keys are left, which updates
-        `is_blank`. Promoting an empty replica would empty every server that then syncs from it.
-        """
+        """Report that this server may have lost keys, which affects whether it can be promoted."""
         self.on_loss()
         if self.primary is not None and self._is_serving:
+            # A replica that is now empty must not be promoted.
             self._counting = asyncio.ensure_future(self._check_blank())

@@ -28,8 +28,8 @@ async def step_aside(
 ) -> str:
     """Hand the primary role to a replica before a restart or upgrade stalls this server.
 
-    Do nothing unless the stall would make the sentinels fail over. `hand_over` performs the
-    handover. Return "" if the caller may go ahead, or an error message if the handover failed.
+    Call `hand_over` only if this is a primary with replicas and sentinels. Return an error message
+    if it is still such a primary afterwards, and otherwise "".
     """
     if could_be_deposed(config, replication):
         logger.info("Handing over to a replica first")

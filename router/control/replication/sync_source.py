@@ -1,7 +1,7 @@
 """On a primary, turns the replication stream on or off, and takes snapshots for full syncs.
 
-A sync's snapshot counts as a background save until the shards have sent it. Slots cannot move
-meanwhile, and anything that aborts a background save also aborts the snapshot.
+The snapshot for a full sync is treated like a BGSAVE until the shards have sent it. So slots cannot
+move meanwhile, and whatever aborts a BGSAVE also aborts this snapshot.
 """
 
 from __future__ import annotations

@@ -1,8 +1,13 @@
-"""Coordinates a replica's full sync, while the replicator process sends the keys to the shards.
+"""Coordinates the shards of a replica during a full sync.
 
-From the "begin" request until "commit" or "abort", the sync holds the maintenance lock
-Resource.DATASET, so nothing is saved and no slot moves. The old AOF stays valid until the end: a
-crash during the load brings back the old dataset.
+The replication process receives the primary's snapshot, and sends the keys straight to the shards.
+It asks this module to carry out the steps that involve the whole server:
+
+- "begin" stops any save or AOF rewrite. Saves and slot moves then wait until the sync ends.
+- "flush" deletes the old data, if the sync is not loading the new data alongside it.
+- "commit" switches all shards to the new data, and "abort" discards it.
+
+The old AOF stays valid until the end, so a crash during the load brings back the old dataset.
 """
 
 from __future__ import annotations
@@ -171,18 +176,16 @@ class SyncTarget:
         await self._scheduler.begin(Operation.LOAD_SYNC)
 
     async def _end_if_abandoned(self, replicator: Child, epoch: int) -> None:
-        """End the current full sync if the replication process dies, or if a shutdown begins.
+        """Watch the running full sync, and end it if `replicator` dies or a shutdown begins.
 
-        `replicator` is that process. Its epoch changes from `epoch` when it dies. A shutdown ends
-        the sync only if the old dataset has not been flushed yet, and so can still be saved.
-
-        Client commands wait during the first BRIEF_SECONDS of a sync. After that, this task makes
-        them fail with LOADING.
+        `epoch` is the value of `replicator.epoch` when the sync began. Once the sync has lasted
+        BRIEF_SECONDS, also make client commands fail with LOADING instead of waiting.
         """
         refuses_at = time.monotonic() + BRIEF_SECONDS
         while replicator.epoch == epoch:
             if time.monotonic() > refuses_at:
                 await self.refusals.set_loading(True, serves_reads=self.serves_reads)
+            # A shutdown ends the sync only while the old dataset is still there to be saved.
             if self._scheduler.is_ending and not self._saver.is_flushed_for_sync:
                 break
             await asyncio.sleep(POLL_SECONDS)
@@ -191,17 +194,15 @@ class SyncTarget:
             await self._end()
 
     def _flush(self, has_keys: bool) -> ToChild:
-        """Return the request that makes the shards delete their old data for a full sync.
+        """Mark the old dataset as deleted, and return the request that makes the shards delete it.
 
-        This also marks the dataset as flushed. So call it only once the shards are paused: pausing
-        can fail, for example during a busy script, and the data would then still be there.
-
-        If the old data `has_keys`, a failure of the sync is reported as data loss.
+        Call this only once the shards are paused, so that a failed pause cannot leave a false mark.
+        `has_keys` says whether the old dataset has any keys.
         """
         if self._scheduler.is_ending:
             raise SaveError(SHUTTING_DOWN)
         self._saver.is_flushed_for_sync = self._changed = True
-        self._dropped_keys = has_keys
+        self._dropped_keys = has_keys  # if so, a failed sync counts as data loss
         return _step("flush")
 
     def _stop_log(self) -> ToChild:

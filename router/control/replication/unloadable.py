@@ -1,10 +1,10 @@
-"""Lets a replica recover from an AOF or a snapshot that one of its shards cannot load.
+"""Lets a shard start empty when it cannot load its AOF or snapshot, by moving the files aside.
 
-A replica cannot sync while a shard is down. So the files are moved aside, the shard starts empty,
-and a full sync restores the data.
+A replica does this automatically. It cannot sync while a shard is down, and once the shard is up, a
+full sync restores the data.
 
-On a primary, the files may be the only copy, and an operator may repair them. A primary therefore
-keeps retrying the load until it receives SHARDIS ACCEPT-LOSS.
+On a primary, the files may be the only copy of the data, and an operator may be able to repair
+them. So a primary keeps retrying the load until it receives SHARDIS ACCEPT-LOSS.
 """
 
 from __future__ import annotations
@@ -44,9 +44,8 @@ def set_aside_unloadable(
 ) -> None:
     """Move aside the files that the shard `child` failed to load, so that it restarts empty.
 
-    This discards the shard's data, so it is done in only two cases. Either the operator has
-    accepted the loss, or this server is a replica and can get a full sync. A replica first waits
-    for health-grace-period, in case the failure is transient.
+    A replica does this once the load has been failing for health-grace-period. A primary does it
+    only after an operator has accepted the loss.
     """
     if not child.unloadable:
         return
@@ -88,10 +87,9 @@ def _rename_snapshot(directory: Path, name: str) -> None:
 
 
 def _replace_aof(child: Child, directory: Path, empty: Manifest, *, only_deleted: bool) -> None:
-    """Move aside a shard's AOF directory, `directory`, and create an empty AOF in its place.
+    """Rename a shard's AOF `directory` to *.unloadable, and create an empty AOF in its place.
 
-    The empty AOF is needed because the shard would fail to load a missing one. `empty` is its
-    manifest. With `only_deleted`, replace the AOF only if `directory` no longer exists.
+    `empty` is the new AOF's manifest. With `only_deleted`, do nothing if `directory` still exists.
     """
     kept = directory.with_name(directory.name + SUFFIX)
     path = path_of(directory, empty.name)
@@ -106,7 +104,7 @@ def _replace_aof(child: Child, directory: Path, empty: Manifest, *, only_deleted
             shutil.rmtree(kept, ignore_errors=True)
             directory.rename(kept)
             logger.warning("Moved the AOF of %s to %s", child.name, kept)
-        directory.mkdir(parents=True)
+        directory.mkdir(parents=True)  # the shard would fail to load a missing AOF
         increment.touch()
         write(directory, empty)
         sync_directory(directory.parent)

@@ -43,10 +43,11 @@ class WritePause:
     async def confirm(self) -> None:
         """Wait until the processes that serve clients have applied the current write pause.
 
-        Control messages arrive in order, so this also confirms earlier ones, such as an order to
-        refuse writes. Unlike `finish_in_flight`, this gives up on unresponsive processes, and does
-        not wait for commands in flight.
+        Give up on a process that does not respond. Writes that have already started may still be
+        running; `finish_in_flight` waits for those.
         """
+        # Control messages arrive in order, so the replies also confirm all earlier messages, such
+        # as an order to refuse writes.
         holders, message = self._supervisor.client_holders, self._pause.announcement(at_once=True)
         await self._supervisor.ask(holders, message, CONFIRM_SECONDS_MAX, patient=False)
 

@@ -38,14 +38,14 @@ class View:
     def of(cls, id: str, group: Fields, primary: Address, replicas: Sequence[Fields]) -> View:
         """Build a view from the replies of the sentinel whose ID is `id`.
 
-        `group` is its reply to SENTINEL MASTER, and `replicas` its reply to SENTINEL REPLICAS.
-        `primary` must come from GET-MASTER-ADDR-BY-NAME: until a failover ends, SENTINEL MASTER on
-        the leading sentinel shows the new epoch with the old address. Raises KeyError, ValueError.
+        `group` is its reply to SENTINEL MASTER, `primary` to GET-MASTER-ADDR-BY-NAME, and
+        `replicas` to SENTINEL REPLICAS. Raises KeyError or ValueError if a reply is malformed.
         """
         patience_ms = LINK_DOWN_FACTOR * int(group["down-after-milliseconds"])
         return cls(
             id,
             int(group["config-epoch"]),
+            # Not from `group`: during a failover, that can pair the new epoch with the old address.
             primary,
             group.get("failover-state", ""),
             patience_ms + int(group.get("s-down-time", 0)),
@@ -86,14 +86,12 @@ def obstacle(
 ) -> str:
     """Return why this restarted server must not resume as the primary, or "" if it may.
 
-    The sentinels still name it as the primary, but it may have lost writes that its replicas have.
+    The sentinels still name it as the primary, but it may have lost writes that a replica has.
 
-    `views` are the sentinels' reports on the replicas and on any failover. `others` maps each other
-    server to its INFO, or to None if it did not answer. `position` says how recent this server's
-    data is, and is None if that is unknown.
-
-    `needs_replica` means that this server would refuse writes without a replica. In that case, it
-    must not resume until at least one of `others` answers.
+    - `views`: the sentinels' reports on the group.
+    - `others`: each other server's INFO, or None if it did not answer.
+    - `has_data`, `position`: whether this server has data, and how recent it is (None if unknown).
+    - `needs_replica`: min-replicas-to-write is in effect, so another server must answer first.
     """
     if any(view.stage not in ("", "wait_start", "select_slave") for view in views):
         return "a failover is in progress"
@@ -125,12 +123,13 @@ def obstacle(
 def is_successor(
     named: Fields, others: Sequence[Fields | None], *, has_data: bool, position: Position | None
 ) -> bool:
-    """Whether this replica should take over from a primary that has lost data.
+    """Whether this replica should take over from a restarted primary that has lost data.
 
-    It should if no other server has newer data than this replica. `named` is the INFO of the
-    primary that the sentinels report, and `others` has the INFO of the remaining servers. If any of
-    those is None (no answer), return False. `has_data` and `position` say whether this replica has
-    data, and how far it has replicated.
+    It should if all other servers have answered, and none has newer data than this replica.
+
+    - `named`: the INFO of the server that the sentinels name as the primary.
+    - `others`: the INFO of each remaining server, or None if it did not answer.
+    - `has_data`, `position`: whether this replica has data, and how recent it is (None if unknown).
     """
     members = [info for info in (named, *others) if info is not None]
     if len(members) <= len(others) or named.get("sentinel_state") != "asking":

@@ -56,14 +56,11 @@ class Refused(Exception):
 
 @dataclass(eq=False, repr=False)
 class Elections:
-    """Handles this server's side of the elections by which a sentinel group picks its primary.
+    """Handles this server's part in electing a new primary when min-sync-replicas is set.
 
-    Elections keep a failover from losing acknowledged writes. They are off if min-sync-replicas is
-    0.
-
-    `on_change` is called when this object's INFO fields (`fields`) may have changed.
-    `sharing_problem()` returns the reason why a failover might lose the group's shared
-    configuration, or None if it is safe.
+    A sentinel runs each election. It first makes the servers stop and report how recent their data
+    is (`promise`). It then promotes the one with the most data (`lead`), so that no acknowledged
+    write is lost.
     """
 
     _config: Config
@@ -71,7 +68,8 @@ class Elections:
     _supervisor: Supervisor
     _tracker: Tracker
     _queries: Queries
-    _on_change: Callable[[], None]
+    _on_change: Callable[[], None]  # called when `fields` may have changed
+    # Returns why a failover could undo a change to the group's shared configuration, or None.
     sharing_problem: Callable[[], str | None] = lambda: None
 
     def __post_init__(self) -> None:
@@ -103,9 +101,8 @@ class Elections:
     def is_binding(self) -> bool:
         """Whether this server can become the primary only by winning an election.
 
-        Elections keep a failover from losing acknowledged writes when min-sync-replicas is set.
-        This is false while ordinary failovers apply, because not all servers can enforce that
-        setting yet.
+        If not, ordinary Sentinel failovers apply. That is so while min-sync-replicas is 0, or until
+        the whole group can enforce it.
         """
         return self._mode in (Mode.DECIDING, Mode.ENFORCING)
 
@@ -121,10 +118,9 @@ class Elections:
         return [*guarantee.info_fields(self._reason), (FIELD, str(ballot))]
 
     def _point(self, status: Status) -> Point:
-        """Return the replication ID and offset in `status`. The ID is "" if they cannot be trusted.
+        """Return the replication ID and offset in `status`.
 
-        That is the case if a shard has crashed since `status` was taken, or if the server has
-        stopped serving because a shard lost data.
+        The ID is "" if a shard crash or data loss means that the dataset may not match that offset.
         """
         is_valid = status.crashes == self._replication.crashes and not self._replication.damaged
         return Point(status.replid if is_valid else "", status.offset)
@@ -215,11 +211,9 @@ class Elections:
         return self._elector.is_current(self._point(self._replication.replicator.status))
 
     def _keep_epoch(self) -> None:
-        """If this server is a primary that was never elected, step down or treat it as elected.
+        """On a primary that was never elected, step down if the group requires an election.
 
-        It steps down if the group requires primaries to be elected (Mode.ENFORCING). While the
-        group still uses ordinary failovers (Mode.WAITING), it stays primary. It then takes its
-        epoch (election number) from its stored replication position.
+        If the group does not require one yet, stay the primary and act as if elected.
         """
         replication, position = self._replication, self._tracker.position
         if self._leads or _is_running(self._fencing) or not replication.is_settled:
@@ -230,7 +224,7 @@ class Elections:
             self._step_down("it was not elected")
         elif self._mode is Mode.WAITING and self._is_informed and is_stored:
             assert position is not None
-            self._elector.adopt(position.epoch, status.offset)
+            self._elector.adopt(position.epoch, status.offset)  # use the epoch stored on disk
 
     async def _catch_up(self, primary: Address) -> None:
         """Ask `primary` for the epoch in which it was elected, if this replica does not know it.
@@ -280,10 +274,10 @@ class Elections:
         self._replication.follow(*UNKNOWN_PRIMARY)
 
     def accept_loss(self) -> bool:
-        """Allow this server to be elected without a quorum, at the risk of losing writes.
+        """Let this replica be elected primary without a quorum, at the risk of losing writes.
 
-        This applies only to a replica that has lost the link to its primary, and that needs a
-        min-sync-replicas election to be promoted. On any other server, do nothing and return False.
+        Return False, and do nothing, unless this is a disconnected replica that needs an election
+        to be promoted.
         """
         replication = self._replication
         if not self.is_binding or replication.primary is None or replication.is_link_up:
@@ -297,11 +291,11 @@ class Elections:
     def accepts(self, primary: Fields | None) -> bool:
         """Whether this server may replicate from the server whose INFO fields are `primary`.
 
-        The other server must have won an election, and this server must not have joined any newer
-        election. Return False if `primary` is None, or if this server has not yet learned the
-        latest epoch from the sentinels.
+        It may if that server has won an election, and this server knows of no later election.
+        `primary` is None if that server did not answer, and the result is then False.
         """
         offer = _offer_in(primary)
+        # Until the sentinels have reported their latest epoch, any primary could be outdated.
         return offer is not None and self._is_informed and self._elector.accepts(offer.epoch)
 
     async def admit(self, request: AdmitPrimary) -> str:
@@ -337,12 +331,11 @@ class Elections:
     # Requests from the leader of an election
 
     async def promise(self, epoch: int, leader: str, *, flush: bool) -> Ballot:
-        """Stop accepting and acknowledging writes, so that election `epoch` can proceed.
+        """Stop accepting and acknowledging writes, and report how recent this server's data is.
 
-        `leader` identifies the sentinel that runs the election. With `flush`, a primary first lets
-        its replicas catch up. Return this server's ballot, a report of how recent its data is.
-
-        Raises Refused if another election has superseded this one, or the server is not ready yet.
+        The sentinel `leader` requests this at the start of election number `epoch`. With `flush`, a
+        primary first lets its replicas catch up. Raises Refused if another election has superseded
+        this one, or if the sentinel must retry later.
         """
         replication, elector = self._replication, self._elector
         if self._mode is None or not self._is_informed:

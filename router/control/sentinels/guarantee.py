@@ -1,10 +1,10 @@
 """Checks whether a sentinel group can fail over without losing acknowledged writes. No I/O.
 
-min-sync-replicas guarantees this only if each new primary is chosen by an election. When the
-guarantee is not in force, this module says why.
+min-sync-replicas is meant to guarantee that, but it needs the cooperation of every server and
+sentinel. For example, one server with min-sync-replicas 0 turns the guarantee off. This module
+finds such problems in their latest replies, and describes them for INFO and the log.
 
-A reply from a server or sentinel can disable elections, for example by showing min-sync-replicas 0.
-A missing reply never does, because a network partition would then disable the guarantee.
+Only a reply can turn the guarantee off. If silence could, so could any network partition.
 """
 
 from __future__ import annotations
@@ -46,10 +46,9 @@ class Survey:
 
     @property
     def waiting(self) -> list[Address]:
-        """The addresses of the group's other servers that do not enforce min-sync-replicas yet.
+        """The other servers that have min-sync-replicas set, but do not enforce it yet.
 
-        A server waits until the whole sentinel group can enforce that setting. Until then, a
-        standard Redis Sentinel failover can promote it. Afterwards, it must win an election.
+        An ordinary Sentinel failover, which may lose writes, can still promote such a server.
         """
         ballots = {at: ballot_in(info) for at, info in self.others.items()}
         return [at for at, one in ballots.items() if one and one.mode == Mode.WAITING]
@@ -60,10 +59,10 @@ def ballot_in(info: Fields | None) -> Ballot | None:
 
 
 def obstacle(settings: Settings, survey: Survey) -> str | None:
-    """Return why the group cannot hold min-sync-replicas elections, or None if it can.
+    """Return why the group cannot use min-sync-replicas for lossless failovers, or None.
 
-    Such an election picks a new primary that has every acknowledged write. Without it, the group
-    falls back to ordinary Sentinel failover, which may lose writes.
+    For example: "sentinel-servers must list at least 3 servers". `settings` are this server's
+    directives, and `survey` has the latest replies of the group's servers and sentinels.
     """
     if not settings["sentinel-group"]:
         return NO_GROUP

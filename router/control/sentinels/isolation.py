@@ -1,9 +1,10 @@
 """Closes `primary-port` while this server is cut off from its sentinel group.
 
-`primary-port` forwards clients to the current primary, which an isolated server cannot reach.
-Closing the port sends them to another server, because every load balancer and client reacts to a
-refused connection. The port stays open during an ordinary failover, so that clients can wait here
-for the new primary.
+`primary-port` is an extra client port that always leads to the current primary. A server that is
+cut off cannot reach that primary, so it refuses connections. Clients and load balancers then try
+another server.
+
+The port stays open during an ordinary failover, so that clients can wait here for the new primary.
 """
 
 from __future__ import annotations
@@ -81,8 +82,7 @@ class IsolationMonitor:
     async def _diagnose(self) -> str:
         """Return why this server is cut off from its sentinel group, or "" if it is not.
 
-        An ordinary failover does not count. During one, clients should stay connected to this
-        server until there is a new primary.
+        If the sentinels cannot reach the primary either, that is a failover and does not count.
         """
         queries = self._queries
         answers, reaches_primary = await asyncio.gather(queries.views(), self._reaches_primary())

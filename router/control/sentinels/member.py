@@ -44,11 +44,13 @@ AWAITS_ELECTION: Final = (
 
 
 class Member:
-    """Runs this server as a member of a sentinel group.
+    """Makes this server the primary or a replica, as its sentinels decide.
 
-    `set_port` opens or closes primary-port. `on_change` is called when the INFO fields have
-    changed. `sharing_problem` returns why a failover could undo changes to the group's shared
-    configuration, or None.
+    The constructor takes three callbacks:
+    - `set_port` opens or closes primary-port.
+    - `on_change` is called when this object's INFO fields have changed.
+    - `sharing_problem` returns why a failover could undo a change to the ACL users, scripts or
+      directives that the group's servers share. It returns None if there is no such risk.
     """
 
     def __init__(
@@ -97,14 +99,10 @@ class Member:
         )
 
     def fields(self, shared: list[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return this server's INFO fields about its sentinel group, with `shared` appended.
-
-        `shared` has the fields about the group's shared configuration.
-
-        Until this server learns which server is the primary, it also lists the group's other
-        servers as its replicas. That lets the sentinels find a server to promote, because they
-        discover replicas only in the INFO of the server that they consider the primary.
-        """
+        """Return this server's INFO fields about its sentinel group, plus those in `shared`."""
+        # Sentinels discover replicas only in the INFO of the server that they consider the primary.
+        # So while this server has no role, it lists the other servers as its replicas. The
+        # sentinels can then find one to promote.
         candidates = self._candidates if self._replication.is_asking else []
         return [*self._tracker.fields, *self.elections.fields, *shared] + [
             (f"slave{index}", f"ip={host},port={port},state=wait_bgsave,offset=0,lag=0")
@@ -122,10 +120,8 @@ class Member:
     async def _keep_role(self) -> None:
         """Loop forever: while this replica is disconnected, ask the sentinels who the primary is.
 
-        The answer may be this server itself.
-
-        The loop also asks the sentinels for a failover if this server was elected primary although
-        another server has a better replica-priority.
+        On a newly elected primary, request a failover if another server has a better
+        replica-priority.
         """
         replication = self._replication
         while True:
@@ -177,9 +173,7 @@ class Member:
     async def _take_role(self) -> str:
         """Become the primary or a replica, according to which primary the sentinels name.
 
-        Return the reason why this server has to keep waiting for its role, or "" if there is none.
-        The role is rechecked after the queries, because a REPLICAOF command may have changed it
-        meanwhile.
+        Return why this server has to keep waiting for its role, or "" if there is no reason.
         """
         replication, before = self._replication, self._replication.primary
         views = list((await self.queries.views()).values())
@@ -194,7 +188,7 @@ class Member:
         )
         others = await self._others(views) if is_vacant else {}
         if replication.primary != before or self._has_link:
-            return ""
+            return ""  # the role was settled during the queries, for example by REPLICAOF
         if self.elections.is_binding:
             self._nominate(False)
             if is_own:
@@ -251,14 +245,10 @@ class Member:
         return await self._resolve(host) or host, port
 
     def _stand_in(self, views: list[View], named: Fields, others: list[Fields | None]) -> None:
-        """Nominate this replica for promotion if it should replace a primary that lost data.
+        """Let the sentinels promote this replica if the primary lost data and it has the newest.
 
-        It should if it has the group's newest data. A nominated replica can be promoted without
-        syncing first.
-
-        `named` is the INFO of the server that the sentinels consider the primary. `others` has the
-        INFO of the remaining servers, or None for one that did not answer. `views` is what each
-        sentinel reports about the group.
+        `views` are the sentinels' reports. `named` is the INFO of the server that they name as the
+        primary. `others` has the INFO of each remaining server, or None if it did not answer.
         """
         replication = self._replication
         has_data, position = not replication.is_blank, self._tracker.position
@@ -287,9 +277,8 @@ class Member:
     async def _advance_handover(self, replicas: int) -> str:
         """Take the next step in handing the primary role to a replica.
 
-        Return what the handover still waits for, or "" when it is over. `replicas` is this server's
-        replica count before the handover. The handover waits until the new primary has that many
-        replicas online.
+        Return what the handover is still waiting for, or "" when it is over. It is not over until
+        the new primary has `replicas` replicas online.
         """
         replication = self._replication
         status = await replication.status(drain=False)

@@ -1,8 +1,11 @@
-"""Defines the replication position, which says how recent a server's data is. No I/O.
+"""Defines the position of a server's data, which tells which server has the newest. No I/O.
 
-A position is an epoch and an offset, compared in that order. Each time a primary starts a new
-replication ID, that ID gets a higher epoch. This module also encodes positions for storage and for
-INFO.
+Replication offsets alone cannot be compared across different replication IDs. So each new ID in a
+sentinel group gets a number, its epoch, that is higher than those of all earlier IDs. A position is
+an epoch and an offset, compared in that order.
+
+Each server keeps its position on disk (`Record`) and shows it in INFO, so that the servers can
+compare their data even after they have all restarted.
 """
 
 from __future__ import annotations
@@ -26,19 +29,17 @@ Sizes = Mapping[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """The replication position of a server in a sentinel group: how recent its data is.
+    """How recent a server's data is: a replication offset, and the epoch that it belongs to.
 
-    `offset` is the server's replication offset. It is written to disk only once a second, so after
-    a crash it may be too low. A crashed primary can thus report a lower offset than its replica,
-    even though it has more data.
-
-    `confirmed` is the smaller of `offset` and the last offset that the primary is known to have
-    written to disk. If it exceeds the offset that the primary reports, the primary really has lost
-    writes.
+    Each new replication ID in a sentinel group gets a higher epoch.
     """
 
     epoch: int
+    # Written to disk only once a second, so it may be too low after a crash. A crashed primary can
+    # therefore report a lower offset than its replica, although it has more data.
     offset: int
+    # The smaller of `offset` and the last offset that the primary is known to have written to disk.
+    # If the primary reports less than this, it really has lost writes.
     confirmed: int
     replid: str
 
@@ -61,17 +62,14 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The state that a server in a sentinel group stores on disk across restarts.
+    """The state that a server in a sentinel group keeps on disk across restarts.
 
-    `id` identifies the server in its group. `epochs` maps each recent replication ID to its epoch,
-    a number that is higher for each new ID.
-
-    `checkpoint` is the last recorded replication position of the data in the AOF. It is None if the
-    AOF is off: an RDB snapshot stores its own replication offset.
+    After a restart, it tells the server how recent its data is compared to the other servers'.
     """
 
-    id: str = field(default_factory=lambda: os.urandom(20).hex())
+    id: str = field(default_factory=lambda: os.urandom(20).hex())  # unique to this server
     epochs: Mapping[str, int] = field(default_factory=dict)  # by replication ID, oldest first
+    # The last recorded position of the AOF. None if the AOF is off: an RDB file has its own offset.
     checkpoint: Position | None = None
     files: Sizes = field(default_factory=dict)  # the AOF's file sizes at the checkpoint
     monitors: Sequence[str] = ()  # "GROUP at ADDRESS" for each sentinel; identifies the group
@@ -103,12 +101,11 @@ class Record:
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:
-        """Return the epoch (term number) for a new primary. It exceeds all known epochs.
+        """Return the epoch (sequence number) for a new replication ID.
 
-        The result is also at least the Unix time `now_seconds`. That makes it exceed any epochs
-        that this server never saw, or lost along with its disk. A primary that is elected under
-        min-sync-replicas does not use this epoch: it takes the epoch of its election.
+        It is higher than all epochs in this record, and at least the Unix time `now_seconds`.
         """
+        # The time also exceeds any epochs that this server never saw, or lost with its disk.
         return max(max(self.epochs.values(), default=0) + 1, int(now_seconds))
 
     def with_epoch(self, replid: str, epoch: int) -> Record:
@@ -120,22 +117,20 @@ class Record:
         return None if epoch is None else Position(epoch, offset, offset, replid)
 
     def of_aof(self, files: Sizes, end: int, *, has_keys: bool) -> Position | None:
-        """Return the replication position of the loaded AOF, or None if it is unknown.
+        """Return the replication position of the AOF loaded at startup, or None if it is unknown.
 
-        Start from the last stored position, `self.checkpoint`. `files` has the AOF's file sizes at
-        startup. If the AOF has shrunk since the checkpoint, move back by the missing bytes. If it
-        has shrunk and holds no keys (`has_keys` is False), return None.
-
-        `end` is the offset saved by a clean shutdown, or 0. If the AOF has not shrunk, use the
-        higher of `end` and the checkpoint's offset. `end` can be higher because an older release
-        may have run without updating the checkpoint. Comparing the two is valid even if the
-        replication ID has changed, since offsets continue through failovers.
+        This is the stored `checkpoint`, moved back by any bytes that the AOF has lost since.
+        `files` has the AOF's file sizes at startup, and `has_keys` says whether it held any keys.
+        `end` is the replication offset saved by a clean shutdown, or 0.
         """
         position, missing = self.checkpoint, _missing_bytes(self.files, files)
         if position is None or missing is None or (missing and not has_keys):
             return None
         if missing > position.offset:  # AOF bytes correspond roughly to stream bytes
             return Position(max(position.epoch - 1, 0), 0, 0, position.replid)
+        # `end` can be higher, because an older release may have run without updating the
+        # checkpoint. Offsets continue through failovers, so the two are comparable even if the
+        # replication ID has changed.
         offset = position.offset - missing if missing else max(position.offset, end)
         return replace(position, offset=offset, confirmed=min(position.confirmed, offset))
 
@@ -143,8 +138,7 @@ class Record:
 def _missing_bytes(recorded: Sizes, found: Sizes) -> int | None:
     """Return how many bytes the AOF has lost from its end, or None if it was deleted or replaced.
 
-    `recorded` has the file sizes that were saved with the last stored replication position, and
-    `found` has the current sizes.
+    `recorded` has the earlier sizes of the AOF's files, and `found` has their current sizes.
     """
     parts = [part for name in found if (part := AOF_FILE.fullmatch(name))]
     missing = 0

@@ -40,8 +40,8 @@ class Votes(NamedTuple):
 class Queries:
     """Sends queries to this server's sentinels, and to the other servers that they monitor.
 
-    `run_id` is this server's run ID. `resolve` returns a host's IP address, or "" on failure.
-    `resolve` must be fast, except on its first lookup of each name.
+    `run_id` is this server's run ID. `resolve` returns a host's IP address, or "" on failure. It is
+    called for every query, so it should cache its results.
     """
 
     def __init__(
@@ -94,27 +94,24 @@ class Queries:
         return (await self._call(server, "masteruser", "masterauth", [command]))[0]
 
     async def identify(self, address: Address) -> tuple[bool | None, Fields | None]:
-        """Find out whether `address` leads to this server. Return (is_this_server, INFO fields).
+        """Return whether `address` leads to this server, and the INFO of the server there.
 
-        Send INFO to the address, and compare the run ID in the reply with ours. If there is no
-        reply, the fields are None, and the address counts as ours if it is the one that we
-        announce. In that case, `is_this_server` is None if the host cannot be resolved.
-
-        Trying to bind the address would not work as a test, because with ip_nonlocal_bind any
-        address can be bound.
+        The INFO is None if there is no reply. If the host cannot be resolved either, the first
+        value may be None too, which means unknown.
         """
+        # Compare run IDs. Trying to bind the address would prove nothing with ip_nonlocal_bind.
         if (info := await self.info(address)) is not None:
             return info.get("run_id") == self.run_id, info
+        # A server behind NAT may be unable to reach its own announced address.
         return await self.is_announced(address), None
 
     async def is_own(self, address: Address) -> bool | None:
         return (await self.identify(address))[0]
 
     async def is_announced(self, address: Address) -> bool | None:
-        """Whether `address` is the one that this server announces (replica-announce-ip and port).
+        """Whether `address` matches this server's replica-announce-ip and announced port.
 
-        Return None if its host cannot be resolved. This does not connect to `address`, because a
-        server behind NAT may be unable to reach its own announced address.
+        Return None if its host cannot be resolved. This does not connect to `address`.
         """
         config, (host, port) = self._config, address
         announced, ports = config["replica-announce-ip"], (config["port"], config["tls-port"])

@@ -36,17 +36,14 @@ class StallFence:
     """Pauses a primary's writes while one of its processes is stalled.
 
     A stall can trigger a failover, and writes accepted in the meantime would then be lost.
-
-    The constructor takes two callbacks. `_awaits_shard` returns whether commands are waiting for a
-    shard to restart. `_ask` asks the sentinels whether this server is still the primary, and is
-    None if there are no sentinels.
     """
 
     _config: Config
     _supervisor: Supervisor
     _replication: Replication
     _pause: ClientPause
-    _awaits_shard: Callable[[], bool]
+    _awaits_shard: Callable[[], bool]  # whether commands are waiting for a shard to restart
+    # Asks the sentinels whether this server is still the primary. None without sentinels.
     _ask: Callable[[], Awaitable[Standing]] | None
 
     def __post_init__(self) -> None:
@@ -148,12 +145,9 @@ class StallFence:
             self._announce()
 
     def _abandon_writes(self) -> None:
-        """Tell all processes to disconnect the clients that have a write in flight.
-
-        A failover could lose those writes. This uses shared memory instead of a control message,
-        because a worker that resumes after a stall may read client commands before its control
-        messages.
-        """
+        """Disconnect all clients that have a write in flight, because a failover could lose it."""
+        # Use shared memory, not a control message. A worker that resumes after a stall may read
+        # client commands before its control messages.
         health = self._supervisor.plan.health
         health.set_contested(self._ask is not None)
         health.abandon_writes()
@@ -162,10 +156,9 @@ class StallFence:
         self._supervisor.notify(self._supervisor.everyone, self._pause.announcement(at_once=True))
 
     async def _confirm(self, ask: Callable[[], Awaitable[Standing]]) -> None:
-        """Poll the sentinels with `ask` until it is safe to resume writes after a stall.
+        """Poll the sentinels with `ask` until the stall is over and no failover is under way.
 
-        It is safe once the stall is over and the sentinels will not start a failover because of it.
-        It is also safe once this server has become a replica.
+        Also return as soon as this server has become a replica.
         """
         while True:
             asked_at = time.monotonic()

@@ -42,8 +42,7 @@ class StandingQuery:
     async def ask(self) -> Standing:
         """Ask the sentinels whether this server is still the primary, or is being replaced.
 
-        Sentinels that do not answer are ignored. If this server is cut off from all of them, it is
-        up to min-replicas-to-write to stop its writes.
+        Sentinels that do not answer are ignored. If none answers, the result says that all is well.
         """
         views = list((await self._queries.views()).values())
         if any(view.stage and view.stage not in AFTER_PROMOTION for view in views):
@@ -59,4 +58,5 @@ class StandingQuery:
                 return Standing(is_contested=True, successor=named if has_history else None)
         if any(view.stage and view.primary != self._own for view in views):
             return Standing(is_contested=True)
+        # If this server is cut off from all sentinels, min-replicas-to-write must stop its writes.
         return Standing(all(view.primary_silence_ms <= HEALTHY_SILENCE_MS_MAX for view in views))

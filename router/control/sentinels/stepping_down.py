@@ -1,8 +1,10 @@
-"""Steps down as a sentinel group's primary after a shard crashes, so that a replica takes over.
+"""Makes a primary under Sentinel step down after a shard crash, so that a replica takes over.
 
-The crash forces the primary to drop its backlog and change its replication ID. If it stayed the
-primary, the group would take no writes until a replica had finished a full sync. The replicas still
-share the old ID, so they need no full sync if one of them is promoted.
+The crash forces the primary to change its replication ID, so all its replicas would need a full
+sync. With min-replicas-to-write, it could take no writes until one had finished.
+
+The replicas still share the old ID. If one of them is promoted instead, the others continue with a
+partial resync.
 """
 
 from __future__ import annotations
@@ -73,10 +75,10 @@ class StepDown:
     async def _flush(self) -> bool:
         """Send the replicas the rest of the replication stream, and wait for their ACKs.
 
-        Return whether they have every acknowledged write. Clients with a write in flight are
-        disconnected first, so that no further write can be acknowledged.
+        Return whether they now have every write that was acknowledged to a client.
         """
         await self._replication.writes.confirm()
+        # Disconnect the clients with a write in flight, so that no more writes are acknowledged.
         self._supervisor.plan.health.abandon_writes()
         await self._replication.writes.confirm()
         status = await self._replication.replicator.order(orders.Flush(FLUSH_SECONDS_MAX))

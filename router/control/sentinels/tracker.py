@@ -74,8 +74,7 @@ class Tracker:
     def epoch(self) -> int:
         """The highest epoch that this server has stored on disk, or 0 if none.
 
-        An epoch is a sequence number for a replication ID. Among the servers of a sentinel group,
-        each new replication ID gets a higher epoch.
+        Each new replication ID in a sentinel group gets a higher epoch.
         """
         return max(self._record.epochs.values(), default=0)
 
@@ -193,19 +192,17 @@ class Tracker:
     async def _as_primary(self, status: Status) -> Position | None:
         epoch = self.elected_epoch() or self._record.epochs.get(status.replid)
         if epoch is None:
+            # Data with a higher epoch counts as newer. So only the real primary may start an epoch,
+            # or stale data could outrank its writes.
             if not await self._is_legitimate(status):
                 return self._position
             epoch = self._record.next_epoch(time.time())
         return Position(epoch, status.offset, status.offset, status.replid)
 
     async def _is_legitimate(self, status: Status) -> bool:
-        """Whether the sentinel group recognizes this server as its primary.
+        """Whether the sentinels name this server as the primary.
 
-        A majority of the sentinels decides. Without a majority, return whether this server has at
-        least min-replicas-to-write good replicas.
-
-        Only a recognized primary may start a new epoch (election number), because data with a
-        higher epoch counts as newer. Otherwise, stale data could outrank the real primary's writes.
+        If no majority of them answers, return whether min-replicas-to-write is met instead.
         """
         queries = self._queries
         named = named_primary(list((await queries.views()).values()), len(queries.sentinels))
@@ -231,14 +228,12 @@ class Tracker:
         return known
 
     async def _store(self, record: Record, position: Position | None, files: Sizes) -> None:
-        """Write this server's election state, `record`, to disk. Then report `position` in INFO.
+        """Write `record` to disk with the replication `position`, then show that position in INFO.
 
-        `position` is the replication position, if any, and `files` has the AOF's file sizes at that
-        position. If the write fails, the new position is not reported.
-
-        The position is saved with the record only if the AOF is on and holds every write. After a
-        failed fsync, for example, it may not.
+        `files` has the AOF's file sizes at that position. If the write fails, log the error and do
+        not show the new position.
         """
+        # Store the position only if the AOF has every write. After a failed fsync, it may not.
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)
         path = self._path
@@ -250,18 +245,14 @@ class Tracker:
                 logger.warning("Cannot store this member's position in %s: %s", path, error)
             self._error = str(error)
             if self._position and (position is None or position.replid != self._position.replid):
-                await self._forget()
+                await self._forget()  # the old position would make the data look older than it is
             return
         self._record = self._stored = record
         self._position, self._error = position, ""
         self._on_change()
 
     async def _forget(self) -> None:
-        """Forget the stored replication position, and delete the file that holds it.
-
-        This is called when the replication ID has changed and the file could not be updated.
-        Keeping the old position would make this server's data look older than it is.
-        """
+        """Forget this server's replication position, and delete the file that holds it."""
         self._position = self._stored = None
         self._on_change()
         with contextlib.suppress(OSError):

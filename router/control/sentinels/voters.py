@@ -1,8 +1,10 @@
-"""Identifies the replicas whose acknowledgements may confirm a write for min-sync-replicas.
+"""Decides which replicas count towards min-sync-replicas: those listed in sentinel-servers.
 
-These are the servers listed in sentinel-servers. The election of a new primary consults only them,
-so a write confirmed by any other replica could be lost. A replica that announces an unlisted
-address may still be one of them, and is then recognized by its run ID.
+A failover picks the new primary from that list. So a write that only an unlisted replica has
+acknowledged could be lost.
+
+A listed replica may announce an address other than the one in the list. It is then recognized by
+its run ID.
 """
 
 from __future__ import annotations
@@ -23,9 +25,7 @@ RETRY_SECONDS: Final = 2.0
 class Voters:
     """Checks which connected replicas are listed in sentinel-servers.
 
-    Only listed replicas count towards min-sync-replicas. They are checked even while that setting
-    is off; otherwise, turning it on would refuse writes until the check had finished. `strangers`
-    maps the client ID of each unlisted replica to its address.
+    Only those count towards min-sync-replicas. `run_id` is this server's run ID.
     """
 
     def __init__(
@@ -36,13 +36,15 @@ class Voters:
         self._queries = queries
         self._run_id = run_id
         self._checks: dict[int, asyncio.Task[None]] = {}  # by client ID
-        self.strangers: dict[int, Address] = {}
+        self.strangers: dict[int, Address] = {}  # the unlisted replicas, by client ID
 
     def review(self) -> None:
         """Start checking whether each newly connected replica is listed in sentinel-servers.
 
         Also forget the replicas that have disconnected. Call this several times a second.
         """
+        # Check even while min-sync-replicas is 0. Otherwise, turning it on would refuse writes
+        # until the checks had finished.
         is_due = self._listed and self._replication.primary is None
         replicas = self._replication.replicator.status.replicas if is_due else ()
         voters = {one.client: (one.ip, one.port) for one in replicas if one.can_promise}

@@ -1,8 +1,10 @@
-"""Makes a replica with `shards auto` copy its primary's shard count and key groups.
+"""Makes a replica with `shards auto` spread its keys over shards the way its primary does.
 
-After a failover, the replica will have to carry that primary's load. Key groups are rules that give
-keys an implied hash tag by prefix. The replica asks for both settings over a separate connection,
-so that the replication stream, which Redis replicas also read, is unchanged.
+After a failover, the replica will have to carry the primary's load. So it copies the primary's
+shard count and key groups (rules that keep keys with a common prefix in one slot).
+
+The replica polls for both over a separate connection. This keeps the replication stream compatible
+with Redis replicas.
 """
 
 from __future__ import annotations
@@ -90,11 +92,10 @@ class Following:
             await reshaper.resize(count, reason)
 
     def _other_groups(self, rules: KeyGroups) -> KeyGroups | None:
-        """Return the key groups that this replica would have after adopting its primary's.
+        """Return the key groups that this replica should switch to, given its primary's `rules`.
 
-        The primary's `rules` replace the rules that this server chose automatically. Rules set by
-        an operator are kept. Return None if nothing would change, or if the key groups cannot be
-        changed now.
+        Rules that an operator set on this replica are kept. Return None if nothing would change, or
+        if the key groups cannot be changed now.
         """
         is_small = self._supervisor.plan.page.total("used_memory") <= REGROUP_BYTES_MAX
         if self._regrouping.may_learn and (is_small or self._reshaper.shards == 1):

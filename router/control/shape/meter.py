@@ -92,10 +92,10 @@ class Meter:
         return rates if min(rates) >= 0 else []
 
     async def sample(self, load: Load, tick_seconds: float) -> Sample | None:
-        """Sample a one-shard server's workload. Return None if the shard does not answer.
+        """Return a sample of a one-shard server's requests since the last call, and of its keys.
 
-        The result has three parts: a sample of the requests since the last call, some random keys,
-        and the dataset's size (copied from `load`). `tick_seconds` is the interval between calls.
+        `load` supplies the dataset's size, and `tick_seconds` is the interval between calls. Return
+        None if the shard does not answer.
         """
         message: TakeSample = {"op": "sample", "keys": STORED_KEYS, "tick": tick_seconds}
         (answer,) = await self._supervisor.ask(self._supervisor.shards[:1], message, patient=False)
@@ -127,11 +127,11 @@ class Meter:
 def _with_links(request: Request) -> Request:
     """Return `request`, marked as cross-shard if it appends to a time series with compactions.
 
-    Such an append also writes to the compactions' destination series. So `shards auto` must count
-    it as a cross-shard EXEC, even if all these series are on one shard.
+    Such an append also writes to other keys: the destinations of the compaction rules.
     """
     if not (count := sum(map(appends_need_plan, request.keys))):
         return request
+    # It runs as a cross-shard EXEC, even if all the series are on one shard.
     if request.kind is not Kind.SPLIT:
         return request._replace(everywhere=True)
     return Request(

@@ -34,10 +34,10 @@ class ShardMode:
         return self.record.mode if self.record else Mode.FIXED
 
     def choose(self) -> None:
-        """At startup, decide how the shard count is managed. Raises OSError.
+        """At startup, decide whether the shard count is automatic, and how many shards to run.
 
-        The mode is auto (the server chooses the count), fixed (the user set it) or manual (the user
-        placed slots by hand). Also set the shard and worker counts in the configuration.
+        The decision is based on the configuration and the data directory. The resulting shard and
+        worker counts are set in the configuration. Raises OSError.
         """
         config = self._config
         stored = next(filter(None, map(read_mode, self._directories())), None)

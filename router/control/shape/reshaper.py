@@ -1,8 +1,10 @@
-"""Carries out the resizes that `shards auto` decides on. An operator's actions take priority.
+"""Changes the number of shards when the `shards auto` policy asks for it.
 
-The target count is stored on disk before a resize starts. If a crash, a failover or a full disk
-interrupts the resize, every slot still has one owner (router/control/topology/resizing/resizer),
-and `Reshaper.run` finishes the resize later.
+A resize may be interrupted, for example by a crash, a failover or a full disk. Every slot still has
+exactly one owner then. The target count is stored on disk before the resize starts, so
+`Reshaper.run` can finish it later.
+
+An operator who sets the count or moves slots by hand turns `shards auto` off.
 """
 
 from __future__ import annotations
@@ -102,12 +104,9 @@ class Reshaper:
     async def resize(self, count: int, reason: str) -> bool:
         """Resize to `count` shards, and return True once all slots have moved.
 
-        `reason` is shown in the log and INFO. Return False if the resize could not start or finish,
-        in which case `obstacle()` returns the cause.
-
-        This checks free memory, disk space and `hindrance()`, but skips the further checks in
-        `obstacle()`, such as the delay between retries. Call `obstacle()` first, unless the resize
-        is forced.
+        `reason` is shown in the log and INFO. Return False if the resize could not start or finish;
+        `obstacle()` then says why. Unless the resize is forced, check `obstacle()` first too,
+        because this method skips some of its checks, such as the delay between retries.
         """
         if self._is_resizing:
             return False
@@ -246,10 +245,10 @@ class Reshaper:
 
     @property
     def shards_on_demand(self) -> int:
-        """The limit on a slot move's target: an operator may name any shard index below this.
+        """The number of shards that an operator may move slots to, running or not.
 
-        If the shard count is fixed, this is the number of running shards. Otherwise it can be
-        higher, and moving slots to a shard that is not running starts that shard.
+        Moving slots to a shard that is not running starts it. If the shard count is fixed, only the
+        running shards count.
         """
         is_fixed = self._mode.current is Mode.FIXED
         return self.shards if is_fixed else max(self.shards, self.shards_max, processors())
@@ -258,8 +257,8 @@ class Reshaper:
         """Prepare for an operator's move of `slots` to `shard`. Raises ResizeError, MoveError.
 
         Turn `shards auto` off, stop any automatic resize, and start any missing shards up to
-        `shard`. Inside an EXEC (`in_exec`), refuse the move if a resize would have to be stopped or
-        a shard started.
+        `shard`. The last two are impossible inside a transaction (`in_exec`), and raise ResizeError
+        there.
         """
         if self._mode.current is Mode.FIXED or not 0 <= shard < self.shards_on_demand:
             return

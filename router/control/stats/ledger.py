@@ -1,8 +1,9 @@
-"""Accumulates each process's counters across restarts, so that INFO's totals never decrease.
+"""Keeps INFO's counters from decreasing when a worker or shard restarts.
 
-A process's counters are lost when it exits, so a `Ledger` adds its last reported counters to those
-of its replacement. If a live process does not reply, its last report is used. Whatever a process
-counts between its last report and its exit is lost.
+A process's counters are lost when it exits. A `Ledger` therefore remembers each process's last
+report, and adds it to the reports of the replacement. For example, if a shard reported 100 hits
+before it crashed and its replacement reports 5, the total is 105. Hits after the old process's last
+report are lost.
 """
 
 from __future__ import annotations
@@ -46,26 +47,23 @@ class Account:
 class Ledger:
     """Accumulates one kind of stats for the workers or the shards, across process restarts.
 
-    It is constructed with three functions that know the format of a process's stats reply:
-
-    - `_counted(reply)` returns the counters to carry over when the process exits.
-    - `_add(reply, past)` adds such counters to a reply.
-    - `_refreshed(reply, pid)` updates an old reply with current data from the operating system.
+    Its fields are functions that know the format of those stats.
     """
 
-    _counted: Callable[[Answer], Answer]
-    _add: Callable[[Answer, Answer], Answer]
+    _counted: Callable[[Answer], Answer]  # extracts from a reply the counters to carry over
+    _add: Callable[[Answer, Answer], Answer]  # adds such counters (second) to a reply (first)
+    # Updates an old reply from the operating system's current data on the process with this pid.
     _refreshed: Callable[[Answer, int], Answer] = lambda answer, pid: answer
     _accounts: dict[int, Account] = field(default_factory=dict)
 
     async def complete(
         self, group: Sequence[Child], asked: Awaitable[Sequence[Answer]]
     ) -> list[Answer]:
-        """Return each process's stats, with the counters from before its restarts added in.
+        """Return the stats of each process in `group`, including counts from before its restarts.
 
-        `group` lists the processes, for example all workers. `asked` returns their replies in that
-        order, with None for a missing one. If processes have been removed from the group, an extra
-        entry at the end holds their counters. O(processes)
+        `asked` yields their replies in the same order. If a reply is None, the process's previous
+        reply is used. If the group has shrunk, an extra entry at the end holds the counters of the
+        removed processes. O(processes)
         """
         children = [(child, child.epoch) for child in group]
         found = []

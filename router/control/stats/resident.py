@@ -1,9 +1,11 @@
 """Measures the total resident memory of several processes, counting shared pages once.
 
-RSS is cheap to read, but counts each shared page in full. PSS divides shared pages among the
-processes, but the kernel must walk the page tables to compute it. The difference between the two is
-code and interpreter state, never keys, so it changes slowly. It is therefore measured only
-occasionally, and subtracted from the current RSS.
+Summing RSS would count a shared page once for each process. Summing PSS would be exact, but PSS is
+slow to read, because the kernel must walk the page tables.
+
+So this module reads the difference between RSS and PSS only occasionally, and subtracts it from the
+current RSS. The difference changes slowly, because the shared pages hold code and interpreter
+state, never keys.
 """
 
 from __future__ import annotations

@@ -18,19 +18,16 @@ Kind = Literal["stats", "histograms"]
 
 @dataclass(slots=True)
 class Freshness:
-    """The oldest cached stats that a request will accept, as times in monotonic ns.
+    """Says how recent a process's cached stats must be for a request to reuse them.
 
-    `since` applies to every process: stats collected before it are not reused. It defaults to now,
-    which rules out all reuse.
-
-    Two more cutoffs can tighten that. `own_since` applies to `own`, the requesting worker.
-    `shards_since` applies to any shard whose stats may have changed since they were cached.
+    Each field named `*since` is a cutoff in monotonic ns: stats requested before it are too old.
+    `Freshness()` allows no reuse at all.
     """
 
-    since: int = field(default_factory=time.monotonic_ns)
-    shards_since: int = 0
-    own_since: int = 0
-    own: Child | None = None
+    since: int = field(default_factory=time.monotonic_ns)  # applies to every process
+    shards_since: int = 0  # also applies to a shard whose stats may have changed
+    own_since: int = 0  # also applies to `own`
+    own: Child | None = None  # the worker that made the request
     # An output: `Samples.collect` lowers this to the request time of the oldest stats it returns.
     oldest: int = field(default_factory=time.monotonic_ns)
 
@@ -63,10 +60,9 @@ class Samples:
         self._latest: dict[tuple[str, int], Sample] = {}  # by operation and process number
 
     async def collect(self, op: Kind, children: Sequence[Child], needed: Freshness) -> list[Any]:
-        """Return a list of each child process's stats, with None for any that did not answer.
+        """Return each child's reply to the request `op`, with None for any that did not answer.
 
-        `op` says what to ask for: "stats" or "histograms". A cached answer is reused if it is as
-        recent as `needed` requires.
+        A cached reply is reused if it is as recent as `needed` requires.
         """
         if stale := [child for child in children if not self._is_fresh(op, child, needed)]:
             now = time.monotonic_ns()

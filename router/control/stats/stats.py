@@ -1,12 +1,11 @@
-"""Defines and sums the replies of workers and shards to the {"op": "stats"} request.
+"""Defines the stats that workers and shards report for INFO, and adds them up.
 
-A shard replies with `ShardStats`, and a worker with `WorkerStats`. Counters run from the start of
-the process or the last {"op": "resetstat"}, whichever is later. Gauges (keys, connections, memory)
+Counters run from the start of the process or the last CONFIG RESETSTAT. Gauges, such as memory use,
 are current values. A missing field counts as 0.
 
-These rules ensure that nothing is counted twice:
-- A command counts in the process that executed it: a shard, a worker for SESSION commands, or the
-  router for ADMIN commands. A command that is split over shards counts where it was split.
+Each event is counted in only one process, so that the stats can be summed:
+- A command counts in the process that executed it: a shard, a worker (SESSION commands) or the
+  router (ADMIN commands). A command that spans shards counts in the process that split it up.
 - A rejected call (wrong arity, server state or ACL) counts in the process that refused it.
 - An error counts under its first word, in the process that wrote the error reply.
 """

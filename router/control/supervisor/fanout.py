@@ -73,10 +73,10 @@ class Fanout:
         return await asyncio.gather(self.ask_workers(request), self.ask_shards(request))
 
     async def ask_client_holders(self, request: ToChild, node: int | None = None) -> list[Any]:
-        """Send a request to every process that may have clients, and return the non-None replies.
+        """Send a request to every process that may have clients, and return the replies received.
 
-        In cluster mode, each shard has its own port and acts as a node. If the calling client is
-        connected to such a port, `node` is that shard's index, and only that shard is asked.
+        If `node` is given, ask only the shard with that index. This is for cluster mode, where each
+        shard has its own port and clients.
         """
         supervisor = self.supervisor
         holders = supervisor.client_holders if node is None else [supervisor.shards[node]]
@@ -88,9 +88,9 @@ class Fanout:
             return await self.supervisor.ask(processes, request, ASK_SECONDS_MAX, patient=False)
 
     async def broadcast(self, request: ToChild) -> None:
-        """Send a request to all workers, shards and the replicator, and wait for their replies.
+        """Send a request to every child process, and wait for the replies.
 
-        Do not wait for a stuck process, or for a shard that is busy with a slow script. They handle
-        the request later.
+        Do not wait for a process that is stuck or running a slow script. It handles the request
+        later.
         """
         await self.supervisor.ask(self.supervisor.everyone, request, patient=False)

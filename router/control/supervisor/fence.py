@@ -1,24 +1,20 @@
-"""Resolves the in-doubt transactions of a worker that has died; see `end_transactions`.
+"""Commits or aborts the cross-shard transactions of a worker that has died.
 
-A cross-shard transaction has one *part* (subtransaction) for each participating shard. First, every
-participant *fences* the dead worker: it disconnects, so that nothing more from that worker can
-execute. It then reports the transactions that it holds locks for, and whether it has executed its
-part of each.
+A worker commits such a transaction by having each shard execute its part. If the worker dies
+midway, some shards may have executed their parts while others have not. The router then takes over:
 
-If any part has executed, the others must execute too. They can, because no part executes until
-every participant has received its own (router/worker/transactions/async_transaction.py). If no part
-has executed, no client has seen any effect, and the transaction is aborted.
+1. Each shard fences the worker: it disconnects, so that no further request from it can execute.
+2. Each shard reports the worker's open transactions, and whether it has executed its part of each.
+3. If any shard has executed its part, the others are told to execute theirs. Otherwise no client
+   has seen any effect, and the transaction is aborted.
+4. Only then do the shards release their locks, so that no client sees half a transaction.
 
-One-phase commits skip PREPARE, so a participant may not have received its part. The worker keeps
-these parts in its intent log. The router sends them with the request to fence, and participants
-execute any that they had not received.
+Step 3 is possible because no part executes until every shard has received its own. One-phase
+commits are the exception, so the worker logs their parts in shared memory. The router sends those
+along in step 1, and each shard executes any that it missed.
 
-Participants keep their locks until all have executed their parts, so that no client sees half a
-transaction.
-
-If a shard dies along with the worker in the middle of a commit, its part may be lost. No other
-process has that part, and only the shard's AOF shows whether it executed. All shards then reload
-their AOFs, and recovery applies each transaction everywhere or nowhere (persistence/aof/recovery).
+If a shard dies too, only its AOF shows whether it executed its part. All shards then reload their
+AOFs, and recovery applies each transaction everywhere or nowhere (persistence/aof/recovery).
 """
 
 from __future__ import annotations
@@ -44,13 +40,11 @@ class Participant(Protocol):
 
 
 def verdict(reports: Iterable[Report]) -> tuple[list[tuple[int, int]], list[int]]:
-    """Decide from the shards' reports which of a dead worker's transactions commit.
+    """Decide which of a dead worker's transactions commit: those that any shard has executed.
 
-    Each report maps the IDs of a shard's open transactions to a number. That is the transaction's
-    commit number if the shard has executed its share of the commit, and otherwise 0. A transaction
-    commits if any shard reports a nonzero number.
-
-    Return the (ID, commit number) pairs to commit and the IDs to abort, both sorted.
+    Each shard's report maps a transaction ID to its commit number, or to 0 if the shard has not
+    executed it. Return the sorted (ID, commit number) pairs to commit and IDs to abort. For
+    example, the reports {1: 7, 2: 0} and {1: 0} give ([(1, 7)], [2]).
     """
     numbers: dict[int, int] = {}
     for report in reports:
@@ -66,14 +60,13 @@ async def leave_participant(participant: Participant, worker: int, epoch: int) -
     """Make the shard `participant` disconnect a worker and release that worker's locks.
 
     Use this when their connection has failed, but both processes are still running. `worker` is the
-    worker's index, and `epoch` identifies its current process. The worker itself ends its
-    transactions on the other shards, as if this shard had died.
-
-    Return the number of transactions whose locks were released.
+    worker's index, and `epoch` identifies its current process. Return the number of transactions
+    whose locks were released.
     """
     question: Fence = {"op": "fence", "worker": worker, "epoch": epoch, "parts": []}
     report = await participant.start_request(question)
     ids = sorted(id for id, *_ in report)
+    # The worker itself ends these transactions on the other shards, as if this shard had died.
     release([participant], ids)
     return len(ids)
 
@@ -84,16 +77,14 @@ def ask_participants(
     epoch: int,
     sent: Iterable[tuple[int, int, bytes]] = (),
 ) -> list[asyncio.Future[Any]]:
-    """Make each shard stop accepting a dead worker's requests and report its open transactions.
+    """Make each shard disconnect a dead worker and report that worker's open transactions.
 
-    Return a future for each shard's report. Call this before the shards can learn of the worker's
-    replacement. `participants` is keyed by shard index. `worker` is the worker's index, and `epoch`
-    tells the dead process apart from its replacement.
+    Return a future for each report. Call this before the shards learn of the worker's replacement.
 
-    The worker may have died after sending a commit to only some shards. So `sent` lists the commits
-    that it was sending, and each shard executes those that it missed. An entry is (shard, position,
-    commands), where `position` is the commit's place in the order that all shards follow
-    (actors/ipc/rounds).
+    - `participants`: the connections to the shards, by shard index.
+    - `worker`, `epoch`: the worker's index, and the number that identifies its dead process.
+    - `sent`: the commits that the worker was sending when it died, as (shard index, sequence
+      number, commands). Each shard executes those that it had not received.
     """
     parts: dict[int, list[tuple[int, bytes]]] = {}
     for shard, position, run in sent:
@@ -114,12 +105,11 @@ async def end_transactions(
 ) -> tuple[int, int] | None:
     """Commit or abort a dead worker's transactions, and return (number committed, number aborted).
 
-    `answers` are the shards' reports of those transactions, from `ask_participants`. `lost` means
-    that a shard that may have taken part has died too. `logged` means that the AOF is enabled.
+    `answers` is the result of `ask_participants`. `lost` means that a shard that may have taken
+    part has died too. `logged` means that the AOF is on.
 
-    Return None if there is a transaction to resolve, the AOF is enabled, and a shard has died
-    before or during this call. Only the AOFs can decide the outcome then. The locks are kept, and
-    the caller must make all shards reload their AOFs.
+    Return None if a shard's death leaves an outcome that only the AOFs can decide. The keys then
+    stay locked, and the caller must make all shards reload their AOFs.
     """
     answered = await asyncio.gather(*answers, return_exceptions=True)
     rows: list[Any] = [[] if isinstance(one, BaseException) else one for one in answered]

@@ -75,8 +75,7 @@ def fork_process(
 def _detach(sentinel: int, kept: set[int]) -> None:
     """Detach a newly forked child from the router's event loop, signal handlers and descriptors.
 
-    Close all descriptors except those in `kept`. `sentinel` is the descriptor to close first: the
-    child's copy of the pipe end that the router watches to detect the child's exit.
+    Close all descriptors except those in `kept`. `sentinel` is one of the descriptors to close.
     """
     # Inherited objects must never be finalized: they would close descriptors that were reused.
     gc.freeze()

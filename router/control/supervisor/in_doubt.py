@@ -1,15 +1,14 @@
-"""Resolves the cross-shard transactions that a process's death leaves in doubt.
+"""Commits or aborts the cross-shard transactions that were in flight when a process died.
 
-- If a worker dies, the shards report its open transactions, and are told to commit or abort each
-  one (router/control/supervisor/fence).
-- If a shard dies, each worker finishes its commits in flight. For each commit, the worker records
-  whether the dead shard must redo or discard its writes (persistence/commit/debts). From then on,
-  the outcome no longer depends on the worker.
-- If a shard dies, and a worker dies before it has made those records, the outcomes are unknown. All
-  shards then reload their AOFs, if they have any.
+Workers coordinate these transactions, and shards execute them.
 
-A restarted shard's recovery waits for these steps (`InDoubtResolver.over`). It then gets the writes
-to redo or discard from `InDoubtResolver.owed_by`.
+- If a worker dies, the router takes its place. It asks the shards how far each transaction got, and
+  tells them to commit or abort it (fence.py).
+- If a shard dies, the workers finish their commits on the other shards. For each commit, they note
+  in shared memory whether the dead shard must redo or discard its writes. The restarted shard waits
+  for these notes (`over`), and then applies them (`owed_by`).
+- If a shard dies, and then a worker dies before making its notes, only the AOFs show the outcome.
+  If the AOF is on, all shards then restart and recover from their AOFs together.
 """
 
 from __future__ import annotations
@@ -41,22 +40,18 @@ While the log is full, transactions take locks instead.
 
 @dataclass(eq=False, repr=False)
 class InDoubtResolver:
-    """Commits or aborts the transactions that a dead worker or shard has left in doubt.
+    """Commits or aborts the cross-shard transactions that a dead worker or shard left unfinished.
 
-    `_workers` and `_shards` are the supervisor's own lists, so they are always current. `kill`
-    kills a process. `end` kills a process and waits for it to exit. `has_logs` returns whether the
-    AOF is enabled.
-
-    Sometimes only the AOFs show whether a transaction committed. The resolver then kills all shards
-    and calls `on_doubt`, which makes the restarted shards recover from their AOFs together.
+    If only the AOFs can show whether a transaction committed, it kills all shards so that they
+    recover from their AOFs together.
     """
 
-    _workers: Sequence[Child]
+    _workers: Sequence[Child]  # this and `_shards` are the supervisor's own, live lists
     _shards: Sequence[Child]
     kill: Callable[[Child], None]
-    end: Callable[[Child], Awaitable[None]]
-    has_logs: Callable[[], bool]
-    on_doubt: Callable[[], None]
+    end: Callable[[Child], Awaitable[None]]  # kills a process, and waits for it to exit
+    has_logs: Callable[[], bool]  # whether the AOF is on
+    on_doubt: Callable[[], None]  # makes the killed shards recover from their AOFs together
 
     def __post_init__(self) -> None:
         # Keyed by worker index, and inherited by a worker's replacement.
@@ -78,24 +73,20 @@ class InDoubtResolver:
             self._under_way.spawn(self._end_commits(worker, concerned))
 
     def shard_ready(self, index: int) -> None:
-        """Forget the in-doubt transactions of shard `index`, which has restarted and resolved them.
+        """Forget the transactions that shard `index` has resolved during its restart.
 
-        Only the shard's AOF shows that it has redone or discarded them, and a rewrite erases that
-        evidence. So call this before the next AOF rewrite. The workers' records are cleared
-        directly in shared memory, because a worker may be unresponsive.
+        Call this before the next AOF rewrite, which erases the only evidence that they were
+        resolved.
         """
         self._left.pop(index, None)
         for debts in self.debts.values():
-            debts.mark_redone(index)
+            debts.mark_redone(index)  # directly in shared memory, as the worker may be stuck
 
     def worker_died(self, worker: Child, epoch: int, last_round: int) -> None:
-        """Start resolving a dead worker's transactions.
+        """Start resolving a dead worker's transactions, before the shards learn of its replacement.
 
-        Call this before the shards learn of the worker's replacement. `epoch` identifies the
-        process that died.
-
-        `last_round` is the sequence number of the last batch of messages that the worker flushed to
-        the shards (actors/ipc/rounds). It is 0 if the worker died before that batch got a number.
+        `epoch` identifies the process that died. `last_round` is the sequence number of the last
+        batch of messages that it was sending to the shards, or 0 if that batch had no number yet.
         """
         shards = self._shards
         debts = self.debts[worker.index]

@@ -26,9 +26,8 @@ POLL_SECONDS: Final = 0.01
 class ChildProcess:
     """A handle on a child process, which detects its exit and reaps it.
 
-    `sentinel` is the read end of a pipe whose write end only the child holds, so it becomes
-    readable when the child exits. This object owns it. The child is reaped and the sentinel closed
-    even if the caller drops this object.
+    `sentinel` is the read end of a pipe that reaches EOF when the child exits. This object then
+    closes it and reaps the child, even if the caller has dropped the handle.
     """
 
     def __init__(self, pid: int, sentinel: int) -> None:
