@@ -1,12 +1,11 @@
-"""The entry point of shardis-server: the router process.
+"""The entry point of shardis-server. This process becomes the router, which forks all others.
 
-    read arguments and config file -> open the log -> bind the listening sockets -> create shared
-    memory and the IPC directory -> start shards and workers -> serve
-
-The router imports the workers' and shards' code up front, so that the processes it forks are ready
-in milliseconds. It uses threads only for file operations and starts no ZeroMQ context, so it can
-safely fork a replacement whenever a process dies. Sockets are bound before the slow imports, so
-that a port conflict is reported immediately.
+1. Read the arguments and the config file, and open the log.
+2. Bind the listening sockets. Doing this early reports a port conflict without delay.
+3. Import the workers' and shards' code. That is slow, but lets a forked child start in
+   milliseconds.
+4. Create the shared memory and the directory for IPC sockets.
+5. Fork the shards and workers, and run until shutdown.
 """
 
 from __future__ import annotations
@@ -260,11 +259,10 @@ def _load(config: Config, load: Callable[[Config], Program]) -> tuple[Program, A
 def _inherit(
     config: Config, load: Callable[[Config], Program], predecessor: Predecessor
 ) -> tuple[Program, Acl]:
-    """Load the server's code and ACL users, then apply the old server's runtime changes.
+    """In a live upgrade, load the code and ACL users, and take over the old server's settings.
 
-    This is for a live upgrade, in which `predecessor` is the server being replaced. Its changes,
-    such as those from CONFIG SET, are applied to `config` and the ACL. Raises UpgradeError,
-    UsersError.
+    Changes made at run time on `predecessor`, such as by CONFIG SET, are applied to `config` and to
+    the returned ACL. Raises UpgradeError, UsersError.
     """
     from router.control.lifecycle.legacy_state import probe
 
@@ -279,11 +277,10 @@ def _inherit(
 
 
 def _choose_shape(config: Config, place: AofLocation) -> ShardMode:
-    """Set the shard count in `config`, based on the settings and the data on disk.
+    """Choose the shard count from the settings and the data on disk, and set it in `config`.
 
-    The returned mode says whether the server adjusts the count automatically. `place` locates the
-    AOF. maxclients is lowered if the shards would leave too few file descriptors for it. Raises
-    OSError, TooFewDescriptors.
+    Also lower maxclients if too few file descriptors would be left. The returned object says
+    whether the count is automatic or fixed. Raises OSError, TooFewDescriptors.
     """
     before = reserved_descriptors(config.values), router_descriptors(config.values)
     mode = ShardMode(config, place)

@@ -23,11 +23,11 @@ class UserChanges:
         settings: Collection[str] = (),
         passwords: Iterable[bytes] = (),
     ) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that shares the changes made in it with the sentinel group.
+        """Return a context manager to wrap a command that changes ACL users or shared settings.
 
-        `settings` names the shared directives that `caller` is setting, and `passwords` are the new
-        passwords in its command. Outside a group, the context manager does nothing. It raises
-        CommandError if the change cannot be shared.
+        In a sentinel group, it sends the change to the other servers, or raises CommandError.
+        Otherwise it does nothing. `settings` names the directives that the command sets, and
+        `passwords` are those that it adds.
         """
         if self.sharing is None:
             return contextlib.nullcontext()
@@ -42,10 +42,10 @@ class UserChanges:
         return contextlib.nullcontext() if self.sharing is None else self.sharing.writing_files()
 
     async def publish_users(self, message: ChangeUsers, named: Iterable[bytes] = ()) -> None:
-        """Send a command's ACL change to all processes, and share it with the sentinel group.
+        """Send an ACL change to this server's processes, and record it for the sentinel group.
 
-        The users in `named` are reported to the group even if they did not change on this server.
-        ACL DELUSER needs this, because the user to delete may exist only on other servers.
+        `named` lists further users to record, even if they did not change here. For example, ACL
+        DELUSER may name a user that exists only on other servers.
         """
         if self.sharing is not None:
             self.sharing.state.record_users([*named, *(user[1] for user in message["changed"])])

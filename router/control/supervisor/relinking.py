@@ -59,16 +59,15 @@ class Relinker:
         return True
 
     async def relink(self, worker: int, epoch: int, shard: int) -> None:
-        """Reconnect a worker to a live shard after their connection has failed.
+        """Reconnect a worker to a shard, after their connection failed while both were running.
 
-        The worker's locks on that shard are released first. `epoch` identifies the worker process
-        that asked to reconnect. If either process dies meanwhile, its replacement connects like any
-        starting process.
+        The worker loses its locks on that shard. `epoch` is the worker's restart counter when it
+        reported the failure. If the worker has restarted since, nothing happens.
         """
         child = next(one for one in self._workers if one.index == worker)
         peer = self._shards[shard]
         link, peer_epoch = peer.link, peer.epoch
-        if link is None or child.epoch != epoch:
+        if link is None or child.epoch != epoch:  # a restarted process connects by itself
             return
         pair = worker, epoch, shard, peer_epoch
         turn = self._turns[pair] = self._turns.get(pair, 0) + 1

@@ -26,8 +26,9 @@ async def ask(
 ) -> list[Any]:
     """Send `message` to `children`, and return their replies in order, with None for a missing one.
 
-    Wait only for the children for which `is_awaited` is true, and recheck that whenever
-    `health_changed` is set. `late`, if given, receives the replies that arrive after the wait.
+    A child is waited for only while `is_awaited(child)` is true. Set `health_changed` whenever that
+    may have changed. A reply that arrives after this returns goes to `late(child, reply)`, if
+    given.
     """
     asked = [(one, one.link.start_request(message) if one.link else None) for one in children]
     await answered(asked, timeout_seconds, is_awaited, health_changed)
@@ -57,10 +58,10 @@ async def answered(
     is_awaited: Callable[[Child], bool],
     health_changed: asyncio.Event,
 ) -> None:
-    """Wait until each child for which `is_awaited` is true has replied, or until the timeout.
+    """Wait for the replies in `asked`, a collection of (child, future reply), or for the timeout.
 
-    `asked` pairs each child with the future of its reply, or with None if it was not asked.
-    `is_awaited` is checked again whenever `health_changed` is set.
+    A child is waited for only while `is_awaited(child)` is true. Set `health_changed` whenever that
+    may have changed. A future of None is skipped.
     """
     deadline = None if timeout_seconds is None else time.monotonic() + timeout_seconds
     is_prompt = True

@@ -1,7 +1,11 @@
 """Starts the workers and shards of a server, monitors them, and restarts any that die.
 
-A child's *epoch* increases whenever its process exits. The *topology* lists the current workers and
-shards with their epochs. In the steps below, "broadcast" sends the topology to all processes.
+This code runs in the router, the parent of all these processes. A restarted child keeps its index
+but gets a higher *epoch*, so that others can tell it from the process that died. Epochs are never
+reused.
+
+The children find each other through the *topology*, which lists them all with their epochs. On
+every change, the router increases the topology's version and broadcasts it. The steps are:
 
     start():        fork all shards -> each reports ready -> fork all workers -> each reports ready
     a child dies:   clear its stats, epoch + 1 -> broadcast -> fork -> ready -> broadcast
@@ -11,18 +15,12 @@ shards with their epochs. In the steps below, "broadcast" sends the topology to 
     remove shard:   broadcast -> shutdown
     stop():         workers finish and exit -> shards finish and exit; a timeout kills the rest
 
-During a slow load, the workers start before the shards are ready, and reply with LOADING errors.
+The router must be able to fork at any time. So it has no ZeroMQ context and uses threads only for
+disk I/O, and a child never touches the asyncio loop that it inherits.
 
-Contract
-1. The router (this process) can fork at any time, because it has no ZeroMQ context and uses
-   threads only for disk I/O. It runs the standard asyncio loop, which a forked child never touches.
-2. A child closes every descriptor that it does not need, so EOF on a control link (the connection
-   between the router and a child) can only mean that the peer is gone. The kernel also kills the
-   child when the router dies.
-3. An epoch is never reused. A new epoch is broadcast before its process is forked, and the
-   topology's version increases with every change.
-4. A child misses no update to the topology and configuration that it starts with. Its control link
-   is connected before the fork, and the router awaits nothing in between.
+Each child talks to the router over a socket pair, its *control link*. A child closes every
+descriptor that it does not need, so EOF on that link always means that the peer is gone. If the
+router dies, the kernel kills the children.
 """
 
 from __future__ import annotations
@@ -122,6 +120,7 @@ class Supervisor:
             # Shards first, so that a worker can serve any client it accepts, or reply LOADING.
             await self._begin_all(self.shards)
             await self._short_load()
+            # If the load is slow, the workers start anyway and reply with LOADING errors.
             self.had_long_load = self._is_long_load = self.is_loading
             if before_clients is not None and not self._is_long_load:
                 await before_clients()
@@ -190,10 +189,10 @@ class Supervisor:
                     change.cancel()
 
     async def stop(self, timeout_seconds: float, *, at_once: bool = False) -> bool:
-        """Stop the workers and replicator, then the shards. Return False if any had to be killed.
+        """Shut down all child processes gracefully. Return False if any had to be killed.
 
-        Workers get half of `timeout_seconds` to finish their commands in flight, and shards get the
-        rest. With `at_once`, workers exit without finishing those commands.
+        The workers and the replicator stop first, within half of `timeout_seconds`. The shards get
+        the remaining time. With `at_once`, workers do not finish their commands in flight.
         """
         self.stopping = True
         self._at_once = at_once
@@ -275,9 +274,8 @@ class Supervisor:
     def to_its_end(self, work: Coroutine[Any, Any, Any]) -> Awaitable[Any]:
         """Run `work` in a task shielded from cancellation. Return an awaitable of its result.
 
-        Use this to handle a child process's request for a server-wide change. If the child dies,
-        its requests are cancelled. Without the shield, the change would be left half done, with
-        locks held and other clients' commands waiting.
+        Use this when a child process requests a server-wide change. If that child dies, its request
+        is cancelled, but the change must not stop halfway with locks held and clients waiting.
         """
         return asyncio.shield(self._orders.spawn(work))
 
@@ -311,8 +309,8 @@ class Supervisor:
     async def dismiss(self, worker: Child, seconds: float) -> None:
         """Start removing a worker, and return once it has stopped accepting connections.
 
-        The worker exits when it has no clients left. After `seconds`, it disconnects any that
-        remain. It stays in the topology until it has exited and no worker has a higher index.
+        The worker exits when its last client leaves. After `seconds`, it disconnects any that
+        remain.
         """
         worker.leaving = True
         await self.ask([worker], {"op": "leave", "seconds": seconds})
@@ -328,15 +326,14 @@ class Supervisor:
             await self.begin(worker)
 
     async def _settle_leave(self) -> None:
-        """Remove exited workers from the topology, once their transactions are resolved.
-
-        A worker skips locking when it is the only one in the topology. If the others were removed
-        earlier, it could access keys that their transactions still have locked.
-        """
+        """Finish removing workers that have exited, once their open transactions are resolved."""
+        # A sole worker skips locking. So it must not learn that it is alone while the others'
+        # transactions still have keys locked.
         await self.settlement.over()
         self._forget_gone()
 
     def _forget_gone(self) -> None:
+        # Indexes have no gaps, so an exited worker stays listed until it is the last one.
         while self.workers[-1].leaving and self.workers[-1].process is None:
             logger.info("Removed %s", self.workers[-1].name)
             self._forget_last(self.workers)
@@ -349,14 +346,11 @@ class Supervisor:
         self._beginning.add(self.replicator or self._new_replicator())
 
     async def begin_replicator(self) -> None:
-        """Add the replicator to a running server's topology, and start it in the background.
-
-        Before starting it, wait for the workers' commands in flight. They began while the server
-        was not replicated, so they may have skipped locks that replication needs.
-        """
+        """Add the replication process to a running server, and start it in the background."""
         child = self._new_replicator()
         self.broadcast_topology()
         await self.all_informed()
+        # Wait for the commands in flight, which may have skipped locks that replication needs.
         await self.ask(self.workers, {"op": "settle"})
         self.spawn(self._restart(child))
 
@@ -448,12 +442,10 @@ class Supervisor:
         )
 
     def _topology_for(self, child: Child) -> Topology:
-        """Return the topology to send to `child`.
-
-        While a resize is adding or removing a shard, the other processes do not see that shard in
-        the list of cluster nodes. If `child` is such a shard, it gets a list that includes itself.
-        """
+        """Return the description of the server's processes and slot owners to send to `child`."""
         topology = self.topology
+        # A shard that is being added or removed is hidden from the others, but must find itself
+        # among the cluster nodes.
         return topology if child.joined else replace(topology, nodes=self.plan.nodes)
 
     async def ask(
@@ -465,13 +457,11 @@ class Supervisor:
         patient: bool = True,
         late: Callable[[Child, Any], None] | None = None,
     ) -> list[Any]:
-        """Send `message` to `children`, and return their replies in order.
+        """Send `message` to all `children` at once, and return their replies in order.
 
-        A child's reply is None if it is down or stuck, or if its request fails or times out. A
-        stuck child still receives the request. All requests are sent before the first await.
-
-        If `patient` is false, a shard that is busy with a slow script is treated as stuck. A reply
-        that arrives too late is passed to `late(child, reply)`, or dropped if `late` is None.
+        A reply is None if the child is down, fails or times out. A stuck child gets the message but
+        is not waited for. If `patient` is false, neither is a shard that is running a slow script.
+        A reply that arrives after this returns goes to `late(child, reply)`, if given.
         """
 
         def is_awaited(child: Child) -> bool:
@@ -507,10 +497,10 @@ class Supervisor:
         return self.plan.shard_listeners.get(child.index, []) if child.role is Role.SHARD else []
 
     async def hand_listeners(self, children: Sequence[Child]) -> None:
-        """Pass the current listening sockets to `children`, and wait until they have switched.
+        """Pass the current listening sockets to `children`, and wait until they use them.
 
-        An unresponsive process is not waited for. A process that fails to switch is killed, because
-        it would keep using the old sockets. Its replacement inherits the new ones.
+        An unresponsive child is not waited for. A child that fails to switch is killed and
+        restarted.
         """
         asked: dict[Child, asyncio.Future[Any]] = {}
         epochs = {child: child.epoch for child in children}
@@ -522,7 +512,7 @@ class Supervisor:
                 send_listeners(child.descriptors, listeners)
             except OSError as error:
                 logger.error("Cannot pass listening sockets to %s: %s", child.name, error)
-                self.kill_child(child)
+                self.kill_child(child)  # its replacement inherits the new sockets
                 continue
             message = SetListeners(op="listeners", kinds=[listener.kind for listener in listeners])
             asked[child] = child.link.start_request(message)
@@ -588,6 +578,8 @@ class Supervisor:
             for end in (child_end, ours, theirs):
                 end.close()
             return
+        # Do not await between here and the fork. Every update to the topology or configuration is
+        # then either in `boot`, or sent over the link that is already connected.
         plan = self.plan
         link.before_send = plan.before_send
         plan.locate_files()
@@ -760,14 +752,10 @@ class Supervisor:
             self._forget_gone()
 
     def _link_closed(self, child: Child, epoch: int) -> None:
-        """Kill a child that is still alive LINK_GRACE_SECONDS after its control connection closed.
-
-        The router cannot manage the child without that connection. `epoch` identifies the process
-        that had the connection, so that its replacement is not killed by mistake.
-        """
+        """Kill a child whose connection to the router has closed, unless it exits soon."""
 
         def kill_if_alive() -> None:
-            if child.epoch == epoch and child.process is not None:
+            if child.epoch == epoch and child.process is not None:  # not its replacement
                 logger.error("%s (pid %d) disconnected from the router", child.name, child.pid)
                 self.kill_child(child)
 

@@ -1,11 +1,14 @@
-"""Checks the heartbeats of child processes (actors/ipc/vitals), and kills stuck ones.
+"""Detects child processes that have stopped responding, and kills them after a timeout.
 
-A process whose event loop has not run for SILENT_MS is *busy* if it is still active, for example in
-one long command. Otherwise it is *stuck*, for example after SIGSTOP or on a hung disk.
+Each process's event loop writes a heartbeat to shared memory (actors/ipc/vitals). A process without
+a heartbeat for SILENT_MS is in one of two states:
 
-`worker-stuck-timeout` and `shard-stuck-timeout` say when a stuck process is killed and restarted.
-They are separate because the stakes differ. A worker owns no data but may hold locks, whereas
-killing a shard without persistence loses its keys.
+- *Busy*: it is still doing work, for example one long command. It is left alone.
+- *Stuck*: it does nothing, for example after SIGSTOP or on a hung disk. It is killed and restarted
+  after `worker-stuck-timeout` or `shard-stuck-timeout` seconds.
+
+There are two timeouts because the risks differ. A stuck worker may hold locks but has no data to
+lose, whereas killing a shard without persistence loses its keys.
 """
 
 from __future__ import annotations
@@ -48,18 +51,12 @@ class Record:
 
 @dataclass(eq=False, repr=False)
 class Watchdog:
-    """Monitors the children's health, and kills stuck ones.
-
-    `_timeouts` returns, by role, the seconds after which a stuck process is killed (0 for never).
-    `_grace` returns the seconds that a process may be inactive before the server counts as
-    unhealthy. `_holds_requests` returns whether the router has paused commands, as it does while a
-    migrating slot changes owner.
-    """
+    """Checks the heartbeats of the child processes, and kills those that stay stuck."""
 
     _supervisor: Supervisor
-    _timeouts: Callable[[], dict[str, int]]
-    _grace: Callable[[], int]
-    _holds_requests: Callable[[], bool] = bool
+    _timeouts: Callable[[], dict[str, int]]  # by role, seconds until a kill; 0: never
+    _grace: Callable[[], int]  # seconds that a process may be inactive in a healthy server
+    _holds_requests: Callable[[], bool] = bool  # whether commands are paused, as for a slot move
     _is_replicated: Callable[[], bool] = lambda: True
 
     def __post_init__(self) -> None:

@@ -1,8 +1,10 @@
 """Tracks which shard owns each slot in a running server, and commits changes to that map.
 
-The map changes at the end of a slot migration (slot_migration/cutover.py), when a shard is added or
-removed (resizing/resizer.py), and after redis-cli has migrated a slot's keys one by one
-(shard_ports/open_slots.py).
+The map changes in three cases:
+
+- The server has moved whole slots to another shard (slot_migration/cutover.py).
+- redis-cli has migrated a slot's keys one by one (shard_ports/open_slots.py).
+- A shard is added or removed (resizing/resizer.py).
 """
 
 from __future__ import annotations
@@ -71,11 +73,10 @@ class Ownership:
             self.map_is_kept = bool(self._config["appendonly"])
 
     async def assign(self, slots: list[int], shard: int, require: Step) -> None:
-        """Make `shard` the owner of `slots`, whose keys it must already have.
+        """Make `shard` the owner of `slots`, and notify all processes. No keys are moved.
 
-        `require` runs while the commands on these slots are paused, and can raise to veto the
-        change. This returns once all processes know the new owner. Raises MoveError, in which case
-        nothing has changed.
+        `require()` is a last check, which runs while commands on these slots are paused. It can
+        raise to abort the change. Raises MoveError, in which case nothing has changed.
         """
 
         async def attempt() -> None:
@@ -121,14 +122,16 @@ class Ownership:
         tell: Step,
         budget: PauseBudget | None = None,
     ) -> None:
-        """Commit a slot map with `count` shards. The shards added or removed must own no slots.
+        """Change the shard count in the slot map. The shards added or removed must own no slots.
 
-        1. `switch = await prepare()` does the caller's slow work while clients keep running.
-        2. Cross-shard commands are paused. `budget`, if given, limits the wait for those in flight.
-        3. `switch()` makes the caller's own change, and the new map is committed.
-        4. `tell()` notifies all processes, and the pause ends.
+        The caller supplies its part of the change as callbacks, which run in this order:
 
-        After a temporary failure, all steps are retried. Raises MoveError.
+        1. `prepare()` does the slow work while clients keep running. It returns a second callback.
+        2. That callback runs once cross-shard commands are paused. The new map is then committed.
+        3. `tell()` notifies all processes. The paused commands then resume.
+
+        `budget`, if given, limits how long the pause waits for commands in flight. After a
+        temporary failure, all steps are retried. Raises MoveError.
         """
 
         async def attempt() -> None:
@@ -168,23 +171,19 @@ class Ownership:
                 await self._holds.release()
 
     async def sync_logs(self) -> None:
-        """Fsync all AOFs, if they are enabled. Raises MoveError, Again, Lost (see retry.py).
+        """Fsync all shards' AOFs, if enabled, with a short timeout. Raises MoveError, Again, Lost.
 
-        Call this before committing a migrated slot's new owner, with the slot paused so that no
-        transaction is in flight. Otherwise, after a power failure, the slot could have its new
-        owner while the last keys to move are back on the old one.
+        Call this while a migrated slot is paused, before committing its new owner. Otherwise a
+        power failure could keep the change of owner, but undo the move of the last keys.
         """
         if self._config["appendonly"]:
             async with in_time(self._holds.timeout(SYNC_SECONDS_MAX)):
                 await self.sync(self._supervisor.shards)
 
     async def sync(self, shards: Sequence[Child]) -> None:
-        """Make all writes so far on `shards` durable: flush every AOF, and then fsync every AOF.
-
-        A write on one shard may depend on a write on another. Flushing all AOFs before the first
-        fsync ensures that both become durable. Raises Again (retry later) if an AOF cannot be
-        synced.
-        """
+        """Flush and fsync the AOFs of `shards`. Raises Again (retry later) if that fails."""
+        # Flush all AOFs before the first fsync, because a write on one shard may depend on a write
+        # on another, and both must become durable.
         for step in ("flush-log", "sync-log"):
             if not all(await asyncio.gather(*(ask(shard, {"op": step}) for shard in shards))):
                 raise Again("the AOF is not ready or can't be synced")
@@ -196,8 +195,7 @@ class Ownership:
     async def apply(self, change: Change) -> None:
         """Commit a slot map change, and send the new map to all processes.
 
-        The map is sent before this returns. If the caller then resumes the commands that it paused
-        for the change, each process gets the new map first.
+        Every process gets the map before any later message, such as the one that resumes clients.
         """
         await change.commit()
         self._supervisor.broadcast_topology()
@@ -219,12 +217,9 @@ class Ownership:
 
 
 class Change:
-    """A change of the slot map, in three steps: `prepare`, `commit` and `finish`.
+    """One change of the map from slots to shards. Call `prepare`, `commit` and `finish`, in order.
 
-    Slow disk work goes in the first and last steps, while clients are still being served.
-
-    With the AOF on, the map tells which shard's AOF has each slot's writes. So the new map must be
-    durable before any process uses it. With the AOF off, it is not saved until `finish`.
+    Only `commit` needs clients to be paused, so the slow disk work is in the other two steps.
     """
 
     def __init__(
@@ -239,8 +234,8 @@ class Change:
     ) -> None:
         """Build a new slot map in which `shard` owns `slots`, without applying it yet.
 
-        `count` is the new shard count, or 0 to keep the current one. `logged` says whether the AOF
-        is on. If it is, committing the change also saves the map in `directory`.
+        `count` is the new shard count, or 0 to keep the current one. `directory` holds the slot map
+        file, and `logged` says whether the AOF is on.
         """
         plan = self._plan = supervisor.plan
         self._shards = count or len(supervisor.shards)
@@ -277,9 +272,9 @@ class Change:
     def proposed(self) -> Iterator[None]:
         """Announce the new slot map to the shards, and retract it if the `with` block raises.
 
-        Inside the block, the caller must fsync the AOFs and then call `commit`. The fsync makes
-        each AOF record that it is valid under both the old and the new map
-        (persistence/aof/conflicts).
+        Inside the block, fsync the AOFs and then call `commit`. Each AOF then records that it
+        matches both the old and the new map, so a restart accepts it whether or not the commit
+        happened.
         """
         board = self._plan.aof_board
         board.propose_slot_map(map_checksum(self.slots))
@@ -293,6 +288,8 @@ class Change:
 
     async def commit(self) -> None:
         """Make the new slot map take effect. On MoveError, the old map stays in effect."""
+        # With the AOF on, the map tells recovery which shard's AOF has each slot. So it must be
+        # durable before any process uses it.
         if self._beside is not None:
             self._is_installing = True
             await DATA_DISK.run(self._install, self._beside, self._plan.slots)

@@ -36,11 +36,10 @@ SHORT_HANDOVER_KEYS_MAX: Final = 32_768
 
 
 class PauseBudget:
-    """The time limit for one client pause of an automatic resize.
+    """An adaptive limit on how long an automatic resize may pause clients at a time.
 
-    A pause that exceeds the limit is aborted and retried. The limit grows after each timeout, so
-    that slow commands, a slow disk or a busy machine cannot prevent the resize. It shrinks after
-    each success.
+    The limit grows after each timeout, so that even a slow server finishes its resize eventually.
+    It shrinks after each success.
     """
 
     SECONDS_MIN: Final = 0.05
@@ -85,10 +84,10 @@ class SlotPauses:
 
     @contextlib.contextmanager
     def budgeted(self, budget: PauseBudget | None) -> Iterator[None]:
-        """Let the `with` block pause clients for at most `budget.seconds`. None means no limit.
+        """Limit the client pause in the `with` block to `budget.seconds`, unless `budget` is None.
 
-        If time runs out, the code in the block raises Again (retry this step) or Lost (restart the
-        migration). Either error increases the budget for the next attempt. Success lowers it.
+        Steps in the block that run out of time raise Again or Lost. Either error increases the
+        budget for the next attempt, and success lowers it.
         """
         if budget is None:
             yield
@@ -105,10 +104,10 @@ class SlotPauses:
             self.deadline = math.inf
 
     def timeout(self, seconds_max: float) -> float:
-        """Return the timeout for an operation that runs while commands on some slots are paused.
+        """Return the timeout, in seconds, for one step that runs while clients are paused.
 
-        This is `seconds_max`, plus extra time if blocked clients (as in BLPOP) must move with the
-        slots. It is capped at the time left until `self.deadline`, and is 0 after that.
+        This is normally `seconds_max`. It is longer if there are blocked clients to move to another
+        shard, but never extends past `self.deadline`.
         """
         left = self.deadline - asyncio.get_running_loop().time()
         return max(min(seconds_max + self._slack_seconds, left), 0.0)
@@ -120,13 +119,10 @@ class SlotPauses:
         await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
 
     async def hold_for_move(self, slots: list[int], giver: Child, taker: Child) -> None:
-        """Pause the commands on `slots`, before these slots move from shard `giver` to `taker`.
+        """Pause the commands on `slots`, which are about to move from shard `giver` to `taker`.
 
-        The workers also copy their clients' WATCHes on these slots to `taker`. A blocked client, as
-        in BLPOP, may be waiting for keys both in `slots` and in other slots. Those other slots are
-        paused too, so that the client keeps its place in all wait queues.
-
-        On a temporary failure, raises Again (retry this step) or Lost (restart the migration).
+        WATCHes on their keys are copied to `taker`. Raises Again if this call can be retried, and
+        Lost if the whole migration must start over.
         """
         mask = mask_of(slots)
         await self._ask_workers({"op": "handover", "step": "idle"}, PREPARE_SECONDS_MAX)
@@ -135,6 +131,8 @@ class SlotPauses:
         awaited = await self._awaited(mask, giver)
         if awaited:
             self._slack_seconds = min(SLACK_FACTOR * (clock() - began), SLACK_SECONDS_MAX)
+        # A client in `BLPOP a b` may also wait on a slot that is not moving. Pause that slot too,
+        # so that the client keeps its place in both wait queues.
         others = [slot for slot in awaited if not mask[slot]]
         if not self.timeout(HELD_SECONDS_MAX):
             raise Again("a worker or shard is busy")
@@ -142,11 +140,10 @@ class SlotPauses:
         await self.settle({"op": "handover", "step": "watch", "slots": mask, "shard": taker.index})
 
     async def _awaited(self, mask: bytes, giver: Child) -> set[int]:
-        """Return the slots of all keys awaited by clients that are blocked on a slot in `mask`.
+        """Find the clients blocked on the slots in `mask`, and return the slots of all their keys.
 
-        A command such as BLPOP can wait for several keys, so the result may include other slots.
-        `mask` has one byte per slot, nonzero for the selected ones. `giver` is the shard that owns
-        them.
+        For example, `BLPOP a b` adds the slots of both keys if either is in `mask`. `mask` has a
+        nonzero byte for each selected slot, and `giver` is the shard that owns them.
         """
         question: HandoverStep = {"op": "handover", "step": "awaited", "slots": mask}
         answers = await self._ask_workers(question, PREPARE_SECONDS_MAX)
@@ -171,11 +168,10 @@ class SlotPauses:
             raise Again(f"{clients} clients are blocked on these slots or watch them")
 
     async def requeue(self, sources: Iterable[Child]) -> None:
-        """Put blocked commands, such as BLPOP, back in their keys' wait queues after a slot move.
+        """Make blocked commands, such as BLPOP, wait on their keys' new shard after a slot move.
 
-        Then wake the ones whose keys have data. `sources` are the shards that the commands were
-        waiting on before the move. Call this while the slots are still paused, that is, before
-        `release`.
+        Those whose keys have data are woken. `sources` are the shards that they waited on before.
+        Call this before `release` ends the pause.
         """
         shards = [shard.index for shard in sources]
         message: HandoverStep = {"op": "handover", "step": "requeue", "shards": shards}

@@ -34,12 +34,12 @@ def count_down(runs: OrderedDict[int, int], name: bytes) -> bool:
 class Hints:
     """Remembers the outcomes of recent cross-shard requests, to decide how to batch similar ones.
 
-    Requests are similar if they have the same `name`: their script, or else their first key. For
-    example, if a request could not be batched, the next few similar ones skip batching. Only a hash
-    of the name is stored.
+    Requests are similar if they run the same script, or otherwise have the same first key. For
+    example, if a request could not be batched, the next few similar ones skip batching.
     """
 
     def __init__(self) -> None:
+        # The tables are keyed by the hash of the script or first key.
         self.backoff: OrderedDict[int, int] = OrderedDict()  # requests left that skip batching
         # The same for scripts, but only when they would be alone in their batch.
         self.costly: OrderedDict[int, int] = OrderedDict()
@@ -67,19 +67,18 @@ class Hints:
         self.streak = 0
 
     def skips(self, name: bytes) -> bool:
-        """Return whether a request should skip batching, because a similar one failed in a batch.
+        """Return whether a request should skip batching, because that failed for a similar one.
 
-        `name` is the request's script or first key. Each call uses up one of the BACKOFF_RUNS skips
-        that `back_off` has set for that name.
+        `name` is the request's script or first key. After a `back_off(name)`, the next BACKOFF_RUNS
+        calls return True.
         """
         return count_down(self.backoff, name)
 
     def found_costly(self, script: bytes) -> None:
-        """Record that one call of `script`, alone in its batch, needed too much data copied.
+        """Record that one call of `script` needed too much data copied between shards.
 
-        A batch runs on one shard, using copies of the other shards' keys. To avoid that copying,
-        the script's next BACKOFF_RUNS lone calls may run in the worker instead. Concurrent calls
-        are still batched, because they share the copies.
+        Its next BACKOFF_RUNS calls may then run in the worker, which avoids the copying. This does
+        not apply to concurrent calls, which can share the copies.
         """
         remember(self.costly, script, BACKOFF_RUNS)
 
@@ -97,11 +96,10 @@ class Hints:
             remember(self.contended, script, (keys, CONTENDED_BATCHES))
 
     def take_contended(self, script: bytes) -> set[bytes]:
-        """Return the extra keys that should be locked before `script` runs in a batch.
+        """Return the keys to lock before running `script`, in addition to those in its KEYS.
 
-        A batch runs several clients' requests as one transaction. In earlier batches, the script
-        used these keys without listing them in KEYS, and kept finding them locked. The hint expires
-        after this method has returned it CONTENDED_BATCHES times.
+        Earlier runs accessed these keys without declaring them, and kept finding them locked. The
+        keys are forgotten after CONTENDED_BATCHES calls of this method.
         """
         keys, left = self.contended.pop(hash(script), (set(), 0))
         if left > 1:

@@ -1,8 +1,9 @@
-"""Samples the keys of cross-shard requests for `shardctl doctor`, and counts their prefixes.
+"""Finds common key prefixes in cross-shard requests, so that `shardctl doctor` can suggest rules.
 
-The counts suggest key groups: rules that hash keys with a given prefix only up to their Nth colon.
-For example, hashing `user:7:name` and `user:7:cart` as `user:7` keeps a request for both on one
-shard. The counts are only advice, since a rule can also put most of the data into one slot.
+For example, a request for `user:7:name` and `user:7:cart` may need two shards. The rule
+`key-group user: 2` hashes both keys only up to their second colon, which puts them in one slot.
+
+The suggestions are only advice, since a rule can also put most of the data into one slot.
 """
 
 from __future__ import annotations
@@ -99,25 +100,23 @@ class PrefixCounts:
         return self._interval - 1
 
     def note_script(self, declared: list[bytes], undeclared: list[bytes], requests: int) -> None:
-        """Count the prefix that a sampled script's keys share, to help suggest key group rules.
+        """Count the prefix that the keys of one sampled script call have in common.
 
-        `requests` is the number of requests that the sample stands for. `declared` is the script's
-        KEYS. `undeclared` has the other keys that were used by any script in the same batch.
-
-        Some undeclared keys may belong to other scripts, so only one is used: the one that shares
-        the longest prefix with `declared[0]`. If `declared` is empty, all undeclared keys are used.
+        `declared` is its KEYS. `undeclared` has the other keys that it, or any script batched with
+        it, has accessed. The sample stands for `requests` requests.
         """
         declared = declared[:SCRIPT_KEYS_MAX]
         candidates = [key for key in undeclared[:SCRIPT_KEYS_MAX] if key not in declared]
         if declared and candidates:
+            # Some keys may belong to other scripts, so keep only the closest match.
             candidates = [max(candidates, key=lambda key: len(shared_segments([key, declared[0]])))]
         self.note([*declared, *candidates], requests)
 
     def top(self) -> list[tuple[bytes, int, int]]:
-        """Suggest the key group rules that would save the most requests from spanning shards.
+        """Return the most useful `key-group` rules, each as (prefix, colons, requests).
 
-        Each item is (prefix, N, estimated number of requests saved). It stands for this rule: to
-        find the slot of a key that starts with the prefix, hash the key only up to its Nth colon.
+        For example, (b"user:", 2, 500) suggests hashing the keys that start with `user:` only up to
+        their second colon. That would have kept about 500 requests on one shard.
         """
         return [
             (self._prefixes[candidate] + b":", candidate[1], requests)

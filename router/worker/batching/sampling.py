@@ -26,12 +26,9 @@ KEY_BYTES_MAX: Final = 256
 
 
 class Sampler:
-    """Estimates how often each key is requested, from a sample of the requests.
+    """Estimates which keys are used most by cross-shard requests, from samples, in bounded memory.
 
-    Memory is bounded: when too many keys are tracked, the less frequent half is dropped.
-
-    The callback `report` receives the keys of each sampled request. This feeds the `auto-unite`
-    feature, which finds keys that are used together and moves them to one shard.
+    The keys of each sampled request are also passed to the callback `report`.
     """
 
     def __init__(
@@ -48,10 +45,9 @@ class Sampler:
         self._requests: Counter[bytes] = Counter()  # the requests that those samples represent
 
     def note(self, commands: Iterable[list[bytes]]) -> None:
-        """Record one sampled request, by incrementing the count of each key in its `commands`.
+        """Count the keys of one sampled request, which consists of `commands`.
 
-        The caller samples one request in every `self.interval`. This method raises that interval
-        while there are many samples per second, to limit the CPU cost.
+        Call this for one in every `self.interval` requests. Each call may change that interval.
         """
         keys = list(islice(self._keys_of(commands), KEYS_MAX))
         self.report(keys)

@@ -1,20 +1,24 @@
 """Keeps a slot migration invisible to a worker's blocked and WATCHing clients.
 
-A migration pauses its slots before the cutover, the moment when they change owner. A client that is
-blocked on a paused slot is called *displaced*. It ignores wake-ups, and must rejoin its keys' wait
-queues after the cutover. The router asks the worker to run these steps:
+A client in BLPOP waits in a queue on its key's shard. When the key's slot moves, the client must
+join the queue on the new shard without losing its place. WATCHes must follow their keys too.
 
-    idle      Wait until clients displaced by an earlier migration attempt are back in their queues.
-    count     Return how many clients block on or watch the moving slots, and how many keys
-              those clients use.
+The router pauses the slots while they change owner. A client that is blocked on a paused slot is
+*displaced*: it ignores wake-ups until the move is over. The router asks the worker for these steps:
+
+Before the pause:
+    count     Return the number of affected clients and their keys, to predict the pause's length.
+    idle      Wait until clients displaced by an earlier attempt are back in their queues.
     awaited   Find the clients blocked on the moving slots, and return the slots of all their keys.
-    watch     During the pause, copy the WATCHes on the moving slots to the target shard
-              (transactions/watches.py).
-    requeue   After the cutover, put displaced clients back in their queues, in the order in which
-              they blocked. They still ignore wake-ups. Return whether there are any such clients.
-    resume    Let displaced clients be woken again. This runs once all workers have finished
-              `requeue`, and before the paused commands run.
-    leave     Before an emptied shard is removed, drop the WATCHes that remain on it.
+
+During the pause:
+    watch     Copy the WATCHes on the moving slots to the new shard (transactions/watches.py).
+    requeue   Once the slots have moved, put the displaced clients back in their queues, in the
+              order in which they blocked. Return whether there are any.
+    resume    Once all workers have finished `requeue`, let those clients be woken again.
+
+Before an emptied shard is removed:
+    leave     Drop the WATCHes that remain on it.
 
 If the pause ends before the router has asked for `requeue` and `resume`, the worker runs both steps
 by itself.
@@ -81,11 +85,10 @@ class Handover:
         return [len(keys), sum(keys)]
 
     def redirect(self, waits: Iterable[Wait]) -> None:
-        """Resubmit the blocked commands in `waits` whose slot this cluster node does not serve.
+        """Unblock the clients in `waits` whose slot this cluster node no longer serves.
 
-        They are routed again like new commands, so that their clients get a redirection or an
-        error. A blocked command waits either in a shard or in the worker. This affects only those
-        that have moved from a shard to the worker. Outside a cluster, do nothing.
+        Their commands are routed again, so they get a redirection or an error. This affects only
+        commands that first blocked in a shard, and were then handed over to this worker.
         """
         gate = self._context.dispatcher.gate
         if gate is None:

@@ -1,5 +1,5 @@
-"""Forwards the commands of one script or EXEC to the shards, many commands per message.
+"""Runs one cross-shard script or EXEC in the worker, and forwards its commands to the shards.
 
-This package is used when the script or EXEC needs a cross-shard transaction to itself. When it can
-share a transaction with other clients' requests, router/worker/batching runs it instead.
+The commands are sent many per message, within a transaction of their own. This is the fallback for
+requests that cannot share a transaction with other clients' (router/worker/batching).
 """

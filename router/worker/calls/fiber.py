@@ -43,12 +43,10 @@ def wait(awaitable: Awaitable[T]) -> T:
 
 
 async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object) -> T:
-    """Run `function` in a fiber (a greenlet), and return its result.
+    """Run the synchronous `function` in a greenlet, and return its result.
 
-    When the fiber calls `wait(awaitable)`, this coroutine awaits it and resumes the fiber with the
-    result. When the fiber waits for the shards to answer a Transaction, the last reply resumes it
-    directly, bypassing the event loop (see `RoundTrips`). `host` provides the event loop, and sends
-    the queued requests to the shards.
+    The function can call `wait(awaitable)` to wait without blocking the event loop. `host` provides
+    that loop, and sends the function's queued requests to the shards.
     """
     fiber = Fiber(function)
     request = fiber.run_until_it_waits(*args)
@@ -66,11 +64,10 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
 
 
 class RoundTrips:
-    """Resumes a fiber (a greenlet) each time the shards reply, bypassing the event loop.
+    """Resumes a greenlet as soon as the shards reply to `transaction`, bypassing the event loop.
 
-    It handles only the fiber's waits for replies to `transaction`. When the fiber waits on any
-    other object, the future `done` resolves to that object. When the fiber finishes, `done`
-    resolves to its return value.
+    This repeats until the greenlet returns, or waits for something else. The future `done` then
+    gets the return value, or the object that it waits for.
     """
 
     def __init__(self, host: Barriers, fiber: Fiber, transaction: Transaction) -> None:

@@ -1,8 +1,10 @@
 """Runs a cross-shard EXEC that cannot be batched with other clients' requests.
 
 The EXEC gets its own transaction, which locks the keys of its commands and its watched keys. The
-commands are sent to the shards in bulk (see router/worker/calls), and the shards keep an undo log
-for rollback. Changes made by CONFIG SET and similar commands are not rolled back.
+commands are then sent to the shards, many per message (router/worker/calls).
+
+The shards keep an undo log, so that an attempt can be rolled back, for example to retry it with
+more locks. Changes made by CONFIG SET and similar commands are not rolled back.
 """
 
 from __future__ import annotations
@@ -120,19 +122,14 @@ class Block:
         return OVERSIZE_REPLY if is_oversize else array(replies)
 
     def _check_memory(self) -> None:
-        """Reject the EXEC if the server is now over maxmemory and a queued command is `denyoom`.
-
-        This repeats an earlier check, because other writes may have committed while the EXEC waited
-        for its locks.
-
-        Memory can also fill up later, while the EXEC runs. An EXEC with a `denyoom` command or a
-        script is therefore set to restart if that happens, instead of failing halfway.
-        """
+        """Reject the EXEC if the server is over maxmemory and a queued command is `denyoom`."""
+        # Check again, because other writes may have committed while the EXEC waited for its locks.
         needs_memory = any(F.DENYOOM in command.flags for command in self._commands)
         if self._shards.dispatcher.is_full:
             if needs_memory:
                 raise Rejected(ABORTED + OUT_OF_MEMORY)
         elif needs_memory or self._has_scripts:
+            # If memory fills up later, restart the EXEC instead of failing halfway.
             self._shards.retry_on_oom()
 
     def _run_commands(self, log: CallLog) -> list[bytes]:

@@ -1,10 +1,10 @@
-"""Moves keys between shards, for MIGRATE within one server and key-by-key slot migration.
+"""Moves keys between two shards of this server, while a slot is migrated key by key.
 
-Each move is a transaction over both shards, so a key is always in exactly one of them, even if a
-process dies. MIGRATE's usual RESTORE followed by DEL could leave it in both.
+MIGRATE's usual RESTORE followed by DEL could leave a key on both shards if a process dies. Here
+each move is a transaction over both shards, so a key is always on exactly one of them.
 
-Shards are not connected to each other, so the router delegates its moves to a worker
-(router/control/topology/shard_ports/open_slots.py).
+Shards are not connected to each other, so this runs in a worker, even when the router asks for the
+move (router/control/topology/shard_ports/open_slots.py).
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ class Exists(Enum):
 async def move_keys(
     context: TransactionContext, keys: Sequence[bytes], source: int, target: int, exists: Exists
 ) -> bytes:
-    """Move keys between shards, and return MIGRATE's reply. Raises CommandError, ShardLost.
+    """Move `keys` from shard `source` to shard `target`, and return MIGRATE's raw reply.
 
-    `exists` says what to do with a key that is already on the target shard. If such keys are
-    refused, the others still move before the error is raised.
+    `exists` says what to do with a key that the target already has. With REFUSE, the other keys
+    still move, and then a BUSYKEY error is raised. Raises CommandError, ShardLost.
     """
     wanted = list(dict.fromkeys(keys))
     reply = NO_KEY
@@ -58,10 +58,10 @@ async def move_keys(
 async def move_some(
     context: TransactionContext, keys: Sequence[bytes], source: int, target: int, exists: Exists
 ) -> tuple[bool, bool]:
-    """Move keys from shard `source` to shard `target` in one transaction.
+    """Move `keys` from shard `source` to shard `target` in one transaction.
 
-    `exists` says what to do with a key that the target already has. Return (whether any key left
-    the source, whether any was refused because the target has it).
+    Return (whether any key left the source, whether any stayed because the target already has it).
+    A key stays only if `exists` is REFUSE.
     """
     locks = dict.fromkeys(keys, True)
     with Transaction(context, {source: locks, target: locks}) as transaction:
@@ -85,10 +85,10 @@ async def move_some(
 async def migrate_inside(
     context: TransactionContext, targets: Targets, migration: Migration
 ) -> bytes | None:
-    """Run a MIGRATE whose target is a shard of this server that is importing the keys' slots.
+    """Run a MIGRATE to another shard of this same server, and return the raw reply.
 
-    Return the raw reply. Return None if the target is anything else or COPY is given, so that the
-    caller runs an ordinary MIGRATE. Raises CommandError, ShardLost.
+    That shard must be importing the keys' slots, and COPY must not be given. Otherwise return None,
+    and the caller must run an ordinary MIGRATE. Raises CommandError, ShardLost.
     """
     cluster = context.dispatcher.cluster
     takers = {context.shard_client.taker_of(key) for key in migration.keys}

@@ -1,7 +1,9 @@
 """Batches concurrent appends, such as TS.ADD, to time series that have compaction rules.
 
-Such an append needs a transaction, because the rule's source and destination ("linked" keys; see
-protocol/links.pxd) may be on different shards. Each batch shares the cost of one transaction.
+Such an append may also write to the rule's destination key, which can be on another shard. It
+therefore needs a transaction. A batch lets many appends share the cost of one.
+
+A rule's source and destination are called *linked* keys (protocol/links.pxd).
 """
 
 from __future__ import annotations
@@ -61,11 +63,10 @@ class LinkedAppends:
         self._latest: asyncio.Task[None] | None = None
 
     def take(self, session: Session, command: Command, args: list[bytes]) -> bool:
-        """Queue an append such as TS.ADD, so that concurrent appends can share one transaction.
+        """Try to add a command such as TS.ADD to the next batch, and return whether it was added.
 
-        Return True if it was queued. Return False if the command is not an append, or if the
-        session uses CLIENT TRACKING or sends all its commands to one fixed shard. The caller must
-        then run the command.
+        If so, the client gets its reply when the batch has run. If not, the caller must run the
+        command.
         """
         table = self._services.native_table
         if not appends(table, command.id) or session.tracks or session.pinned >= 0:

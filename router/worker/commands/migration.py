@@ -1,8 +1,8 @@
-"""Implements MIGRATE on the main port, where the keys may belong to several shards.
+"""Implements MIGRATE for keys that may be on several shards.
 
-The keys stay locked from when they are read until the transferred ones are deleted. A slow target
-server therefore blocks commands on those keys, commands that need all keys, and any commands queued
-behind these. With COPY, the keys are read atomically and then unlocked.
+The keys stay locked from when they are read until they are deleted. A slow target server therefore
+delays every command that needs one of them, and any commands queued behind those. With COPY, the
+keys are unlocked as soon as they have been read.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from sessions.cluster.targets import Migration, Value, migrate
 class LockedKeys:
     """Locks, reads and deletes the keys that one MIGRATE command sends to another server.
 
-    `migrate` in sessions/cluster/targets uses this object as its `Source` of keys. Inside an EXEC
-    or a script, it takes no locks, because the keys are already locked.
+    Inside an EXEC or a script, it takes no locks, because the keys are already locked.
     """
 
     def __init__(self, shards: Shards, *, copy: bool) -> None:

@@ -92,11 +92,10 @@ async def run_keyed(shards: Shards, command: Command, args: list[bytes]) -> byte
 
 
 def home_of(shards: Shards, command: Command, args: list[bytes]) -> int | None:
-    """Return the index of the shard that can run a command on its own, or None if none can.
+    """Return the one shard that has all of a command's keys and can run it alone, or else None.
 
-    All the command's keys must be on that shard, and be named in its arguments. A script, which may
-    access further keys as it runs, therefore gives None. So do DEBUG and MIGRATE, which take their
-    own locks.
+    The result is also None if the command may use keys that its arguments do not name, as a script
+    can.
     """
     if command.place is not Place.SHARD or command.name in TAKE_OWN_LOCKS:
         return None
@@ -147,10 +146,10 @@ async def run_merge(shards: Shards, merge: Callable[[], T], size: int) -> T:
 
 
 async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
-    """Run a command that needs several round trips to the shards. Return its reply or an error.
+    """Run a command that needs several round trips to the shards, and return its raw reply.
 
-    `exchange` is a generator that yields each request and receives the shards' replies. All the
-    requests run in one transaction. A request that writes also commits it, and so must come last.
+    The generator `exchange` yields each request, and is sent the shards' replies. All requests run
+    in one transaction. A write commits that transaction, so it must be the last request.
     """
     outcome, size = next_round(exchange, None), 0
     while not isinstance(outcome, bytes):
@@ -165,13 +164,10 @@ async def run_rounds(shards: Shards, exchange: Exchange) -> bytes:
 
 
 def next_round(exchange: Exchange, replies: list[bytes] | None) -> tuple[list[bytes], bool] | bytes:
-    """Run the next step of a command that needs several round trips to the shards.
+    """Send the shards' `replies` to the generator `exchange`, or start it if `replies` is None.
 
-    `exchange` is the generator that implements the command. `replies` are the shards' replies to
-    its previous request, or None on the first call.
-
-    If the command is done, return the raw reply for the client. Otherwise return the next request
-    and a flag: True to send the request only to shard 0, or False to send it to all shards.
+    Return its next request as (arguments, whether only shard 0 should run it). If it has finished,
+    return the raw reply for the client instead.
     """
     try:
         return next(exchange) if replies is None else exchange.send(replies)

@@ -1,13 +1,16 @@
 """Runs a cross-shard command that computes one result from several keys, such as SUNIONSTORE.
 
-Such commands declare the Compute strategy (protocol/strategies.py). This module runs one by itself,
-rather than in a batch with other requests. The ordinary handler runs on one shard, called *home*,
-with copies of the other shards' keys. Where possible, those shards first combine or filter their
-source keys, so that less is copied (reduction.py).
+1. One shard, called *home*, is chosen to run the command. Normally it has the destination key.
+2. The other shards' source keys are copied there temporarily. Where possible, those shards first
+   combine or filter their keys, so that less is copied (reduction.py).
+3. Home runs the command's ordinary handler.
 
-Home is normally the destination key's shard. But a command such as SINTER may read only part of a
-large source, so copying that source would cost more than the whole command does in Redis. In that
-case the large source's shard is home, and the result is sent to the destination's shard.
+A command such as SINTERSTORE may read only a small part of a large source. Copying that source
+would cost more than the whole command does in Redis. So its shard becomes home, and the result is
+sent on to the destination key's shard.
+
+This module handles the commands that declare the Compute strategy (protocol/strategies.py), unless
+they are batched with other requests.
 """
 
 from __future__ import annotations
@@ -41,10 +44,10 @@ LOCKED_KEYS_MAX: Final = 1024
 
 
 async def execute(shards: Shards, command: Command, args: list[bytes] | None, step: Step) -> bytes:
-    """Run `step`, the final shard request of a command, and return its raw reply.
+    """Run `step`, the (shard, request) that completes a command, and return its raw reply.
 
-    If the command is a write that can be replicated unchanged, replicas get the original command,
-    `args`. Otherwise, or if `args` is None, they get whatever the shard propagates for `step`.
+    `args` is the client's original command, which replicas get instead of `step` where possible.
+    Pass None to replicate the effects of `step` itself.
     """
     if args is None or not command.verbatim or F.WRITE not in command.flags:
         return (await shards.execute(command, [step]))[0]
@@ -107,15 +110,14 @@ async def duplicate(
 ) -> bytes:
     """Run a cross-shard COPY of the large key `source` to `target`, and return the raw reply.
 
-    The value is sent to the target's shard, which stores it directly and fires the keyspace event
-    `event`. COPY's usual handler is not used: it would duplicate the received value, and block the
-    shard while doing so.
+    `event` is the keyspace event to fire for `target`.
     """
     home = shards.of(target)
     (lent,) = await shards.look([b"SHARDIS.LEND", source])
     await shards.transaction.borrow(target, home, lent, shards.of(source), source, stores=True)
     shards.touch(b"EXISTS" if shards.flags & NO_TOUCH else b"TOUCH", [source])
     shards.expire([target])
+    # Store the received value itself. COPY's handler would block the shard to duplicate it again.
     reply = await execute(shards, command, args, (home, [b"SHARDIS.STORE", target, event]))
     return reply if is_error(reply) else b":1\r\n"
 
@@ -156,13 +158,11 @@ async def run_at(
     sources: list[bytes],
     found: set[bytes],
 ) -> bytes | list[bytes]:
-    """Run a command on shard `home`, after copying its keys there. Return the raw reply.
+    """Copy a command's keys to shard `home`, run the command there, and return its raw reply.
 
-    `sources` are the command's input keys.
-
-    A SORT also reads the keys that its BY and GET patterns refer to. `found` is the set of such
-    keys known so far. If the SORT needs others, return a list of the needed keys instead of a
-    reply. The caller then locks them, adds them to `found` and retries.
+    `sources` are its input keys. `found` has the keys that SORT's BY and GET patterns are known to
+    need. If SORT needs more, return the list of needed keys instead of a reply. The caller must
+    then lock them, add them to `found` and retry.
     """
     transaction = shards.transaction
     await shards.locate(found)
@@ -206,10 +206,9 @@ async def run_at(
 
 
 def pass_usage(shards: Shards, usage: bytes, but: bytes | None = None) -> None:
-    """Update keys' LRU or LFU data after a cross-shard command has accessed temporary copies.
+    """Update the LRU or LFU data of keys that a command read through copies on another shard.
 
-    An access to a copy must count as an access to the original key. `usage` is a RESP array of the
-    form [key, the copy's LRU or LFU value, ...]. `but` names a key to skip.
+    `usage` is a RESP array of [key, the copy's LRU or LFU value, ...]. The key `but` is skipped.
     """
     words = [bulk(word) for word in items(usage)]
     pairs = [(key, used) for key, used in zip(words[::2], words[1::2], strict=True) if key != but]
@@ -223,11 +222,10 @@ def reduction_of(
     sizes: dict[bytes, Operand],
     target: bytes | None,
 ) -> Reduction | None:
-    """Return how each shard can combine its source keys into one partial result, or None.
+    """Return how each shard can combine its own source keys first, or None if it cannot.
 
-    `sizes` has each key's type and size, and `target` is the destination key, if any. Return None
-    if the command cannot be split this way. Also return None if a key has an unexpected type,
-    because only the command's ordinary handler checks for errors in the right order.
+    For example, for SUNION each shard can send just the union of its sets. `sizes` has each key's
+    type and size, and `target` is the destination key, if any.
     """
     reduction = strategy.reduce(args, command.keys[-1].first) if strategy.reduce else None
     if reduction is None:
@@ -235,6 +233,7 @@ def reduction_of(
     kinds = {sizes[key].kind for key in reduction.sources}
     if target is not None and "ACCESS" in command.keys[0].flags.upper():
         kinds.add(sizes[target].kind)
+    # With a key of the wrong type, only the ordinary handler reports errors in the right order.
     return reduction if kinds <= reduction.kinds else None
 
 

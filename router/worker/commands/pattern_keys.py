@@ -16,11 +16,10 @@ PAGE_KEYS_MAX: Final = 1024
 
 
 class PatternKeys:
-    """Copies the keys that a SORT reads through BY and GET patterns to the shard that sorts.
+    """Copies the keys that SORT's BY and GET patterns name to `home`, the shard that runs the SORT.
 
-    `home` is that shard, and `fields` are the hash fields that the patterns read. Each round trip
-    fetches a limited number of keys (a page) from each shard. The worker holds only one round
-    trip's pages in memory at a time.
+    `fields` are the hash fields that the patterns read. To bound the worker's memory, each round
+    trip fetches only a limited number of keys (a *page*) from each shard.
     """
 
     def __init__(
@@ -46,14 +45,11 @@ class PatternKeys:
         ]
 
     async def copy(self, replies: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Fetch the keys named by SORT's BY and GET patterns, for the shard that runs the SORT.
+        """Fetch the keys that SORT's patterns name, and forward them to the shard that sorts.
 
-        The keys are fetched in pages (batches), one page from each shard per round trip. To start,
-        the caller sends `requests()` to the shards, and passes their answers as `replies`.
-
-        Return (the pages of the final round trip, the names of keys too large for a page). The
-        caller must send those pages with the SORT. Earlier pages have already been sent to the
-        sorting shard.
+        `replies` are the shards' answers to the first `requests()`. Keys arrive in serialized
+        chunks, called pages. Return what the caller must still deliver: (the last pages, to send
+        with the SORT itself; the names of keys too large for a page).
         """
         transaction = self._transaction
         large: list[bytes] = []
@@ -70,11 +66,10 @@ class PatternKeys:
             replies = await transaction.look(self.requests())
 
     def settle(self, usages: list[bytes]) -> None:
-        """Apply the side effects of a read to the keys that SORT's BY and GET patterns named.
+        """After the SORT, update the LRU or LFU data of the original keys, and delete expired ones.
 
-        SORT read only copies of these keys. So update the originals' LRU or LFU data, and delete
-        those that have expired. `usages` has the copies' LRU or LFU data, with one item for each
-        batch of keys that was fetched.
+        The SORT accessed only copies. `usages` has their LRU or LFU data, one item per fetched
+        page.
         """
         for (shard, keys), usage in zip(self._pages, usages, strict=True):
             self._transaction.tell(

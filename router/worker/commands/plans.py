@@ -1,10 +1,10 @@
-"""Runs a cross-shard command as a series of shard requests, called a plan.
+"""Runs a cross-shard command as a series of shard requests, called a *plan*.
 
-There is one plan for each kind of cross-shard command (each strategy in protocol/strategies.py).
+For example, the plan for RENAME reads the value from one shard, stores it on another, and deletes
+the original. Each strategy in protocol/strategies.py has one plan.
 
-Where possible, such commands run in batches instead, which copy the values to one shard
-(router/worker/batching). Plans are for the remaining cases: large values, and commands inside a
-script or EXEC that runs in the worker.
+Where possible, commands run in batches instead (router/worker/batching). Plans cover the rest:
+commands on large values, and commands inside a script or EXEC that runs in the worker.
 """
 
 from __future__ import annotations
@@ -80,8 +80,9 @@ def split_keys(
 ) -> list[tuple[int, list[bytes]]]:
     """Split a command's keys, each with its values, into (shard, arguments) pairs.
 
-    Normally each shard gets one pair. If writes must stay in order for replicas or keyspace events,
-    each run of consecutive keys on one shard gets its own pair.
+    For example, `MSET a 1 b 2 c 3` may give [(0, [a, 1, c, 3]), (1, [b, 2])]. If replicas or
+    keyspace events need the writes in order, only consecutive keys are combined, so a shard can get
+    several pairs.
     """
     step, positions = command.keys[0].step, shards.positions(command, args)
     if positions[-1] + step > len(args):
@@ -254,15 +255,13 @@ def merge_streams(replies: list[bytes], resp: int) -> bytes:
 
 
 async def read_streams(shards: Shards, command: Command, args: list[bytes]) -> bytes:
-    """Run XREAD on streams of several shards.
-
-    Keyspace hits and misses are counted as in Redis, which looks up each key twice: once while it
-    parses the IDs, and once to read the entries. An error in the first pass ends the lookups.
-    """
+    """Run XREAD on streams of several shards, and return the raw reply."""
     calls = per_stream(shards, command, args)
     keys, ids = [call[-2] for call in calls], [call[-1] for call in calls]
     found = await shards.look(*calls, *([b"SHARDIS.LASTID", key] for key in keys))
     replies, last_ids = found[: len(calls)], found[len(calls) :]
+    # Count hits and misses like Redis, which looks up each key twice: to parse the IDs, and to read
+    # the entries. An error in the first pass ends the lookups.
     if error := first_error(replies):
         shards.touch(b"XLEN", keys[: replies.index(error) + 1] if error in LOOKED_AT else ())
         return error

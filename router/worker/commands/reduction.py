@@ -1,16 +1,14 @@
 """Copies the source keys of a command like SINTER to the shard that runs the command.
 
-To copy less, the other shards first compute smaller partial results from their source keys. This
-takes one round trip, and leaves the stored keys unchanged. There are two methods:
+To copy less, the other shards first compute smaller temporary values from their keys. This takes
+one round trip. A shard can use either or both of two methods:
 
-- *Folding*: a shard combines its sources into one value, such as their union for SUNION. That value
-  replaces the first of those sources, and the rest are dropped from the command. The command's
-  `Reduction`, if it has one, says how to combine them.
-- *Trimming*: the result of an intersection or a difference is a subset of one source, called the
-  *bound* (for SDIFF, the first key). So a shard sends only those members of its large sources that
-  are also in the bound.
-
-A shard can use both methods at once, which gives one trimmed value for all its sources.
+- *Folding* combines a shard's keys into one value. In `SUNION a b c`, a shard that has b and c
+  sends only their union, under the name b. The command then runs as `SUNION a b`. A `Reduction`
+  describes how to fold for each command.
+- *Trimming* leaves out members that cannot affect the result. The result of `SDIFF a b` is a subset
+  of a, so b's shard sends only those members of b that are also in a. Here a is called the *bound*.
+  For an intersection, the bound is the smallest source.
 """
 
 from __future__ import annotations
@@ -70,13 +68,11 @@ async def measure(shards: Shards, keys: list[bytes]) -> dict[bytes, Operand]:
 
 
 def request(scratch: bytes, partials: Partials) -> Args:
-    """Build the command that makes a shard compute partial results for a command like SINTER.
+    """Build the internal command that has a shard compute smaller stand-ins for its source keys.
 
-    A partial result, such as the intersection of that shard's sets, takes the place of one source
-    key. `partials` maps each such key to the commands that compute its replacement.
-
-    Those commands write to the temporary key `scratch`. Choose a name that hashes to a different
-    shard, so that it cannot clash with a real key on the shard that runs them.
+    `partials` maps each key to the commands that compute its stand-in, such as a SINTERSTORE. These
+    commands write to the temporary key `scratch`. That name must hash to another shard, so that it
+    cannot clash with a real key.
     """
     args = [b"SHARDIS.INTO", scratch, b"SHARDIS.REDUCE", scratch]
     for key, calls in partials.items():
@@ -86,20 +82,15 @@ def request(scratch: bytes, partials: Partials) -> Args:
 
 
 def results_of(answer: bytes) -> list[bytes]:
-    """Return the values that a shard computed for its share of a command like SINTER.
-
-    `answer` is the shard's raw reply to the command from `request()`. Each value, such as the
-    intersection of that shard's sets, is still serialized for transfer to another shard.
-    """
+    """Extract the computed values, still serialized, from a shard's raw reply to a `request()`."""
     return items(bulk(items(items(answer)[1])[0]))
 
 
 class Sources:
-    """The source keys of one command such as SINTER or ZUNION, to be gathered on one shard.
+    """Gathers the source keys of one command, such as SINTER or ZUNION, on the shard that runs it.
 
-    `reduction` says how each shard can combine its own source keys before it sends them. It is None
-    if they cannot be combined. It is also None if the command might return an error, because
-    combining the keys early could change which error the client gets.
+    `reduction` says how each shard can combine its own keys before sending them. It is None if they
+    must be sent separately.
     """
 
     def __init__(
@@ -144,10 +135,10 @@ class Sources:
         return False
 
     async def gather(self, home: int, args: list[bytes]) -> list[bytes]:
-        """Copy the source keys from other shards to the shard `home`, which will run the command.
+        """Copy the source keys to shard `home`, and return the command to run there.
 
-        Where possible, a shard sends a smaller partial result instead, such as the union of its
-        keys. Return the command to run: `args`, rewritten if some source keys were merged into one.
+        That command is normally `args`. It has fewer keys if a shard has sent several of them
+        merged into one, such as their union.
         """
         transaction, operands = self.shards.transaction, self.operands
         remote: dict[int, list[int]] = {}
@@ -175,12 +166,11 @@ class Sources:
         return self.reduction.final(kept, self.folded) if self.reduction and self.dropped else args
 
     def settle(self, home: int, misses: int) -> None:
-        """Correct the keyspace hit and miss counts, and delete expired source keys.
+        """Correct the keyspace hit and miss counts after the command, and delete expired sources.
 
-        Call this after a cross-shard command such as SUNION has run. The command read the shards'
-        partial results in place of some source keys, so the lookups of those keys were not counted.
-        `home` is the shard that ran the command, and `misses` is how many keyspace misses that
-        shard counted for it.
+        The command read temporary values in place of some source keys, so it never looked those
+        keys up. `home` is the shard that ran it, and `misses` is the number of misses counted
+        there.
         """
         spared = [self.keys[at] for at in sorted(self.dropped)]
         kept = [key for at, key in enumerate(self.keys) if at not in self.dropped]
@@ -192,15 +182,11 @@ class Sources:
         self.shards.transaction.tell(self._per_shard(b"SHARDIS.MEET", missed))
 
     def _trims(self, indexes: list[int], scratch: bytes) -> Partials:
-        """Return {key: commands} to shrink one shard's input keys before they are copied.
+        """Return {key: commands} that filter one shard's source keys, so that less must be copied.
 
-        The result of an intersection or difference is a subset of one input, the key `self.bound`.
-        So the other inputs can drop every member that is not in `self.bound`. The commands store
-        the remaining members in the temporary key `scratch`.
-
-        `indexes` gives the positions of the shard's keys in `self.keys`. Shrinking them requires
-        copying `self.bound` to that shard. Return {} if that costs more than it saves, or if the
-        keys cannot be shrunk.
+        The commands keep only the members that are also in the key `self.bound`, since no others
+        affect the result. They write to the temporary key `scratch`. `indexes` are the positions of
+        the shard's keys in `self.keys`. Return {} if filtering is impossible or would not pay off.
         """
         strategy, operands, bound = self.strategy, self.operands, self.bound
         kinds = KINDS.get(strategy.type)
@@ -211,6 +197,7 @@ class Sources:
         indexes = [at for at in indexes if self.keys[at] != bound and operands[self.keys[at]].size]
         keys = [self.keys[at] for at in indexes]
         is_set, subtracts = strategy.type == b"set", strategy.selective is Selection.DIFFERENCE
+        # Filtering needs a copy of the bound on that shard, so it pays off only for longer keys.
         long = 2 * operands[bound].members
         is_worth = sum(operands[key].size for key in keys) > REDUCED_BYTES_MIN
         if self.reduction and is_worth and len(keys) > 1 and (is_set or subtracts):
@@ -237,18 +224,15 @@ class Sources:
         return [b"ZDIFFSTORE", scratch, b"%d" % (1 + len(keys)), self.bound, *keys]
 
     async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
-        """Copy the source key `self.bound` to the shards in `targets`.
+        """Copy the source key `self.bound` to other shards, which use it to filter their own keys.
 
-        The command's result is a subset of that key, as with the first key of SDIFF. So when those
-        shards send their own source keys, they can leave out the members that it lacks.
-
-        `targets` maps each receiving shard to a key name that may be used for temporary results.
-        `beside` lists the source keys on the same shard as `self.bound`. For a difference, these
-        are first subtracted from a large `self.bound`, so that less is copied.
+        `targets` maps each of those shards to a key name that is free for temporary results.
+        `beside` lists all source keys on the shard of `self.bound`.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]
         subtracts = self.strategy.selective is Selection.DIFFERENCE
+        # For a difference, shrink a large bound first, by subtracting the keys on its own shard.
         narrows = subtracts and len(beside) > 1 and members >= NARROWED_MEMBERS_MIN
         lent = b""
         for to, scratch in targets.items():

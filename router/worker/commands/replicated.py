@@ -15,13 +15,11 @@ async def write_as(
 ) -> list[bytes]:
     """Run `writes`, the per-shard parts of the command `whole`, and return their replies.
 
-    Replicas get `whole` instead of the parts, but only if the first write reports a change. So the
-    first write must report a change whenever any part makes one. If `whole` is None, replicas get
-    the individual writes.
+    Replicas get `whole` if the first write changes something. So the first write must change
+    something whenever any other does. If `whole` is None, replicas get the writes instead.
 
-    `sources` are the keys that the command has read. Any that have expired are deleted before
-    `whole` is replicated. The transaction's timestamp decides which have expired. It must be the
-    same as during the read, or a key that was read as live could be deleted.
+    `sources` are the keys that the command has read. Any that had expired are deleted before
+    `whole` is replicated.
     """
     if whole is None or not shards.context.coordinator.replicated:
         return await write_in_order(shards, writes)
@@ -29,6 +27,8 @@ async def write_as(
     head = [b"SHARDIS.PART", b"%d" % shards.sequence]
     (first, write), *rest = writes
     keys = by_shard((shards.of(key), [key]) for key in sources)
+    # MEET deletes the keys that have expired by the transaction's timestamp. That timestamp must be
+    # the one used for the read, or a key that was read as live could be deleted.
     meets = {shard: [b"SHARDIS.MEET", *chain(*some)] for shard, some in keys.items()}
     before: list[Step] = [(first, meets.pop(first))] if first in meets else []
     steps = [*before, (first, [*head, encode(whole), *write])]

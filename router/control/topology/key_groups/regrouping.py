@@ -1,16 +1,17 @@
 """Changes the key groups of a running server that has one shard, without pausing clients.
 
-Key groups are rules that give keys an implied hash tag by prefix. A change has these steps:
+A key group is a rule that hashes keys with a given prefix as if they had a hash tag. Changing the
+rules therefore changes the slots of existing keys. The steps are:
 
 1. The new rules are stored on disk.
-2. The shard switches to them.
-3. The router switches, and the processes that it forks later inherit the rules.
+2. The shard switches to them. Until step 5 ends, it finds a key under either set of rules
+   (protocol/regrouping), so the other processes need not switch at the same moment.
+3. The router switches. Processes that it forks later inherit the rules.
 4. The workers and the replicator switch.
 5. The shard moves its keys to their new slots, a few at a time.
 
-The shard finds a key under either set of rules (protocol/regrouping), so other processes may lag.
-A single shard's files hold all keys, whatever the rules, so a crash at any step needs no repair. No
-shard is added until every key is in its new slot.
+No shard can be added until the last step ends. A crash at any step needs no repair, because the
+only shard's files hold all keys, whatever the rules.
 """
 
 from __future__ import annotations
@@ -96,10 +97,10 @@ class Regrouping:
         return "a restart, upgrade or shutdown is in progress" if is_stopping else ""
 
     async def regroup(self, groups: KeyGroups) -> None:
-        """Switch to key group rules that `shards auto` chose, and wait until all keys have moved.
+        """Switch to automatically chosen key group rules, and wait until all keys are rehashed.
 
-        This first waits for any running save or rewrite. Cancelling the caller does not stop the
-        change. Raises RegroupError, for example if `groups` would alter the operator's rules.
+        The change starts after any running save or AOF rewrite, and goes on even if the caller is
+        cancelled. Raises RegroupError, for example if it would alter a rule that the operator set.
         """
         self._require_learned(groups)
         await asyncio.shield(self.begin(groups))
@@ -109,11 +110,11 @@ class Regrouping:
             raise RegroupError("the operator's key groups must stay as they are")
 
     def begin(self, groups: KeyGroups, store: Store | None = None) -> asyncio.Task[None]:
-        """Start a task that switches to the key groups `groups`, and return the task.
+        """Start rehashing the keys under the rules `groups`, and return the task that does it.
 
-        Key groups are rules that give keys an implied hash tag by prefix. If an operator requested
-        the change, `store` must be a function that saves the groups for the next start. For an
-        automatic change, it is None. Both this call and the task can raise RegroupError.
+        For a change that the operator requested, pass `store`, a function that saves the rules for
+        the next start. Omit it for an automatic change. Both this call and the task can raise
+        RegroupError.
         """
         if refusal := self.refusal():
             raise RegroupError(refusal)
@@ -162,11 +163,10 @@ class Regrouping:
                 raise RegroupError(f"can't store the key groups: {error}") from None
 
     def _update_copies(self, groups: KeyGroups) -> None:
-        """Write `groups` to any existing shards.groups file in the data and AOF directories.
+        """Write the rules `groups` to every existing shards.groups file of this server.
 
-        `groups` are the rules that put keys with a common prefix in one slot. The server may read
-        these files at a later startup, for example after the configuration is edited or the data
-        directory is copied. Outdated rules would then force it to redistribute the keys.
+        A later start may read any of these files, for example after the configuration is edited.
+        Outdated rules there would make it redistribute the keys.
         """
         for directory in {Path(self._config["dir"]), self._place.base, self._place.path}:
             with contextlib.suppress(OSError, LayoutError):
@@ -204,11 +204,7 @@ class Regrouping:
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _relink(self) -> int:
-        """Rehash all keys to their new slots, after the rules for implied hash tags change.
-
-        The server has only one shard at this point. That shard moves a few keys per request, so
-        this asks repeatedly. Return the total number of keys moved.
-        """
+        """Have the only shard rehash its keys under the new rules. Return how many changed slot."""
         while True:
             try:
                 moved: int | None = await ask(self._supervisor.shards[0], {"op": "regroup-step"})

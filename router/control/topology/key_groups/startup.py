@@ -1,10 +1,7 @@
-"""Chooses the key groups at startup, before any process is forked.
+"""Chooses the key groups at startup: the rules that give keys an implied hash tag by prefix.
 
-Key groups are rules that give keys an implied hash tag by prefix. The `key-group` directive takes
-priority, then the rules stored in the data directory, then the built-in rules.
-
-Changing the rules loses no data. Each AOF or snapshot manifest records the rules that it was
-written with. If those differ from the chosen rules, the shards redistribute the keys.
+The chosen rules may differ from those that the data on disk was written with. That loses no data.
+Each AOF or snapshot manifest records its rules, and on a mismatch the shards redistribute the keys.
 """
 
 from __future__ import annotations
@@ -24,11 +21,10 @@ from router.control.durability.aof.location import AofLocation
 
 
 def choose_key_groups(config: Config, place: AofLocation) -> None:
-    """Choose and activate the key groups, the rules that give keys an implied hash tag.
+    """Choose and activate the rules that give keys an implied hash tag. Call before any fork.
 
-    Use the configured groups if there are any, else those stored with the data, else the built-in
-    ones. In cluster mode, the default is no groups. Call this before any fork. Raises LayoutError,
-    OSError.
+    The `key-group` directive comes first, then the rules stored with the data, then the built-in
+    ones. In cluster mode, the default is no rules. Raises LayoutError, OSError.
     """
     directory = Path(config["dir"])
     log_layout.settle(place.path)  # finish an interrupted conversion before reading any manifest
@@ -66,10 +62,9 @@ def _default_groups(config: Config, stored: KeyGroups | None) -> KeyGroups:
 
 
 def _groups_of_data(config: Config, place: AofLocation) -> KeyGroups | None:
-    """Return the `key-group` rules recorded with the data on disk, or None if there is no record.
+    """Return the `key-group` rules that the AOF or snapshot was written with, or None if unknown.
 
-    These rules give keys an implied hash tag by prefix. If both the AOF and the snapshot have a
-    record, use the record of whichever is loaded at startup.
+    If both exist, the one that is loaded at startup takes priority.
     """
     sources = (_from_aof, _from_snapshot) if place.is_loaded else (_from_snapshot, _from_aof)
     for source in sources:
@@ -93,12 +88,9 @@ def _from_aof(config: Config, place: AofLocation) -> KeyGroups | None:
 
 
 def _from_snapshot(config: Config, place: AofLocation) -> KeyGroups | None:
-    """Return the key group rules that the snapshot was saved with, from its manifest.
-
-    The rules keep keys with a common prefix in one slot. Return None if there is no manifest, as
-    with a plain RDB file. Such a file can be loaded with any rules.
-    """
+    """Return the `key-group` rules in the snapshot's manifest, or None if there is no manifest."""
     with contextlib.suppress(OSError, layout.LayoutError):
         snapshot = layout.read_manifest(Path(config["dir"]))
+        # A plain RDB file has no manifest, and can be loaded with any rules.
         return None if snapshot is None else snapshot.groups
     return NO_GROUPS

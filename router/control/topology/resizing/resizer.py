@@ -1,20 +1,25 @@
 """Adds and removes shards in a running server (CONFIG SET shards).
 
-    add      start an empty shard, which creates its AOF files -> pause -> commit a slot map that
-             lists it -> notify all processes -> resume -> move slots to it (../slot_migration)
-    remove   move the shard's slots to the others -> pause -> commit a slot map without it ->
-             notify all processes -> resume -> stop the shard
+To add a shard:
 
-Shards are numbered from 0 without gaps, so the shard that stops is always the last one. In cluster
-mode, each shard is a node, and the operator can ask to remove any node. The last shard still stops,
-and the chosen shard takes over the last shard's node ID and ports.
+1. Start it empty, and let it create its AOF files.
+2. Commit a slot map that lists it, and notify all processes.
+3. Move slots to it (../slot_migration).
 
-During the pause, cross-shard commands wait until all processes know the new shard count. All AOFs
-also get a new header, from which recovery starts (persistence/aof/recovery). Recovery therefore
-never has to resolve a transaction that involves a removed shard.
+To remove a shard:
 
-A crash at any step is safe, because the slot map lists every shard that owns slots. A shard has no
-keys while it is being added to the map or removed from it.
+1. Move its slots to the other shards.
+2. Commit a slot map without it, and notify all processes.
+3. Stop it.
+
+A crash at any step is safe, because a shard has no keys when it enters or leaves the map.
+
+During step 2, cross-shard commands are paused, and all AOFs get a new header. Recovery starts from
+that header (persistence/aof/recovery), so it never meets a transaction with a removed shard.
+
+Shards are numbered from 0 without gaps, so the one that stops is always the last. In cluster mode,
+the operator may ask to remove another shard's node. That shard then takes over the last shard's
+node ID and ports.
 """
 
 from __future__ import annotations
@@ -93,10 +98,10 @@ class Resizer:
         self._budget: PauseBudget | None = None  # only an automatic resize has one
 
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
-        """Validate a CONFIG SET of `shards`. Raises SetError.
+        """Raise SetError if the CONFIG SET `changes` cannot set `shards` now.
 
-        A value of 0 is replaced in `changes` by the default count for this machine's CPUs. With
-        `in_exec`, a resize is refused, because it would wait for the caller's own EXEC to finish.
+        A `shards` of 0 is replaced in `changes` by the default for this machine. `in_exec` says
+        whether the command is inside MULTI/EXEC, where the count cannot change.
         """
         if "shards" not in changes:
             return
@@ -108,7 +113,7 @@ class Resizer:
             changes["shards"] = default_shards(cluster=has_shard_ports(self._config.values))
         if changes["shards"] == self._config["shards"]:
             return
-        if in_exec:
+        if in_exec:  # the resize would wait forever for this EXEC to finish
             raise set_failed("shards", "can't be changed inside a transaction")
         if self._supervisor.is_loading:
             raise set_failed("shards", "the dataset is still loading")
@@ -174,8 +179,9 @@ class Resizer:
     async def resize(self, count: int, *, is_automatic: bool = False) -> None:
         """Begin changing the number of shards to `count`. Raises ResizeError.
 
-        Return once any new shards have started. Slots then move, and surplus shards are removed, in
-        the background. With `is_automatic`, a failed move ends the resize instead of being retried.
+        Return once any new shards have started. Moving slots and removing shards go on in the
+        background. `is_automatic` marks a resize that the server chose itself. It keeps client
+        pauses shorter, and gives up if a slot move fails.
         """
         await self.stop()
         self._jobs, self._error = [], ""
@@ -259,10 +265,8 @@ class Resizer:
     async def _prepare(self, shard: Child) -> Step:
         """Have a new shard create its AOF files, and return a function that finishes adding it.
 
-        Call that function while cross-shard commands are paused. It starts a new AOF generation, by
-        writing the same header to all shards' AOFs. Recovery starts from that header.
-
-        This method and the function both raise StartError, or Again for a temporary failure.
+        Call that function while cross-shard commands are paused. It writes a new header to all
+        AOFs. Both steps can raise StartError, or Again for a temporary failure.
         """
 
         async def start_log() -> Step:
@@ -356,19 +360,18 @@ class Resizer:
         return all(owner < count for owner in self._moves.owners)
 
     async def _prepare_exit(self, shard: Child) -> Step:
-        """Prepare to remove a shard that has no slots, and return the final step as a function.
+        """Prepare to remove a shard that has no slots, and return a function that detaches it.
 
-        Call that function while clients are paused. It makes the workers stop using the shard,
-        passes on the shard's cached scripts, and starts a new set of AOF files. Both it and this
-        method raise Again on a failure that can be retried.
+        Call that function while cross-shard commands are paused. Both steps can raise Again for a
+        temporary failure.
         """
         begin_generation, supervisor = await self._prepare_generation(), self._supervisor
 
         async def leave() -> None:
             message: HandoverStep = {"op": "handover", "step": "leave", "shard": shard.index}
-            await self._moves.holds.settle(message)
+            await self._moves.holds.settle(message)  # the workers stop using the shard
             await pass_on_scripts(supervisor, shard)
-            await begin_generation()
+            await begin_generation()  # write a new header to the AOFs
 
         return leave
 

@@ -16,15 +16,13 @@ from router.control.durability.aof.location import AofLocation
 
 
 def stored_shards(config: Config, place: AofLocation, *, plain_is_one: bool = False) -> int:
-    """Return the shard count recorded in the data directory, or 0 if there is none.
+    """Return the shard count that the data directory was written with, or 0 if it is unknown.
 
-    The sources are tried in this order: the AOF, the cluster nodes file, the snapshot, the slot map
-    file. The slot map is last, because it can be left over from a run with another count.
-
-    A plain (unsharded) RDB file or AOF is skipped, because it may come from Redis. Pass
-    `plain_is_one` to return 1 for a plain AOF instead, even if an older snapshot has more shards.
+    An unsharded RDB file or AOF says nothing about the count, because it may come from Redis. With
+    `plain_is_one`, an unsharded AOF means one shard.
     """
     from_aof = partial(_from_aof, plain_is_one=plain_is_one)
+    # The slot map comes last, because it can be left over from a run with another count.
     for source in (from_aof, _from_nodes_file, _from_snapshot, _from_slot_map):
         # Damaged files are reported by the code that loads them.
         with contextlib.suppress(

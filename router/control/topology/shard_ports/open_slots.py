@@ -1,34 +1,29 @@
-"""Tracks open slots: slots whose keys `redis-cli --cluster` is migrating one by one.
+"""Implements CLUSTER SETSLOT, with which `redis-cli --cluster` migrates a slot key by key.
 
-Here each node is a shard of this server, with its own port. redis-cli sends:
+Here each cluster node is a shard of this server, with its own port. redis-cli sends:
 
     CLUSTER SETSLOT <slot> IMPORTING <source>       on the target's port
     CLUSTER SETSLOT <slot> MIGRATING <target>       on the source's port
     MIGRATE ... KEYS <key> ...                      on the source's port, until no keys are left
     CLUSTER SETSLOT <slot> NODE <target>            on all ports
 
-The router keeps the state and sends it to all processes:
+A slot that is marked IMPORTING or MIGRATING is *open*. The router keeps the list of open slots, and
+sends it to all processes:
 
     {"op": "open-slots", "slots": [[node, slot, peer, is_migrating], ...], "closing": slot or -1}
 
-A slot is open at both ends when it is MIGRATING on the source and IMPORTING on the target. A key
-then belongs to the source if it exists there, and otherwise to the target. These rules keep clients
-from seeing a key on both nodes:
+Clients must always find each key on exactly one node, whichever SETSLOT commands arrive:
 
-- Workers learn of an open slot before the source redirects any client to the target. They then ask
-  the source whether a key exists before writing it there (router/worker/transactions/scope.py). A
-  worker acknowledges the change once all its earlier requests have finished.
-- The target has keys only while the slot is open at both ends. Before either end is closed, those
-  keys move back to the source, with the slot's commands paused. So all keys stay reachable,
-  whichever SETSLOT commands the nodes receive.
-- Before the keys move back, the shards learn that the slot is closing. A redirected client may
-  reach the target after its key has left, and must not recreate it there.
+1. The target may have keys only while both nodes have marked the slot. A key then belongs to the
+   source if it exists there, and otherwise to the target.
+2. MIGRATE moves keys in a transaction over both shards (router/worker/commands/key_moves.py).
+3. If either node clears its mark before the slot changes owner, the target's keys first move back
+   to the source.
 
-MIGRATE from the source to the target normally runs as a transaction over both shards
-(router/worker/commands/key_moves.py). In a script or EXEC on a shard's port, it runs as RESTORE and
-DEL instead, as if the target were another server. If a failure then leaves a key on both nodes, the
-source's copy wins. That RESTORE never waits for a lock or pause on the target. The source is locked
-meanwhile, so waiting could deadlock with a command that has locked the target and needs the source.
+Rule 2 has an exception. In a script or EXEC on a shard's port, MIGRATE runs as RESTORE and DEL, as
+for another server. If a failure then leaves a key on both nodes, the source's copy wins. The source
+stays locked during that RESTORE, so to avoid a deadlock, it never waits for a lock or pause on the
+target.
 
 A slot cannot be open while the server moves it as a whole (../slot_migration/mover.py).
 """
@@ -65,8 +60,8 @@ NOT_SAVED: Final = b"ERR The cluster configuration file can't be written. Check 
 class OpenSlots:
     """Tracks the slots that CLUSTER SETSLOT has marked as migrating or importing on each shard.
 
-    In cluster mode, each shard acts as a cluster node, so a `node` argument is a shard index. The
-    methods that change a slot's state may raise MoveError, even where their docstrings omit it.
+    Each shard acts as a cluster node, so a `node` argument is a shard index. Any method that
+    changes a slot's state can raise MoveError.
     """
 
     def __init__(self, supervisor: Supervisor, moves: SlotMover) -> None:
@@ -82,14 +77,11 @@ class OpenSlots:
         self._opening = -1  # a slot that is about to be opened or reassigned
 
     def keep_in(self, file: NodesFile) -> None:
-        """Load the migrating and importing slots from `file`, and save later changes there.
-
-        After a crash, the file may still list a slot as migrating or importing, although the slot
-        map already shows its new owner. Such entries are dropped, so that they cannot affect a
-        later migration.
-        """
+        """Load the migrating and importing slots from `file`, and save later changes there."""
         self._file = file
         owners = self.owners
+        # Skip the entries of a finished migration, which a crash can leave in the file. They could
+        # otherwise affect a later migration.
         self._states = {
             (node, slot): (peer, bool(gives))
             for node, slot, peer, gives in file.open_slots
@@ -100,10 +92,9 @@ class OpenSlots:
 
     @property
     def state(self) -> list[list[int]]:
-        """The migrating and importing slots, each as [node, slot, peer, flag].
+        """The migrating and importing slots, each as [node, slot, peer node, is_migrating].
 
-        The flag is 1 if `node` is migrating the slot to `peer`, and 0 if it is importing the slot
-        from `peer`. Both nodes are shards of this server.
+        While slot 42 migrates from node 0 to node 3, the items are [0, 42, 3, 1] and [3, 42, 0, 0].
         """
         return [
             [node, slot, peer, int(gives)]
@@ -172,6 +163,9 @@ class OpenSlots:
             await self._tell_shards()  # a process may have started with the new state
             await self._tell_workers()
             raise CommandError(NOT_SAVED)
+        # Workers first: before the source redirects any client, they must start checking which node
+        # has a key (router/worker/transactions/scope.py). Each worker acknowledges once its earlier
+        # requests have finished.
         await self._tell_workers()
         await self._tell_shards()
         if waits:
@@ -189,11 +183,10 @@ class OpenSlots:
             await self._end(node, slot)
 
     async def assign(self, slot: int, owner: int) -> None:
-        """Run CLUSTER SETSLOT NODE: assign `slot` to node `owner`.
+        """Run CLUSTER SETSLOT NODE: make node `owner` the owner of `slot`.
 
-        The change applies to all nodes at once, so repeating the command on other nodes does
-        nothing. Raises CommandError, for example if the owner would change while a node other than
-        `owner` still has keys in the slot.
+        All nodes see the change at once, so repeating the command on the others does nothing.
+        Raises CommandError, for example if the old owner still has keys in the slot.
         """
         async with self._changing:
             self._require_still(slot)
@@ -251,13 +244,14 @@ class OpenSlots:
     async def _end(self, node: int, slot: int) -> None:
         """Clear the migrating or importing state of `slot` on `node`. Raises CommandError.
 
-        If `node` is the source or target of a migration in progress, this aborts it. The keys
-        migrated so far are first moved back to the source, which still owns the slot.
+        If that aborts a migration, the keys migrated so far first move back to the source.
         """
         taker, owner = self._taker(slot), self.owners[slot]
         if taker is None or node not in (taker, owner):
             await self._forget([(node, slot)])
             return
+        # A redirected client may reach the target after its key has moved back. Tell the shards
+        # first, so that the client cannot recreate the key there.
         self.closing = slot
         try:
             await self._tell_shards()
@@ -294,11 +288,10 @@ class OpenSlots:
             return await self._ask_a_worker(message)
 
     async def others_keys(self, node: int, message: OthersKeys) -> bytes:
-        """Tell `node` which keys of a migrating slot exist on the other node of that migration.
+        """Tell one node of a slot migration which of the keys in `message` the other node has.
 
-        `node` asks this after loading a snapshot. The result has one byte per key in `message`: 1
-        if the other node has the key, else 0. If that node cannot answer, for example because it is
-        loading too, assume that the slot's owner has all the keys.
+        The result has one byte per key, 1 or 0. `node` asks this after loading a snapshot, so that
+        it can delete the keys that have moved away since the snapshot was saved.
         """
         slot, keys = message["slot"], message["keys"]
         owner, taker = self.owners[slot], self._taker(slot)
@@ -307,6 +300,7 @@ class OpenSlots:
             other = self._supervisor.shards[taker if node == owner else owner]
             if other.ready:
                 (found,) = await self._supervisor.ask([other], {"op": "slots-have", "keys": keys})
+        # Without an answer, as when both nodes are loading, assume that the owner has all keys.
         return bytes([node != owner]) * len(keys) if found is None else found
 
     async def _ask_a_worker(self, message: ToChild) -> Any:

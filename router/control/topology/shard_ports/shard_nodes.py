@@ -1,7 +1,7 @@
 """Manages the node IDs and listening sockets that let each shard act as a cluster node.
 
-Each node listens on every `bind` address, at `port` plus the node's offset. Shard i's node starts
-with the offset i+1. A node keeps its offset when other nodes are removed.
+Each node listens on every `bind` address, at `port` plus an offset. For example, with `port 6379`,
+shard 0 starts on 6380 and shard 1 on 6381. A node keeps its port when other nodes are removed.
 
 The router binds the sockets and passes them to the shards. It also keeps them open, so if a shard
 dies, new connections wait in the accept queue until the shard has restarted.
@@ -67,11 +67,10 @@ class ShardNodes:
         self._name(identities)
 
     async def add(self, config: Config, plan: Plan) -> None:
-        """Give a new shard its own cluster node ID and listening sockets.
+        """Create the cluster node ID and listening sockets of a shard that is about to start.
 
-        Do nothing unless each shard is a cluster node with its own port. The node is saved in the
-        nodes file. The sockets are put in `plan`, which describes how to start the server's
-        processes. Raises ListenError (already logged), OSError.
+        The shard gets the sockets through `plan`. Do nothing unless the shards have their own
+        ports. Raises ListenError (already logged), OSError.
         """
         if self.file is None:
             return
@@ -90,24 +89,20 @@ class ShardNodes:
             raise
 
     async def let_go(self, plan: Plan, place: int | None) -> None:
-        """Record in the nodes file which node is about to be removed. Raises OSError.
+        """Mark the cluster node of shard number `place` for removal, or clear the mark if None.
 
-        `place` is that node's index, or None to cancel the removal. If the server restarts with one
-        shard fewer, it removes the recorded node. The slot owners in `plan` are written to the file
-        too.
+        The mark is saved in the nodes file, so that a restart with one shard fewer removes the same
+        node. Raises OSError.
         """
         if self.file is not None:
             await DATA_DISK.run(self.file.let_go, place, plan.slots)
 
     async def remove(self, plan: Plan) -> None:
-        """Remove one cluster node, close its listeners, and update `plan` and the nodes file.
+        """Remove a cluster node and close its ports, after the last shard stops or fails to start.
 
-        Call this after the highest-numbered shard has stopped or failed to start. That shard's node
-        is removed, unless `let_go` has marked another node. For example, if node 1 of 0..3 is
-        marked, shard 3 still stops, and shard 1 takes over node 3's ID and listeners. The caller
-        must then send them to shard 1.
-
-        If the nodes file cannot be written, the next start finishes the removal.
+        By default, this removes the last shard's node. If `let_go` has marked another shard's node,
+        that one is removed, and its shard takes over the last shard's node ID and sockets. The
+        caller must then send those to the shard.
         """
         if self.file is None:
             return
@@ -123,7 +118,7 @@ class ShardNodes:
         del plan.shard_listeners[index]
         try:
             await self._keep(ports[:index], plan)
-        except OSError as error:
+        except OSError as error:  # the next start finishes the removal
             logger.warning(
                 "Can't write the cluster config file %s: %s",
                 self.file.path,

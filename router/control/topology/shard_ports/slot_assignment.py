@@ -1,18 +1,15 @@
 """Implements CLUSTER ADDSLOTS, DELSLOTS and related commands for shards that act as nodes.
 
-DELSLOTS makes a node *drop* a slot: the node stops serving the slot on its own port, and lists it
-as unassigned. The slot's real owner (../ownership.py) does not change, so its keys can still be
-reached through the server's main port.
+In Redis Cluster a slot can be unassigned, but here some shard always owns it (../ownership.py). So
+DELSLOTS changes only the view of the node that receives it. That node *drops* the slot: on its own
+port, it lists the slot as unassigned and stops serving it. The keys can still be reached through
+the server's main port.
 
-If a node drops its own slot, the nodes file records this, so it survives a restart. If it drops
-another node's slot, it relearns the owner after a short delay, as if by gossip. In both cases, the
-slot is no longer dropped once it changes owner.
+A node's own slot stays dropped even across a restart. Another node's slot reappears after
+HEARD_SECONDS, as if by gossip. Either kind stops being dropped when it changes owner.
 
-ADDSLOTS lets a node *claim* a slot that it has dropped. If the node is the real owner, it serves
-the slot again. Otherwise the slot migrates to that node, with its keys.
-
-Each shard learns its dropped slots from a "dropped-slots" message. See `SlotAssignment.mask` for
-the format.
+ADDSLOTS lets a node *claim* a slot that it has dropped. If the node owns the slot, it serves it
+again. Otherwise the slot migrates to that node, with its keys.
 """
 
 from __future__ import annotations
@@ -68,11 +65,7 @@ class SlotAssignment:
 
     @property
     def state(self) -> dict[int, bytes | None]:
-        """The slots that each node has unassigned with CLUSTER DELSLOTS, as {node: mask}.
-
-        A mask has one byte per slot, which is nonzero if the slot is unassigned (see `mask`). It is
-        None if the node has no such slots left.
-        """
+        """The slots that each node has dropped with DELSLOTS, as {node: `self.mask(node)`}."""
         return {node: self.mask(node) for node in list(self._dropped)}
 
     def slots_of(self, node: int) -> list[int]:
@@ -85,11 +78,10 @@ class SlotAssignment:
         return [slot for slot in range(SLOTS) if owners[slot] == node and slot not in unknown]
 
     def mask(self, node: int) -> bytes | None:
-        """Return a mask of the slots that `node` has dropped with DELSLOTS, or None if it has none.
+        """Return which slots `node` has dropped with CLUSTER DELSLOTS, or None if there are none.
 
-        A node can drop any slot from its own view, even one that another node owns. The server's
-        slot map does not change. The mask has one byte per slot: 0 if the slot is not dropped,
-        DROPPED if `node` owns it, and DROPPED_ANOTHERS if another node does.
+        The result has one byte per slot. It is DROPPED for a dropped slot that `node` owns,
+        DROPPED_ANOTHERS for a dropped slot that another node owns, and otherwise 0.
         """
         dropped = self._unknown(node)
         if not dropped:
@@ -114,11 +106,10 @@ class SlotAssignment:
         return left
 
     def require(self, node: int, ranges: Iterable[Sequence[int]], *, dropped: bool) -> list[int]:
-        """Return the slots in `ranges`, after validating them for ADDSLOTS or DELSLOTS.
+        """Validate the (first, last) slot ranges of ADDSLOTS or DELSLOTS, and return the slots.
 
-        `dropped` is the state that the slots must already have on `node`: True (unassigned) for
-        ADDSLOTS, and False (assigned) for DELSLOTS. Raises CommandError if a slot is in the wrong
-        state or is repeated, or if a range is reversed.
+        Pass `dropped=True` for ADDSLOTS, whose slots must be unassigned on `node`. Pass False for
+        DELSLOTS, whose slots must be assigned. Raises CommandError.
         """
         known = self._unknown(node)
         found: dict[int, None] = {}
@@ -157,9 +148,8 @@ class SlotAssignment:
     async def claim(self, node: int, slots: Sequence[int], *, later: bool) -> None:
         """Run CLUSTER ADDSLOTS: make `node` the owner of `slots`. Raises CommandError.
 
-        The slots must be unassigned in that node's view, as after DELSLOTS. Any that another node
-        actually owns migrate to `node` with their keys. With `later`, return without waiting for
-        that migration.
+        Slots that another node owns migrate to `node` with their keys. With `later`, return without
+        waiting for that migration.
         """
         await self.hear(node, slots)
         taking = self._open_slots.take_over(node, slots)
@@ -196,13 +186,9 @@ class SlotAssignment:
             await self._tell(node)
 
     def _hear_later(self, node: int, slots: Sequence[int]) -> None:
-        """Make `node` relearn who owns `slots`, as it would by gossip in a real cluster.
-
-        A timer calls this after `node` has run DELSLOTS on slots that other nodes own. A slot is
-        skipped if `node` has since become its owner and run DELSLOTS on it again. An owner's
-        DELSLOTS does not wear off.
-        """
+        """Undo a DELSLOTS that `node` ran on other nodes' `slots`, as cluster gossip would."""
         dropped = self._dropped.get(node, {})
+        # Skip any slot that the node has since acquired and dropped again, this time as its owner.
         others = [slot for slot in slots if dropped.get(slot, node) != node]
         self._supervisor.spawn(self.hear(node, others))
 

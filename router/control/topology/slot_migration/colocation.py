@@ -1,8 +1,8 @@
 """Implements `auto-unite`, which moves hot slots whose keys are used together to one shard.
 
-hot_slots.py finds such slots in the workers' traffic samples, and a normal slot migration moves
-them. They are then pinned to their shard for a while, so that they do not move back and forth.
-Other slots that are used with a pinned slot move to its shard.
+Commands on those keys then need no cross-shard transaction. hot_slots.py finds the slots, and a
+normal slot migration moves them. They are then pinned to their shard for a while, so that they do
+not move back and forth.
 
 Nothing moves in cluster mode, where the operator and the clients care which node owns a slot.
 """
@@ -50,13 +50,11 @@ class Colocator:
             self._hot.note(slots)
 
     def unite(self, slots: Sequence[int], shard: int, now: float | None = None) -> None:
-        """Start moving `slots`, which are hot and used together, to `shard` if `auto-unite` is on.
+        """Try to move `slots`, whose keys are often used together, to one shard in the background.
 
-        After such a move, the slots are pinned to their shard for STAYS_SECONDS. If one of `slots`
-        is already pinned, its shard becomes the target instead of `shard`.
-
-        Nothing moves during another migration, soon after a failed one, or if the target would own
-        too many slots. `now` is the monotonic time, or None for the current time.
+        The target is `shard`, unless a recent call has already placed one of the slots. Then the
+        others join that slot. The request may be ignored, for example if `auto-unite` is off or
+        another migration is running. `now` overrides the monotonic clock.
         """
         if self._config["cluster-enabled"]:
             return
@@ -93,11 +91,7 @@ class Colocator:
         logger.info("auto-unite: moving hot slots %s to shard %d", strays, target)
 
     def _review_last(self) -> None:
-        """Act on the result of the last attempt to move a group of slots to one shard.
-
-        If it failed, delay the next attempt. If it succeeded, pin all of the group's slots to their
-        shard for STAYS_SECONDS. If it was cancelled, pin only the slots that did not move.
-        """
+        """Back off if the last `auto-unite` move failed, or else pin its slots where they are."""
         if self._last is None:
             return
         (job, group), self._last = self._last, None
@@ -106,4 +100,5 @@ class Colocator:
             self._retry_at = job.ended + self._backoff_seconds
         else:
             self._backoff_seconds = 0.0
+            # `job.slots` has the slots that did not move. Pin only those if the job was cancelled.
             self._pinned_until.update(dict.fromkeys(job.slots or group, job.ended + STAYS_SECONDS))

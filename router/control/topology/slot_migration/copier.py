@@ -52,9 +52,9 @@ class Copier:
     ) -> int:
         """Copy the migrating keys from shard `giver` to `taker`. Return the estimated bytes left.
 
-        All keys are copied once. Changed keys are then copied again until few remain or `seconds`
-        have passed. If `rests` is true, copying slows down while `giver` is busy with clients.
-        Raises Lost if the migration must start over, and MoveError if it has failed.
+        After one full pass, keys that have changed are copied again, until few remain or `seconds`
+        have passed. With `rests`, copying slows down while `giver` is busy with clients. Raises
+        Lost if the migration must start over, and MoveError if it has failed.
         """
         deadline = time.monotonic() + seconds
         left = 0
@@ -149,11 +149,10 @@ class Copier:
             left = job.copied_until - clock()
 
     async def _ask_in_time(self, shard: Child, message: ReadSlots | PutSlots) -> Any:
-        """Send a request to a shard while clients are paused, and return its reply.
+        """Send a request to a shard while clients are paused, and wait briefly for its reply.
 
-        The request has a short timeout, to keep the pause short. If it times out, raise Lost: the
-        migration must start over. If the pause has already lasted too long, a ReadSlots is not sent
-        at all. Raise Again in that case: only this step must be retried.
+        Raises Lost if the request times out, so the migration must start over. Raises Again if
+        there was no time left to send it, so only the pause must be retried.
         """
         if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
             # No data is in transit, so the keys copied so far remain valid.

@@ -60,10 +60,10 @@ class Cutover:
     _ownership: Ownership
 
     async def flip(self, job: Job, giver: Child, taker: Child, slots: list[int], left: int) -> None:
-        """Pause the commands on `slots`, copy the remaining keys, and make shard `taker` the owner.
+        """Pause `slots`, copy their last keys from shard `giver`, and make `taker` the owner.
 
-        `giver` is the source shard, and `left` estimates the bytes still to copy. On failure,
-        raises Again (retry this step), Lost (restart the migration) or MoveError (give up).
+        `left` estimates the bytes still to copy. Raises Again if this call can be retried, Lost if
+        the whole migration must start over, and MoveError if it has failed.
         """
         logged = bool(self._config["appendonly"])
         if logged:
@@ -137,14 +137,10 @@ class Cutover:
     async def _seal_after_writes(
         self, job: Job, giver: Child, taker: Child, slots: list[int]
     ) -> None:
-        """Copy the last keys of `slots` from shard `giver` to shard `taker`, in two steps.
+        """Copy the last keys of `slots` from shard `giver` to `taker`, when much data remains.
 
-        First, with only writes paused, copy the frequently changed keys. Then, with all commands on
-        the slots paused, copy the rest (`_seal`).
-
-        The second step is retried if it times out waiting for commands in flight. Writes stay
-        paused between attempts, so that the keys need not be copied again. Raises MoveError, Again,
-        Lost.
+        Most of it is copied with only writes paused, so that reads can go on. All commands on the
+        slots are then paused for the rest. Raises MoveError, Again, Lost.
         """
         held: set[int] = set()
         deadline = time.monotonic() + WRITES_HELD_SECONDS_MAX
@@ -156,10 +152,13 @@ class Cutover:
                 if attempt == SEALS_MAX:
                     raise
             await self._unseal(giver, taker)
+            # Keep writes paused until the next attempt, so that the keys need not be copied again.
             await self._holds.hold_writes(held)
             await asyncio.sleep(delay)
 
     async def _unseal(self, giver: Child, taker: Child) -> None:
+        # Roll back only a shard that has cut over, as shared memory shows, to avoid waiting for a
+        # busy one that has not. It cannot cut over late, because it ignores an expired request.
         for shard in (giver, taker):
             if self._supervisor.plan.passage.is_sealed(shard.index):
                 with contextlib.suppress(Lost, MoveError):
@@ -168,10 +167,10 @@ class Cutover:
     async def _copy_held(
         self, job: Job, giver: Child, taker: Child, held: set[int], deadline: float
     ) -> None:
-        """Copy the remaining changes from shard `giver` to `taker`, with writes paused.
+        """Copy changed keys from shard `giver` to `taker`, with writes to their slots paused.
 
-        Only slots with uncopied changes are paused, and they are added to `held`. Copying stops
-        when at most REMAINING_BYTES_MAX are left, or at `deadline`, a monotonic time.
+        The paused slots are added to `held`. Stop when little is left, or at the monotonic
+        `deadline`.
         """
         left = REMAINING_BYTES_MAX + 1
         while left > REMAINING_BYTES_MAX and time.monotonic() < deadline:

@@ -1,12 +1,13 @@
-"""Finds hot keys that cross-shard commands keep using together, such as the lists of a job queue.
+"""Finds hot slots that cross-shard commands keep using together, such as those of a job queue.
 
-If these keys shared a shard, they would need no cross-shard transaction. colocation.py decides
-whether to move their slots. The input is the commands sampled by all workers
-(router/worker/batching/sampling).
+On one shard, these slots would need no cross-shard transaction. This module counts the slots of
+sampled commands (router/worker/batching/sampling), and proposes two kinds of group:
 
-A key is ignored if it is used only once, or with different keys each time. A key that is not hot
-itself is included if it is mostly used with one hot key. An example is a consumer's own list, which
-is used with the queue that all consumers share.
+- Hot slots that often appear in the same command, such as a queue's waiting and active lists.
+- A hot slot with the less used slots that mostly appear with it, such as a shared queue with each
+  consumer's own list.
+
+colocation.py decides whether to move a group.
 """
 
 from __future__ import annotations
@@ -64,10 +65,9 @@ class HotSlots:
             self._unite(group)
 
     def _unite_partners(self) -> None:
-        """Request that each hot slot move to one shard together with its partner slots.
+        """Request that each hot slot share a shard with the slots that are mostly used with it.
 
-        Slot B is a partner of hot slot A if most commands that use B also use A. A single partner
-        gets too little traffic to justify a move, so all of A's partners are requested together.
+        An example is a shared queue, and the list that each consumer moves its jobs to.
         """
         stars: dict[int, set[int]] = {}
         for slots, count in self._sampled.items():
@@ -77,14 +77,14 @@ class HotSlots:
             if self._slots[hottest] >= HOT_SAMPLES_MIN + GROUP_SAMPLES_MIN:
                 partners = (slot for slot in slots if self._slots[slot] < 2 * count)
                 stars.setdefault(hottest, {hottest}).update(partners)
+        # Request all partners at once, since each alone has too little traffic to justify a move.
         for star in stars.values():
             self._unite(star)
 
     def _unite(self, slots: Collection[int]) -> None:
-        """Ask for all of `slots` to be moved to one shard, unless they already share one.
+        """Request that `slots` move to the shard that has the largest part of their traffic.
 
-        The target is the shard whose share of `slots` has the most sampled traffic in total. Slots
-        that already share a shard add up, so they tend to stay where they are.
+        Do nothing if they are all on one shard.
         """
         shards: Counter[int] = Counter()
         for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):

@@ -1,25 +1,22 @@
-"""Moves slots between the shards of a running server. A move has four steps:
+"""Moves slots between the shards of a running server.
 
-    copy     The source sends the slots' keys, and then their later changes, until little is left
-             to send. The target stores these keys, but hides them from clients.
-    pause    Commands on these slots are paused on all ports, and those in flight finish.
-    cutover  The remaining data is copied. From then on, the source refuses these slots and the
-             target serves them. The move commits by fsyncing the AOFs and replacing the slot map.
-    resume   All processes receive the new slot map, and the paused commands run on the target.
+This module queues the moves and splits them into batches of slots. Each batch goes from the source
+shard (`giver`) to the target shard (`taker`) in four steps:
 
-After a crash before the commit, the source owns the slots and the target's copies are deleted.
-After the commit, the target owns them. No save or AOF rewrite runs during a move, because it would
-contain the keys twice or not at all.
+1. Copy (copier.py). The source sends the keys, and then their later changes, until little is left.
+   The target stores the keys, but hides them from clients.
+2. Pause, or "hold" (../slot_pauses.py). New commands on the slots wait, and those in flight finish.
+3. Cut over, or "flip" (cutover.py). The source sends the rest and stops serving the slots. The
+   router then fsyncs the AOFs and replaces the slot map, which commits the move (../ownership.py).
+4. Resume. All processes receive the new map, and the waiting commands run on the target.
 
-If a command in flight takes too long, the pause ends and the cutover is retried later. A shard that
-has already cut over must first roll back. Each shard shows in shared memory whether it has cut over
-(actors/ipc/passage), so the router need not wait for a busy shard that has not. That shard cannot
-cut over late, because it ignores a request whose deadline has passed.
+If step 2 or 3 takes too long, clients resume on the source, and both steps are retried later.
 
-This module queues the moves and splits them into batches. The steps are in copier.py,
-../slot_pauses.py, cutover.py and ../ownership.py. The shards' side is shards/migration/moving.
+After a crash, the slot map decides. Before the commit, the source still owns the slots, and the
+target's copies are deleted. No save or AOF rewrite runs during a move, because it would contain the
+keys twice or not at all.
 
-In the code, the source is `giver`, the target `taker`, the pause "hold", and the cutover "flip".
+The shards' side is in shards/migration/moving.
 """
 
 from __future__ import annotations
@@ -303,13 +300,10 @@ class SlotMover:
         return budget + max(int(self._config["maxmemory"]) - used, 0)
 
     async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
-        """Return the longest prefix of `slots` whose keys can be copied within the memory limit.
+        """Return as many leading `slots` as there is memory to copy from their shard, `giver`.
 
-        The limit is the memory available for copies, capped by `job.bytes_max`. `giver` is the
-        shard that owns the slots. Raises Lost if it is down.
-
-        A job is optional if the server started it to co-locate hot slots (`auto-unite`). If not all
-        of `slots` fit, such a job is cancelled, and the result is [].
+        An `auto-unite` job is all or nothing: if some slots do not fit, cancel it and return [].
+        Raises Lost if `giver` is down.
         """
         room = min(filter(None, (self._room(), job.bytes_max)), default=0)
         if not room:

@@ -1,9 +1,11 @@
 """Implements `auto-rebalance`, which moves slots off a shard that has far more than its share.
 
-The load is checked periodically. Rebalancing starts once the most loaded shard has been above
-`auto-rebalance-threshold` for `auto-rebalance-delay` seconds. It follows the plan of
-`shardctl rebalance` in small steps, until that shard is well below the threshold. This hysteresis
-keeps a fluctuating load from moving slots back and forth.
+1. The shards' loads are measured periodically.
+2. Rebalancing starts once the most loaded shard has exceeded its share by
+   `auto-rebalance-threshold` percent for `auto-rebalance-delay` seconds.
+3. Slots move in small steps, chosen as for `shardctl rebalance`.
+4. It stops only when the excess is well below the threshold, so that a fluctuating load does not
+   move slots back and forth.
 """
 
 from __future__ import annotations
@@ -46,11 +48,11 @@ class Hysteresis:
     since: float | None = None  # when the skew rose above the threshold
 
     def judge(self, now: float, skew: float, threshold: float, delay: float) -> bool:
-        """Record the current imbalance, `skew`, and return whether to rebalance now.
+        """Record the current imbalance, and return whether to rebalance now.
 
-        `skew` is the fraction by which the most loaded shard exceeds its share. The result turns
-        True once `skew` has exceeded `threshold` for `delay` seconds. It stays True until `skew`
-        falls to a fixed fraction (LEFT) of `threshold`.
+        A `skew` of 0.2 means that the most loaded shard is 20% over its share. Rebalancing starts
+        once `skew` has exceeded `threshold` for `delay` seconds. It stops when `skew` falls to
+        `threshold * LEFT`.
         """
         if self.is_active:
             self.is_active = skew > threshold * LEFT
@@ -68,10 +70,9 @@ class Hysteresis:
 
 
 def last_of(slots: Sequence[int], loads: Sequence[float]) -> Sequence[int]:
-    """Return the slots to move in one rebalancing step, from the end of `slots`. O(slots)
+    """Return the last few of `slots`, as many as one rebalancing step may move. O(slots)
 
-    The result has at most SLOTS_AT_ONCE slots, and at most LOADED_AT_ONCE slots with a nonzero
-    load. `loads` has the load of every slot, indexed by slot number.
+    That is at most SLOTS_AT_ONCE slots, of which at most LOADED_AT_ONCE have `loads[slot] > 0`.
     """
     loaded = 0
     for count, slot in enumerate(reversed(slots)):
