@@ -1,9 +1,10 @@
-"""List the knobs: thresholds that select one of two code paths (protocol/knobs.py).
+"""List the knobs: size thresholds that tests can shrink to reach both code paths.
 
     python -m scripts.knobs [REPORT_FOLDER]
 
-REPORT_FOLDER is written by a test run with SHARDIS_KNOBS=report=FOLDER. If it is given, also show
-which code paths the tests took, and exit with 1 unless they took both paths of every knob.
+To check the tests' coverage, run them with SHARDIS_KNOBS=report=FOLDER, and pass that folder here.
+The list then shows which sides of each threshold they reached. The exit code is 1 if they missed
+one. See protocol/knobs.py.
 """
 
 from __future__ import annotations

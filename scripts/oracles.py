@@ -1,11 +1,12 @@
-"""Find or install the reference servers (oracles) and the other programs that tests run.
+"""Find or install the programs that tests need, such as the Redis servers to compare against.
 
     python -m scripts.oracles [redis72] [redis8] [valkey9] [python314] [helm] ...
 
-Packages are installed from conda-forge with micromamba, mamba or conda, whichever is on PATH. Each
-goes into build/oracles/NAME, or into $SHARDIS_ORACLES/NAME if that variable is set. Without an
-installer, a matching server on PATH is used. A missing program is not an error: the tests that need
-it are skipped.
+Each is installed from conda-forge into build/oracles/NAME, or into $SHARDIS_ORACLES/NAME if that
+variable is set. This needs micromamba, mamba or conda on PATH. Without them, a server of the right
+version on PATH is used.
+
+A missing program is not an error: the tests that need it are skipped.
 """
 
 from __future__ import annotations

@@ -2,9 +2,8 @@
 
     python -m scripts.release FOLDER
 
-The build is reproducible for the same commit and tools. It uses only committed files. All
-timestamps are SOURCE_DATE_EPOCH, which defaults to the commit's time. The sdist's entries are
-sorted and have no owner. auditwheel tags the wheel with the oldest C library that it can run with.
+The same commit and tools always give the same files. To that end, only committed files are used,
+and all timestamps are set to SOURCE_DATE_EPOCH, which defaults to the commit's time.
 """
 
 import gzip
@@ -80,6 +79,7 @@ def build(folder: Path) -> None:
         pack_anew(sdist, int(os.environ[EPOCH]))
         run("pip", "wheel", "--no-deps", "--no-cache-dir", "--wheel-dir", built, sdist)
         (wheel,) = built.glob("*.whl")
+        # This tags the wheel with the oldest C library that it can run with.
         run("auditwheel", "repair", "--wheel-dir", folder, wheel)
         shutil.move(sdist, folder / sdist.name)
 

@@ -1,9 +1,9 @@
-"""Generate the source of the documentation site: docs/, plus a page per directive and command.
+"""Generate the MkDocs source of the documentation site.
 
-    python -m scripts.site FOLDER       FOLDER/mkdocs.yml and FOLDER/pages, for mkdocs
+    python -m scripts.site FOLDER       writes FOLDER/mkdocs.yml and FOLDER/pages
 
-The generated pages take all their text from the program's declarations, docs/reference/ and
-docs/differences.md.
+The site consists of docs/, plus a generated page for each config directive and command. Those pages
+take their text from the declarations in the source code, docs/reference/ and docs/differences.md.
 """
 
 import json

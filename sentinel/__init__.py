@@ -1,8 +1,10 @@
 """Sentinel: monitoring and automatic failover, wire-compatible with Redis Sentinel 7.2.
 
-core      the protocol as a state machine, without I/O
-config    sentinel.conf, which holds both the settings and the persistent state
-runtime   sockets, DNS, scripts and client sessions
-commands  the command table
-main      start-up and shutdown
+The package has these parts:
+
+    core      the protocol as a state machine, without I/O
+    config    reads and writes sentinel.conf, which holds the settings and the persistent state
+    runtime   the I/O: sockets, DNS, scripts and client sessions
+    commands  the commands that a sentinel accepts
+    main      start-up and shutdown
 """

@@ -1,10 +1,7 @@
-"""Defines `Host`, the part of a worker that runs the commands that the dispatcher cannot.
+"""Defines `Host`, the part of a worker that runs commands needing the router or several shards.
 
-The dispatcher is the fast path, which parses commands and routes them to shards.
-
-`Host` uses no sockets, so a real worker and the simulation can share it. A real worker
-(router/worker/worker.py) adds listeners, ZeroMQ links and the control link. The simulation
-(tests/sim) adds in-memory links and an event loop with simulated time.
+`Host` opens no sockets, so that tests can run it in a simulation (tests/sim), with in-memory links
+and simulated time. The real worker (router/worker/worker.py) is a subclass that adds the sockets.
 """
 
 from __future__ import annotations
@@ -70,11 +67,10 @@ def joined(slots: Sequence[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
 
 
 class Host(Barriers):
-    """Runs the commands that need the router or several shards, and tracks the shard topology.
+    """The base class of a worker. Runs the commands that need the router or several shards.
 
-    The dispatcher (sessions.core.dispatcher) handles simple requests itself, and passes everything
-    else to this class. Subclasses handle client connections (`accept`, `connection_closed`) and
-    links to shards (`connect`, `disconnect`).
+    Single-shard commands take a fast path instead (`self.dispatcher`). Subclasses provide the I/O:
+    `accept` and `connection_closed` for clients, and `connect` and `disconnect` for shards.
     """
 
     dispatcher: WorkerDispatcher
@@ -135,11 +131,10 @@ class Host(Barriers):
         self.linked_appends = LinkedAppends(self.services)
 
     def _copy_bytes_max(self, grows: bool) -> int:
-        """Return how many bytes this worker may have in flight when copying values between shards.
+        """Return how many bytes this worker may be copying between shards at once; 0 for no limit.
 
-        This is an equal share of transit-memory-budget, rounded up, or 0 for no limit. If the copy
-        will enlarge the dataset (`grows`), the total budget is capped at the memory left below
-        maxmemory.
+        Each worker gets an equal share of transit-memory-budget. `grows` means that the copy will
+        enlarge the dataset, so it must also fit below maxmemory.
         """
         budget = transit_budget(self.settings)
         if grows and (room := self.bytes_until_oom()) is not None:
@@ -240,12 +235,12 @@ class Host(Barriers):
         self.dispatcher.set_shard_count(count)
 
     def set_open_slots(self, states: Sequence[Sequence[int]]) -> None:
-        """Record which slots are migrating between shards by CLUSTER SETSLOT.
+        """Record which slots CLUSTER SETSLOT has marked as migrating between shards.
 
-        Each state is (shard, slot, peer shard, flag). The flag is true for MIGRATING and false for
-        IMPORTING. The dispatcher treats a slot as migrating ("open") only once both shards have set
-        their state.
+        Each item of `states` is (shard, slot, peer shard, true for MIGRATING or false for
+        IMPORTING).
         """
+        # A slot counts as migrating only once both of its shards have set their state.
         taken = {(node, slot): peer for node, slot, peer, gives in states if not gives}
         self.dispatcher.open_slots = {
             slot: peer
@@ -427,10 +422,10 @@ class Host(Barriers):
     async def _try_stepwise(
         self, session: Session, command: Command, args: list[bytes]
     ) -> tuple[bytes, list[bytes]]:
-        """Try a blocking command once, without blocking.
+        """Try a blocking command once without blocking, and return (raw reply, args for a retry).
 
-        Return its raw reply, and the arguments to use for a retry. In those, each `$` of an XREAD
-        is replaced by the stream's last ID, so that the retry misses no entries.
+        The retry args replace each `$` of an XREAD with the stream's last ID, so that no entry is
+        missed.
         """
         shards = Shards(self.services, session)
         shards.retry_args = args
@@ -439,11 +434,10 @@ class Host(Barriers):
     def wait_again(
         self, session: Session, command: Command, args: list[bytes], queued_ns: int
     ) -> None:
-        """Take over a blocked command, such as BLPOP, from the shard where it was waiting.
+        """Keep a client blocked after a shard has returned its command, such as BLPOP, unanswered.
 
-        A shard hands the command back to this worker when its key's slot migrates, for example.
-        `queued_ns` is when the command first blocked, so that the client keeps its place in the
-        queue.
+        That happens when the key migrates to another shard, for example. `queued_ns` is when the
+        client first blocked, which preserves its place among the waiting clients.
         """
         self.handover.redirect([self.blocked.take_over(session, command, args, queued_ns)])
 

@@ -1,7 +1,7 @@
-"""Drops the TEMPORARY search indexes that have been idle on all shards for their timeout.
+"""Drops the TEMPORARY search indexes whose idle timeout has passed on every shard.
 
-Shard 0 asks for this cleanup periodically, for as long as it has an idle index. A failed drop
-therefore needs no retry here.
+Shard 0 requests this cleanup periodically while it has an idle index, so a failed drop needs no
+retry here.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ class IdleIndexes:
         self._task: asyncio.Task[None] | None = None
 
     def drop_soon(self) -> None:
-        """Start a task that drops the TEMPORARY search indexes whose idle timeout has passed.
+        """Start dropping the expired TEMPORARY search indexes, in the background.
 
-        Does nothing if that task is already running, or if clients are paused. The task counts as a
-        command in flight, so pauses and slot migrations wait for it.
+        Does nothing if a drop is already running, or if clients are paused.
         """
         if (self._task is None or self._task.done()) and not self._host.clients.mode:
             self._task = self._host.spawn(self._drop())
+            # Count it as a command in flight, so that pauses and slot migrations wait for it.
             self._host.barriers.add(self._task)
             self._task.add_done_callback(self._host.barriers.discard)
 

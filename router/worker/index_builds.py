@@ -1,7 +1,9 @@
-"""Delays a search query while the index that it needs is still being built on some shard.
+"""Delays a search query in the worker until all shards have built the index that it needs.
 
-A shard that received the query would finish the build first, and block all its clients meanwhile. A
-delayed query does not count as in flight, so pauses, saves and slot migrations do not wait for it.
+If the query reached a shard earlier, that shard would finish the build at once, and block all its
+other clients meanwhile.
+
+Pauses, saves and slot migrations do not wait for a delayed query.
 """
 
 from __future__ import annotations
@@ -24,10 +26,10 @@ POLL_SECONDS: Final = 0.002
 
 
 def is_building(mask: int, needs: list[int]) -> bool:
-    """Return whether an index or field that a query needs may still be under construction.
+    """Return whether a search index or field that a query needs is possibly not built yet.
 
-    `mask` is a Bloom filter of the indexes and fields being built. `needs` has one item for each
-    index or field that the query uses: the bits that it would set in that filter.
+    `mask` is a Bloom filter of the builds in progress. `needs` holds the filter bits of each index
+    or field to look up.
     """
     return any(mask & bits == bits for bits in needs)
 
@@ -84,8 +86,7 @@ class IndexBuilds:
     def is_overdue(self, session: Session) -> bool:
         """Whether the session's query has timed out waiting for an index build.
 
-        If so, the Cython dispatcher must not send the query to a shard. It must fall back to the
-        Python command path, where `fail_if_overdue` gives the client an error.
+        Such a query must not be sent to a shard. `fail_if_overdue` raises its error instead.
         """
         return session in self._overdue
 

@@ -87,18 +87,17 @@ logger = logging.getLogger("shardis")
 def keep_freed_buffers() -> None:
     """Keep glibc from returning the buffers of large replies to the kernel after each burst.
 
-    The page faults to get that memory back cost more than sending the replies. So allocate and free
-    one large block. That makes glibc raise its mmap threshold to the block's size, and its trim
-    threshold to twice that; see mallopt(3).
+    The page faults to get that memory back would cost more than sending the replies.
     """
+    # Freeing one large block makes glibc raise its mmap threshold to the block's size, and its trim
+    # threshold to twice that; see mallopt(3).
     bytes(HEAP_BLOCK_BYTES_MAX)
 
 
 class Worker(Host):
     """An I/O worker process, which accepts clients and sends their commands to the shards.
 
-    The base class, `Host`, runs the commands that need the router or several shards. This class
-    adds the listening sockets, the ZeroMQ links to the shards, and the link to the router.
+    It adds the I/O to `Host`: the listening sockets, and the links to the shards and the router.
     """
 
     polls: Polls | None = None  # answers INFO, ROLE and CONFIG GET; None in the replicator
@@ -313,9 +312,9 @@ class Worker(Host):
         """Run an admin command in the router, and return its raw reply.
 
         `in_exec` means that it is part of an EXEC. `resp`, unless 0, overrides the client's RESP
-        version. If the router is stuck, INFO fails at once so that monitors notice. Other commands,
-        such as REPLICAOF, wait.
+        version.
         """
+        # If the router is stuck, fail INFO at once so that monitors notice. Other commands wait.
         if args[0].upper() == b"INFO" and self.boot.health.culprit == ROUTER:
             return b"-%b%b\r\n" % (STUCK, self.boot.health.fault.encode())
         return await super().ask_router(session, args, in_exec=in_exec, resp=resp)
@@ -443,9 +442,9 @@ class Worker(Host):
     async def _shut_down(self, at_once: bool) -> None:
         """Stop accepting connections, finish the commands in flight, and exit.
 
-        This does not wait for blocked clients, or for commands that wait for the router, such as
-        SHUTDOWN itself. With `at_once`, all unanswered commands are dropped, because the dataset
-        has already been saved.
+        This does not wait for blocked clients, or for commands that need the router, such as
+        SHUTDOWN itself. With `at_once`, it waits for no command, because the dataset has already
+        been saved.
         """
         self.connections.listen(())
         if not at_once:

@@ -44,16 +44,17 @@ Linux shares CPU time between sessions, so twenty servers in one would starve on
 def adapt(folder: Path, port: int, closed_ports: tuple[int, int]) -> None:
     """Edit the copy of Redis's cluster and Sentinel suites in `folder` to run against shardis.
 
-    The suites then stay inside `folder`, start their servers on ports from `port` up, and give a
-    server a minute to start. `closed_ports` are two reserved ports with no listener, which replace
-    the made-up addresses in the tests.
+    Their servers will use the ports from `port` up. `closed_ports` must be reserved ports with no
+    listener, for the tests that need an unreachable address.
     """
     closed, other = closed_ports
     edits = [
         ("instances.tcl", r"(?<=_base_port )\d+", port),
         ("instances.tcl", r"(?<=_port_count )\d+", PORTS),
+        # Give a server a minute to start.
         ("instances.tcl", r"(?<=\$port )100(?=\])", 1200),
         ("sentinel/tests/12-master-reboot.tcl", r"(?<=\$port )100(?=\])", 1200),
+        # Replace the tests' made-up addresses, and keep their files inside `folder`.
         ("sentinel/tests/includes/sentinel.conf", r"10\.0\.0\.1 30000", f"127.0.0.1 {closed}"),
         ("sentinel/tests/07-down-conditions.tcl", "34567", closed),
         ("sentinel/tests/07-down-conditions.tcl", "(?<=set dir )/", folder / "tests"),

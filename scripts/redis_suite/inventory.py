@@ -52,12 +52,12 @@ def definitions(unit: str, source: str) -> list[Definition]:
 def skip_patterns(tests: list[Definition], shards: int = 1) -> list[str]:
     """Return regexes for the names of the tests that the Redis test suite should skip.
 
-    They cover the `tests` that have `skip` set, except where a regex would also match a test that
-    should run. They also cover the tests that hang or break later tests (known.DISRUPTIVE). Some of
-    those do so only with several shards, and are left to run if `shards` is 1.
+    These are the `tests` that have `skip` set, and the tests that would hang or break later ones on
+    a server with this many `shards`.
     """
     wanted = [test.name for test in tests if not test.skip]
     patterns = [f"^{test.pattern}$" for test in tests if test.skip]
+    # Leave out a regex that would also match a test that should run.
     exact = [one for one in patterns if not any(re.match(one, name) for name in wanted)]
     harmless = known.ONLY_WITH_SHARDS if shards == 1 else ()
     return [*exact, *(one for one, why in known.DISRUPTIVE.items() if why not in harmless)]

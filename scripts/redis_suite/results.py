@@ -36,8 +36,7 @@ class Result:
 def parse(log: str, tests: Sequence[Definition]) -> Result:
     """Count the passed, failed and skipped tests in the log of one Redis test file.
 
-    `tests` are the tests that the file defines. Each one that the log never mentions counts once,
-    as skipped or as not reached.
+    `tests` lists all tests in the file, so that those missing from the log are counted too.
     """
     result = Result(failed=HUNG.findall(log))
     reported = set(result.failed)

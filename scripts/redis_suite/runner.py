@@ -91,13 +91,11 @@ def run(
     *,
     update: bool = False,
 ) -> None:
-    """Run `units` (test files) of the Redis suite, or all if empty, and save the output in `logs`.
+    """Run test files (`units`) of the Redis suite, and save their output in the folder `logs`.
 
-    `checkout` is a Redis source tree. `jobs` units run in parallel, each for up to `timeout`
-    seconds. `settings` are config directives for every server.
-
-    The manifest (run.json) is written last, to mark a finished run. With `update`, the results
-    replace those of the same units in the finished run in `logs`.
+    Empty `units` means all files. `jobs` files run in parallel, each for up to `timeout` seconds.
+    `checkout` is a Redis source tree, and `settings` are config directives for every server. With
+    `update`, the earlier results of the other files are kept.
     """
     if not shutil.which("tclsh"):
         raise SystemExit("tclsh not found. Install Tcl 8.6.")
@@ -142,21 +140,21 @@ def run(
             list(pool.map(run_unit, inventory))
         finally:
             stop.set()
+    # The manifest is written last, to mark a finished run.
     (logs / MANIFEST).write_text(json.dumps(manifest))
 
 
 def with_rerun(earlier: dict[str, Any], rerun: dict[str, Any]) -> dict[str, Any]:
-    """Return the manifest (run summary) of the `earlier` full run, updated with a `rerun`.
+    """Return the run.json data of an `earlier` full run, updated with a `rerun` of some files.
 
-    The rerun covers only some test files (units). The result records the commit and machine on
-    which each of those ran. Exit with an error if the two runs differ in suite version, tools or
-    settings.
+    Exit with an error if the two runs differ in suite version, tools or settings.
     """
     for name in ("suite", "tools", "settings"):
         if earlier[name] != rerun[name]:
             raise SystemExit(f"The earlier run used {name} {earlier[name]}, not {rerun[name]}.")
     return earlier | {
         "units": earlier["units"] | rerun["units"],
+        # Record the commit and machine on which each file was rerun.
         "reruns": earlier["reruns"] | dict.fromkeys(rerun["units"], rerun["machine"]),
     }
 

@@ -19,14 +19,11 @@ EXCLUDED: Final = {"CLIENT|CAPA", "CLIENT|NO-TOUCH"}
 
 
 def _adapted(command: Command) -> Callable[..., Any] | None:
-    """Return a shardis-server command's handler, adapted for a sentinel, or None if it has none.
-
-    An admin command's handler takes its dependencies as keyword arguments, which the server's
-    router normally supplies. It is wrapped so that they come from the sentinel's
-    `service.components`. Other handlers are returned unchanged.
-    """
+    """Return a server command's handler, adapted for a sentinel, or None if it has none."""
     if (handler := command.handler) is None or command.place is not Place.ADMIN:
         return handler
+    # An admin handler takes its dependencies as keyword arguments. In a server, the router supplies
+    # them. Here, they come from the sentinel's components.
     return lambda service, caller, args, reply: inject(
         handler, service.components, call=Call(caller, args, reply)
     )

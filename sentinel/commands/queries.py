@@ -71,10 +71,9 @@ async def primary_address(
 async def leader_epoch(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Reply with this sentinel's election state for a primary: [epoch, sentinels, error].
 
-    `epoch` is that of this sentinel's latest vote, or the config epoch if that is higher.
-    `sentinels` counts the known sentinels, including this one. `error` is normally empty. It is set
-    if a monitored server refuses this sentinel's SHARDIS ELECT command, which failovers need when
-    min-sync-replicas is set.
+    - `epoch`: the epoch of its latest vote, or the config epoch if that is higher.
+    - `sentinels`: how many sentinels it knows, including itself.
+    - `error`: empty, unless a server denies it SHARDIS ELECT, a command needed for failovers.
     """
     group = group_named(service.state, args[2])
     reply.array(3)

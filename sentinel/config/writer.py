@@ -25,9 +25,6 @@ class ConfigWriter:
 
     It also saves the ordinary directives that can change at run time, such as `user`. The
     `directives` callback returns their current lines, by directive name.
-
-    These are written only if they have changed since startup or the last save. Always writing them
-    would add a `user default` line, which would override any later edit of `requirepass`.
     """
 
     def __init__(self, path: str, directives: Callable[[], Directives]) -> None:
@@ -41,6 +38,8 @@ class ConfigWriter:
         with contextlib.suppress(FileNotFoundError):
             self._text = text_of(Path(self._path).read_bytes())
         current = self._directives()
+        # Write only the directives that have changed. Otherwise a `user default` line would always
+        # be added, and would override any later edit of `requirepass`.
         changed = {name: lines for name, lines in current.items() if lines != self._saved[name]}
         text = merge(self._text, dump(state), changed)
         replace_file(self._path, bytes_of(text))

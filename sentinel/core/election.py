@@ -46,13 +46,10 @@ def announce_vote(state: State, group: Group) -> None:
 
 
 def answer(state: State, host: str, port: int, wanted: Vote) -> tuple[int, str, int]:
-    """Answer SENTINEL IS-MASTER-DOWN-BY-ADDR about the primary at `host` and `port`.
+    """Answer SENTINEL IS-MASTER-DOWN-BY-ADDR, and cast the vote `wanted` if possible.
 
-    `wanted` is the vote that the sender asks for, and is cast if possible. A leader of "*" means
-    that it asks for no vote.
-
-    Return (1 if the primary is down else 0, leader, epoch), with the leader and epoch of our latest
-    vote. They are "*" and 0 if no vote was requested or the primary is unknown.
+    Return (1 if the primary at `host` and `port` is down else 0, leader, epoch). The last two
+    describe our latest vote. They are "*" and 0 if the primary is unknown or no vote was requested.
     """
     address = state.address(host, port)
     for group in state.groups.values():
@@ -69,8 +66,8 @@ def answer(state: State, host: str, port: int, wanted: Vote) -> tuple[int, str, 
 def canvass(state: State, group: Group, on_answer: Callable[[], None]) -> None:
     """Ask the other sentinels if the primary is down, and for their vote if we are a candidate.
 
-    Does nothing unless we see the primary as down, or need votes for a coordinated failover.
-    `on_answer` is called after each reply.
+    Does nothing while we see the primary as up, except to get votes for SENTINEL FAILOVER
+    COORDINATED. `on_answer` is called after each reply.
     """
     primary, failover = group.primary, group.failover
     is_planned = failover and failover.coordinated and failover.stage is Stage.ELECTION

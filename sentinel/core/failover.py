@@ -1,12 +1,14 @@
-"""Runs a failover on the sentinel that was elected to lead it.
+"""Runs a failover, on the sentinel that tries to lead it. The stages are:
 
-    ELECTION -> SELECTION -> PROMOTION -> RECONFIGURATION -> +switch-master
+1. ELECTION: win the votes of the other sentinels.
+2. SELECTION: choose the replica to promote.
+3. PROMOTION: tell it to become the primary, and wait until it reports that it has.
+4. RECONFIGURATION: point the other replicas at it, and publish +switch-master.
 
-The failover commits when the chosen replica reports that it is a primary. Until then, a timeout
-aborts the attempt. Afterwards, the new configuration is saved and advertised, and any sentinel can
-finish the work through `roles.repair`.
+Until stage 3 ends, a timeout aborts the attempt. After that, there is no way back: the new
+configuration is saved and advertised, and any sentinel can finish the work (`roles.repair`).
 
-With min-sync-replicas, fencing.py runs the SELECTION and PROMOTION steps.
+With min-sync-replicas, stages 2 and 3 use the stricter protocol in fencing.py.
 """
 
 from __future__ import annotations
@@ -45,13 +47,12 @@ def start(state: State, group: Group, *, forced: bool, coordinated: bool = False
     """Start a failover by voting for ourselves in the next epoch.
 
     Return False if the vote cannot be saved. A `forced` failover needs no votes from other
-    sentinels. A `coordinated` failover hands over the primary role without losing writes.
-
-    With min-sync-replicas, a forced failover runs as a coordinated one instead, because a majority
-    of sentinels must know of every election. A restarted server learns the latest epoch by asking a
-    majority, so it could miss an election that only one sentinel knew of.
+    sentinels. A `coordinated` one hands over the primary role without losing writes. With
+    min-sync-replicas, `forced` is treated as `coordinated`.
     """
     if fenced := fencing.applies(state, group):
+        # A majority of sentinels must know of every election. A restarted server learns the latest
+        # epoch by asking a majority, so it could miss a forced one.
         forced, coordinated = False, coordinated or forced
     if not election.cast_vote(state, group, Vote(state.id, state.epoch + 1)):
         return False
@@ -111,14 +112,14 @@ def _select(state: State, group: Group, failover: Failover) -> None:
 def _has_resumed(state: State, group: Group) -> bool:
     """Return whether the primary has restarted and taken its role back, so no failover is needed.
 
-    A restarted server with `sentinel-group` set becomes the primary again if none of its replicas
-    is eligible for promotion. The replicas then sync with it, which makes them eligible. All this
-    can happen before the primary answers our next PING. Without this check, we would think that it
-    is still down, and promote a replica needlessly.
+    This can happen before it answers our next PING, so it may still be marked as down.
     """
     primary = group.primary
     if not primary.asks_sentinels:
         return False
+    # A restarted server with `sentinel-group` set becomes the primary again if no replica is
+    # eligible for promotion. The replicas then sync with it and become eligible, so we could
+    # promote one needlessly.
     was_asking = primary.role == "slave" and not primary.replication.upstream[1]
     if was_asking and state.now - primary.reported_at < FRESH_OFFSETS_WAIT_MS:
         return any(

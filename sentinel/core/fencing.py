@@ -1,9 +1,14 @@
-"""Runs the election that picks the new primary in a failover when min-sync-replicas is set.
+"""Picks and promotes the new primary in a failover when min-sync-replicas is set.
 
-The leading sentinel first *fences* the primary and its replicas. It asks each of them to stop
-writing and acknowledging writes, and to promise to take part in no earlier election (epoch). Each
-then replies with a *ballot*, which describes its replication state. The leader compares the ballots
-to choose the new primary. See replication/election for the rules.
+No confirmed write may be lost, so the servers must stop changing before they are compared. The
+sentinel that leads the failover takes these steps:
+
+1. It *fences* the primary and its replicas: each stops writing and acknowledging writes, and
+   promises to take no part in an older election.
+2. Each server replies with a *ballot*, which describes its replication state.
+3. The sentinel compares the ballots, and tells the winner to become the primary.
+
+The rules for the comparison are in replication/election.
 """
 
 from __future__ import annotations
@@ -34,14 +39,12 @@ RETRY_MS: Final = 50
 
 
 def applies(state: State, group: Group) -> bool:
-    """Return whether the group's servers enforce min-sync-replicas, and so need a fenced failover.
+    """Return whether the group's servers enforce min-sync-replicas.
 
-    A fenced failover makes the servers stop writing before it picks a new primary. Servers that
-    enforce min-sync-replicas refuse an ordinary failover.
-
-    The result is based on the servers that have answered INFO recently. If none has, it is based on
-    the last report from every server.
+    Such servers refuse an ordinary failover. They must all be told to stop writing before a new
+    primary is picked.
     """
+    # If no server has answered recently, go by the last report from each.
     modes = [one.ballot and one.ballot.mode for one in _answering(state, group) or group.servers]
     return Mode.ENFORCING in modes or set(modes) == {Mode.DECIDING}
 
@@ -56,15 +59,11 @@ def can_succeed(state: State, group: Group) -> bool:
 
 
 def is_stuck(state: State, group: Group) -> bool:
-    """Return whether `group` needs a failover election even though its primary is reachable.
+    """Return whether `group` needs a failover even though its primary is reachable.
 
-    An election is needed if one of these conditions has lasted for STUCK_MS_MAX:
-
-    - The primary has restarted or stepped down.
-    - Another server refuses to replicate from the primary, because that server has joined an
-      election newer than the one that the primary won.
-
-    This function also updates `group.stuck_since`, the time when the condition began.
+    It does if the primary has restarted or stepped down. It also does if a replica rejects the
+    primary, having since taken part in a newer election. The condition must last for STUCK_MS_MAX,
+    which this function tracks in `group.stuck_since`.
     """
     ballots = _shown(state, group)
     own = ballots.get(group.primary)
@@ -85,9 +84,8 @@ def is_stuck(state: State, group: Group) -> bool:
 def check_permission(state: State, group: Group, server: Server) -> None:
     """Periodically test whether `server` lets this sentinel run SHARDIS ELECT.
 
-    With min-sync-replicas, a failover needs that command. The test warns in advance if an ACL rule
-    or rename-command blocks it. `server.refusal` is set to a message if the command is denied, and
-    to "" otherwise.
+    Failovers need that command, but an ACL rule or rename-command may block it. The result goes
+    into `server.refusal`: a message if it is denied, and "" otherwise.
     """
     is_due = server.refusal or state.now - server.checked_at >= state.timings.info_period
     if server.ballot is None or not is_due or not server.link.ready:
@@ -104,17 +102,13 @@ def check_permission(state: State, group: Group, server: Server) -> None:
 def collect(
     state: State, group: Group, failover: Failover, on_ballot: Callable[[], None]
 ) -> Server | None:
-    """Collect the servers' ballots for a failover, and return the server to promote.
+    """Ask the servers to stop writing and report their state, and return the one to promote.
 
-    The primary and its replicas are each asked to stop writing and send a ballot: a report of their
-    replication state. `on_ballot` is called whenever one arrives. Return None until a server can be
-    chosen.
-
-    A healthy primary is asked first, so that its replicas can get its last writes. A primary that
-    does not answer may still be serving reads. In that case, return None until its lease (the time
-    for which it may keep serving) has expired.
+    This does not wait. It returns None until a server can safely be chosen, so call it repeatedly.
+    `on_ballot` is called whenever a server's report arrives.
     """
     ballots, primary = failover.ballots, group.primary
+    # Ask a healthy primary first, so that its replicas can get its last writes.
     is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
     if is_flushing and primary not in ballots:
         _ask(state, group, failover, primary, on_ballot)
@@ -128,6 +122,7 @@ def collect(
     is_final = not missing or state.now - (failover.decided_at or state.now) >= STRAGGLER_MS_MAX
     if winner is None or not is_final:
         return None
+    # A primary that has not answered may keep serving reads until its lease ends. Wait for that.
     is_leased = state.now < failover.leased_until and may_still_serve(
         _distinct(group, ballots).values()
     )
@@ -178,25 +173,19 @@ def _ask(
 
 
 def _is_unasked(failover: Failover, server: Server) -> bool:
-    """Return whether an election request (SHARDIS ELECT) can be sent to `server` now.
-
-    The server must be connected, and have no such request in flight. A request sent on an earlier
-    connection does not count, because its reply will never arrive.
-    """
+    """Return whether `server` is connected and has no SHARDIS ELECT request in flight."""
+    # A request on an earlier connection does not count, because its reply will never arrive.
     return server.link.ready and failover.asking.get(server) != server.link.dialed_at
 
 
 def _answering(state: State, group: Group) -> list[Server]:
-    """Return the servers that have `sentinel-group` configured and have answered INFO recently.
-
-    Only replies on the current connection count, because older ones may predate a restart. Servers
-    marked SDOWN are included, because a server that is waiting to learn its role answers PING with
-    an error.
-    """
+    """Return the servers that have `sentinel-group` configured and have answered INFO recently."""
     return [
         one
         for one in group.servers
+        # Do not exclude SDOWN: a server that is waiting to learn its role fails PING.
         if one.asks_sentinels and one.link.is_open
+        # A reply on an earlier connection may predate a restart.
         if one.reported_at >= max(state.now - BALLOT_AGE_MS_MAX, one.link.dialed_at)
     ]
 

@@ -1,6 +1,8 @@
-"""The worker's hot path: batches commands per shard and returns replies to their sessions.
+"""The worker's hot path: sends clients' commands to the shards, and returns the replies.
 
-Commands are forwarded as raw RESP and scanned again in the shard, where they are already in the CPU
-cache. A prototype with Python objects and msgpack needed several times the CPU time. Shared memory
-would save little, because wake-ups cost more than copying.
+Commands travel in one batch per shard, as raw RESP. The shard parses them a second time, which is
+cheap because the bytes are already in its CPU cache.
+
+Sending Python objects with msgpack instead would take several times the CPU time. Shared memory
+would save little, because waking a process costs more than copying the data.
 """

@@ -1,8 +1,12 @@
-"""Answers INFO, ROLE and CONFIG GET in the client's worker (docs/internals/clients.md).
+"""Answers INFO, ROLE and CONFIG GET in the client's worker process, to spare the router.
 
-The router runs these commands instead if they come from a MULTI, a script, or a client that is
-connected directly to a shard (in cluster mode). The router also answers INFO for sections that must
-be requested by name, such as `debug`.
+The worker caches the stats for INFO, and asks the router for new ones only when they are too old.
 
-A worker fetches stats from the router on demand, and specifies how recent they must be.
+The router still answers these calls itself:
+
+- those in a MULTI or a script;
+- those from a client that is connected to a shard's own port, in cluster mode;
+- INFO for a section that must be requested by name, such as `debug`.
+
+See docs/internals/clients.md.
 """

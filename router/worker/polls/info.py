@@ -62,11 +62,10 @@ class InfoView:
         self._errors = self._health = self._other_calls = -1
 
     def is_ready(self, now: int, active_at: int, may_lag: bool) -> bool:
-        """Return whether `text()` can answer a client's INFO from cached data, with no `refresh`.
+        """Return whether the cached data is fresh enough to answer a client's INFO.
 
-        `active_at` is a time by which all of the client's own commands had finished. `may_lag`
-        allows slightly outdated stats, but none older than `active_at`, so that the client always
-        sees its own commands counted. Times are monotonic nanoseconds.
+        `may_lag` allows slightly outdated stats. They must still include the client's own commands,
+        which had all finished by `active_at`. Times are monotonic nanoseconds.
         """
         if not self._are_stats_ready(now, active_at, may_lag):
             return False
@@ -109,11 +108,10 @@ class InfoView:
         return self._template.fill()
 
     async def refresh(self, active_at: int, may_lag: bool) -> None:
-        """Fetch the stats and key counts that `text()` needs to answer the pending INFO calls.
+        """Update the cached stats and key counts for INFO. Raises ControlClosed, ControlFailure.
 
-        A client that calls INFO must see its own earlier commands in the stats. So the stats cover
-        at least the commands that had finished by `active_at` (monotonic ns). With `may_lag`, they
-        may miss later commands. Raises ControlClosed, ControlFailure.
+        With `may_lag`, the stats may miss the commands that finished after `active_at`, a monotonic
+        time in nanoseconds.
         """
         await self._refresh_stats(active_at, may_lag)
         if self._has_keyspace:

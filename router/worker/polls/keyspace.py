@@ -1,7 +1,10 @@
-"""Builds INFO's Keyspace section from key counts that are consistent across shards.
+"""Builds INFO's Keyspace section, without counting a half-applied cross-shard transaction.
 
-To avoid counting a half-applied transaction, the worker may have to lock the shards. If locking
-takes too long, it uses the counts that the shards last published, which may be inconsistent.
+The key counts come from the first of these sources that works:
+
+1. The counts that the shards publish in shared memory, if they are consistent with each other.
+2. The shards themselves, which are locked and then queried.
+3. The published counts even though they may be inconsistent, for example if locking times out.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ class KeyspaceView:
     def __init__(self, boot: Boot, context: TransactionContext) -> None:
         self._page, self._rounds = boot.page, boot.rounds
         self._counts = boot.status_board.counts
+        # With too many databases, the key counts do not fit in shared memory.
         self._is_shared = boot.config["databases"] <= ROOM_FOR_DATABASES
         self._context = context
 
@@ -44,10 +48,10 @@ class KeyspaceView:
         return None if records is None else _section(records)
 
     async def section(self) -> bytes | None:
-        """Return INFO's Keyspace section, or None if the router must answer the INFO instead.
+        """Return INFO's Keyspace section, locking the shards to count their keys if necessary.
 
-        If the shards cannot be locked and queried in time, fall back on the key counts in shared
-        memory. Return None if that is impossible because there are too many databases to fit there.
+        Return None if the shards do not answer in time and their counts are not in shared memory
+        either. The router must then answer the INFO.
         """
         if (text := self.section_now()) is not None:
             return text

@@ -160,12 +160,10 @@ class Polls:
         return topic
 
     def _note(self, session: Session, now: int) -> int:
-        """Count an INFO call, and return how fresh cached stats must be to answer it.
+        """Record an INFO call, and return a time by which the client's other commands had finished.
 
-        The result is a monotonic time in nanoseconds, like `now`. Stats collected after that time
-        include all of the client's earlier commands. It is the time of the client's first INFO
-        after its latest command to a shard or the router. It is 0 if the client has sent no such
-        command.
+        The stats in the reply must not be older than that. The time is in monotonic nanoseconds,
+        like `now`. It is 0 if the client has sent nothing to a shard or the router.
         """
         is_rapid = now - self._last_ns < (QUIET_NS if self._may_lag else RAPID_NS)
         self._last_ns, self._count = now, self._count + 1 if is_rapid else 0
@@ -174,6 +172,7 @@ class Polls:
         client, requests, active_at = self._seen.get(slot, (0, 0, 0))
         if client != session.id:
             requests = active_at = 0
+        # Advance the time only if the client has run another command since its last INFO.
         if requests != requests_of(session) or slot in self.hosted:
             self.hosted.discard(slot)
             active_at = now

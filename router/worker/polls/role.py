@@ -84,11 +84,10 @@ class RoleView:
         return self._section
 
     async def status(self) -> Status:
-        """Return the replication status, asking the replicator process if there is one.
+        """Return the current replication status, such as the link state and the offset.
 
-        The replication offset covers all acknowledged writes, unless a process is stuck. Raises
-        OSError or ControlFailure if this worker cannot get the status; the caller should then ask
-        the router.
+        The offset covers all acknowledged writes, unless a process is stuck. Raises OSError or
+        ControlFailure if the status is unavailable here; the caller should then ask the router.
         """
         before = self.state
         status = await self._ask(before) if before is not None and before.replicator else None
@@ -106,11 +105,10 @@ class RoleView:
         return status
 
     async def _let_router_act(self, status: Status) -> None:
-        """Wait briefly until the router has acted on the replication status `status`.
+        """Wait briefly until the router has seen the link state and replica counts in `status`.
 
-        The router decides whether commands are accepted or refused, and then publishes the status
-        that it used. Without this wait, a client could see a replication link go up or down before
-        that change has taken effect.
+        The router accepts or refuses commands based on them. Without the wait, INFO could show a
+        replication link as up while commands are still refused because it was down.
         """
         facts = facts_of(status)
         for _ in range(ROUTER_LOOKS_MAX):

@@ -17,9 +17,8 @@ added to the field. If the base is None, the counter's value replaces the field.
 class Template:
     """An INFO reply with placeholders for the values that change between replies.
 
-    Each item of `sections` is one INFO section. A section given as a function is rendered anew for
-    each reply. A section given as bytes is reused, and only the fields listed in `live` are
-    updated.
+    Each of `sections` is either text, or a function that is called for each reply to produce the
+    text. `live` lists the fields to update within the fixed texts.
     """
 
     def __init__(self, sections: Iterable[bytes | Callable[[], bytes]], live: Live) -> None:

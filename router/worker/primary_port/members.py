@@ -1,8 +1,8 @@
-"""Detects the loss of a replica that proxies client connections to this server (`primary-port`).
+"""Detects the loss of a replica that relays clients to this server through `primary-port`.
 
-If the replica's machine fails, the proxied connections stay open here. A BLPOP on one of them would
-then pop an element that no one receives. So this module watches the replica's replication link
-instead, whose loss is noticed within seconds.
+If that replica's machine fails, its clients' connections still look open here. A BLPOP on one of
+them would pop an element that no one receives, so they must be closed quickly. The loss of the
+replica's replication link is noticed within seconds, so that is used as the signal.
 """
 
 from __future__ import annotations
@@ -21,10 +21,9 @@ class RelayingMembers:
         self._seen_at: dict[str, float] = {}  # by relay ID
 
     def add(self, relay_id: str, now: float) -> bool:
-        """Record that the replica `relay_id` has forwarded a client's connection to this server.
+        """Start tracking a replica that has relayed a client here, so `take_lost` reports its loss.
 
-        Return True if the replica is now tracked, so that `take_lost` will report its loss. Return
-        False if the ID is empty, or MEMBERS_MAX other replicas are already tracked.
+        Return False if it cannot be tracked, because `relay_id` is empty or MEMBERS_MAX is reached.
         """
         has_room = relay_id in self._seen_at or len(self._seen_at) < MEMBERS_MAX
         if relay_id and has_room:

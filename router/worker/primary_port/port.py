@@ -1,8 +1,12 @@
 """Handles one worker's connections on `primary-port`, where clients always reach the primary.
 
-A primary serves these connections itself, and a replica relays them to its primary. If the server
-can do neither yet, a new connection waits unread. Waiting and relayed connections count towards
-maxclients, but CLIENT KILL does not see them.
+What happens to a new connection depends on this server's role:
+
+- A primary serves it like any other client.
+- A replica relays it: it connects to its primary, and proxies the bytes in both directions.
+- If neither is possible yet, as during a failover, the connection waits and its input stays unread.
+
+Waiting and relayed connections count towards maxclients, but CLIENT KILL does not see them.
 """
 
 from __future__ import annotations
@@ -58,10 +62,9 @@ Route = Address | Literal["serve", "wait"]
 
 
 class PrimaryPort:
-    """Handles one worker's connections on primary-port, which always leads to the primary.
+    """Serves the clients of `primary-port` on a primary, or relays them to it on a replica.
 
-    A primary serves these connections itself, and a replica relays them to its primary. The `role`
-    callback returns the replication role that the router last published, or None if there is none.
+    `role()` returns this server's replication role, or None if that is not known yet.
     """
 
     def __init__(
@@ -103,12 +106,11 @@ class PrimaryPort:
         return bool(self._pump or self._waiting)
 
     def disconnect(self) -> None:
-        """Close the connections that are relayed to the primary, and those not yet served.
+        """Close the connections that are waiting for a primary, or are being relayed to one.
 
-        The latter are waiting for a primary to become available, and close now. Relayed ones close
-        once their pending replies are delivered. No error is sent, because clients would raise it
-        instead of reconnecting elsewhere.
+        A relayed connection gets its pending replies first.
         """
+        # Send no error, because clients would raise it instead of reconnecting elsewhere.
         for task in self._waiting:
             task.cancel()
         self._close_relays()
@@ -127,14 +129,11 @@ class PrimaryPort:
     # Following the role
 
     def refresh(self) -> None:
-        """Update the connections on primary-port to match this server's replication role.
+        """Apply any change of this server's replication role to the clients on `primary-port`.
 
-        That port always leads to the primary: a primary serves its clients, and a replica relays
-        them. Close the connections that no longer lead to a writable primary, and wake those that
-        are waiting for one.
-
-        After a role change, call this before any command is refused because of the new role. O(1)
-        unless something has changed.
+        Connections that no longer lead to a writable primary are closed, and those waiting for a
+        primary try again. After a role change, call this before the new role causes any command to
+        be refused. O(1) if nothing has changed.
         """
         if (role := self._role()) is None:
             return
@@ -306,13 +305,10 @@ class PrimaryPort:
         deadline: float,
         is_present: Callable[[], bool],
     ) -> bytes:
-        """Open a relay to the server at `route`, and return that server's handshake reply.
+        """Try to proxy `client` to the server at `route`, and return that server's handshake reply.
 
-        If the server accepts, `client`'s traffic is proxied to it from then on. `origin` has the
-        client's address and the number of relays that the client has passed through.
-
-        Return b"" if no reply arrives by `deadline`, the route to the primary changes, or the
-        client leaves (`is_present` returns False).
+        The reply is +OK if proxying has begun, or else an error. Return b"" if there is no reply by
+        `deadline`, if the primary changes, or if the client leaves (`is_present()` is False).
         """
 
         def is_wanted() -> bool:
@@ -376,8 +372,8 @@ class PrimaryPort:
     ) -> bytes:
         """Read and return one line from `source`, leaving the rest unread. Raises OSError.
 
-        Return b"" if the line is too long or the connection closes first. Also give up and return
-        b"" once `deadline` passes or `is_wanted()` is False.
+        Return b"" if the line is too long, the connection closes, `deadline` passes, or
+        `is_wanted()` becomes False.
         """
         line = b""
         while len(line) < preamble.LINE_BYTES_MAX:
@@ -398,11 +394,10 @@ class PrimaryPort:
     async def _sleep(
         self, deadline: float, watched: socket.socket | None = None, *, writable: bool = False
     ) -> None:
-        """Wait until `deadline`, until `watched` is readable, or until the route changes.
+        """Wait until `deadline`, but at most RETRY_SECONDS.
 
-        The route says whether new clients are served here, relayed to a primary, or kept waiting.
-        With `writable`, wait for `watched` to be writable instead. Never wait longer than
-        RETRY_SECONDS.
+        Wake early if the socket `watched` becomes readable (or writable, with `writable`). Also
+        wake if the way to reach the primary changes, as after a failover.
         """
         loop, woken = self._loop, asyncio.Event()
         timer = loop.call_later(min(deadline - time.monotonic(), RETRY_SECONDS), woken.set)

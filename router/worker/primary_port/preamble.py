@@ -1,15 +1,18 @@
-"""Implements the handshake with which a replica (the relay) forwards a client to another server.
+"""Implements the handshake with which a replica relays a `primary-port` client to its primary.
 
-The handshake comes before any client data, and outside TLS:
+The replica opens a connection for the client, and sends one line before any client data or TLS:
 
-    relay:   NUL "RELAY" hops client-address [relay-id] CRLF
-    server:  +OK once the primary has taken the connection, or an error
+    replica:  NUL "RELAY" hops client-address [relay-id] CRLF
+    server:   +OK once the primary has taken the connection, or an error
 
-Until +OK, the relay has read nothing from the client, so it can try another server without
-replaying data.
+The replica reads nothing from the client until it gets +OK. After an error, it can therefore try
+another server without having to replay data.
 
-`hops` counts the relays so far, to detect loops. `relay-id` identifies the relaying replica. It is
-sent only if the server has accepted `REPLCONF relay-id`, which version 0.3.0 does not support.
+The server may itself be a replica that relays the client further. `hops` counts the relays so far,
+to detect loops.
+
+`relay-id` identifies the replica. It is sent only to a server that has accepted `REPLCONF
+relay-id`, which version 0.3.0 does not support.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Runs a script in one transaction, without waiting for the shards at every redis.call.
+"""Runs a Lua script in a cross-shard transaction, without a round trip for every redis.call.
 
-To save round trips, a call may get a guessed reply, which is checked against the real one later.
-The script is rerun until it has seen no wrong guess.
+Instead of waiting for a shard, a redis.call may return a guessed reply, such as the one that the
+command usually gives. The real replies are fetched later, several at a time. If a guess was wrong,
+the script is run again from the start, until a run has seen only correct replies.
 """
 
 from __future__ import annotations
@@ -33,13 +34,10 @@ FUNCTION: Final = 4
 
 
 def begin_script(shards: Shards, declared: int) -> CallLog:
-    """Set up the transaction in which a script runs, and return an empty `CallLog`.
+    """Set up the transaction for a script outside MULTI, and return an empty log for its calls.
 
-    This is only for scripts outside MULTI/EXEC. The log will record the commands that the script
-    calls. No locks are taken yet: they are requested along with the script's first commands.
-
-    `declared` is the number of keys that the script is expected to use. If it exceeds that number
-    by more than UNDECLARED_KEYS_MAX, it has to lock the whole server.
+    No locks are taken yet. `declared` is the number of keys that the script is expected to use. A
+    script that uses far more (see UNDECLARED_KEYS_MAX) has to lock the whole server.
     """
     transaction = shards.transaction
     transaction.begin_block()
@@ -51,11 +49,10 @@ def begin_script(shards: Shards, declared: int) -> CallLog:
 
 
 class Attempt:
-    """Runs a script speculatively, within a cross-shard transaction (`shards.transaction`).
+    """One attempt to run a Lua script in the cross-shard transaction `shards.transaction`.
 
-    To save round trips, the script gets guessed replies to its calls instead of waiting for the
-    shards. It is rerun after a wrong guess. Use this class only inside a fiber, a greenlet that can
-    wait for the shards (calls/fiber.py).
+    To save round trips, redis.call may return a guessed reply, and the script is rerun if the guess
+    was wrong. The methods block, so they must be called through `run_in_fiber`.
     """
 
     def __init__(self, shards: Shards, log: CallLog, scripts: HostedScripts) -> None:
@@ -72,10 +69,10 @@ class Attempt:
     ) -> list[bytes]:
         """Run the script once for each argument list in `group`, and return the raw replies.
 
-        `habits` maps a command's ID to the reply that the script usually gets from that command.
-        With it, the script can continue on a predicted reply instead of waiting for the shard.
+        `habits` holds the usual reply to each command that the script calls, by command ID, for
+        guessing replies.
 
-        Raises Ungroup if each run needs its own transaction, and NeedsMore if more locks are
+        Raises Ungroup if the runs cannot share one transaction, and NeedsMore if more locks are
         needed. Also raises CommandError and ShardLost.
         """
         shards, scripts = self.shards, self.scripts
@@ -119,9 +116,8 @@ class Attempt:
     def _run_once(self, guesser: Guesser, group: list[list[bytes]], how: int) -> list[bytes]:
         """Evaluate the script once for each argument list in `group`, and return the raw replies.
 
-        `how` is a bitmask of READ_ONLY and FUNCTION. `guesser` answers each redis.call, and may
-        guess the reply instead of waiting for the shard. If a guess proves wrong, the remaining
-        evaluations are skipped and the returned list ends with b"".
+        `how` is a bitmask of READ_ONLY and FUNCTION. `guesser` supplies the redis.call replies. If
+        it has guessed one wrong, the list ends early with b"".
         """
         session, accounts = self.shards.session, self.shards.dispatcher.accounts
         guesser.begin_run()
@@ -135,16 +131,14 @@ class Attempt:
         return replies
 
     def _admit(self, command: Command, args: list[bytes]) -> LockedRoute | None:
-        """Prepare to run a script. On a cluster node, check that the script may run here.
+        """On a cluster node, raise Rejected unless the script's keys may be served here.
 
-        Return a LockedRoute that checks the script's calls against the slot map, or None outside a
-        cluster.
-
-        Locks are normally requested along with the script's first calls. In some cases, as on a
-        cluster node, this method takes them up front instead.
+        Return the object that checks the script's calls in the same way, or None outside a cluster.
+        May also take the transaction's locks.
         """
         shards, gate = self.shards, self.shards.dispatcher.gate
         in_exec = shards.transaction.is_granted
+        # In these cases, take the locks now instead of along with the script's first calls.
         if gate is not None or shards.needs.mode == EXCLUSIVE or shards.dispatcher.is_full:
             self.log.flush()
         if gate is None:

@@ -1,11 +1,12 @@
-"""SCRIPT DEBUG: runs a script under the Lua debugger; see `debug`.
+"""Implements SCRIPT DEBUG, which runs a client's next EVAL under the Lua debugger.
 
-The script runs in this process with the whole server locked (router/worker/scripts/scripts), so
-other clients wait while it is stopped. With SCRIPT DEBUG YES, all its changes are rolled back at
-the end, whatever their size. With SYNC, they are kept.
-
-The client's session waits for EVAL's reply throughout. Its input meanwhile is read as debugger
-commands, which are answered ahead of that reply. Afterwards the connection is closed, as in Redis.
+1. The script runs in this worker with the whole server locked. Other clients therefore wait, even
+   while it is stopped at a breakpoint.
+2. Until the script ends, the client's input is read as debugger commands, which are answered at
+   once.
+3. After SCRIPT DEBUG YES, all of the script's changes are rolled back, whatever their size. After
+   SCRIPT DEBUG SYNC, they are committed.
+4. The client gets EVAL's reply, and its connection is closed, as in Redis.
 """
 
 from __future__ import annotations
@@ -95,10 +96,10 @@ class Conversation:
         return words
 
     def _number(self, kind: bytes, at: int, most: int) -> tuple[int, int]:
-        """Parse the RESP length line at offset `at`, which must start with the marker `kind`.
+        """Parse a RESP header such as `*3` or `$5` at offset `at`. Return (number, next offset).
 
-        Return (number, next offset), or (0, at) if the line is incomplete. Raises CommandError if
-        it is malformed, or the number is not between 1 and `most`.
+        Return (0, at) if the line is incomplete. Raises CommandError unless it is the byte `kind`
+        followed by a number from 1 to `most`.
         """
         end = self.input.find(b"\r\n", at)
         if end < 0:

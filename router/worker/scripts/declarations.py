@@ -1,6 +1,9 @@
-"""Looks up the flags of the scripts queued in a MULTI, so that EXEC can be refused as a whole.
+"""Looks up the flags, such as `no-writes`, of the scripts queued in a MULTI.
 
-Only shards can resolve function names and script SHA1s. Their answers are not cached, since any
+EXEC needs them before it starts. For example, a read-only replica must refuse the whole EXEC if one
+of its scripts is declared to write.
+
+For EVALSHA and FCALL, only the shards know the flags. Their answers are not cached, because any
 client or the primary may replace a function library.
 """
 
@@ -26,13 +29,11 @@ class Declarations:
         self._found: dict[Name, int | None] = {}
 
     def of_block(self, session: Session, calls: list[list[bytes]]) -> int | None:
-        """Return the combined command flags (WRITE, DENYOOM, STALE) of the scripts in a MULTI.
+        """Return the combined command flags, such as WRITE, of the script `calls` in a MULTI.
 
-        Each of `calls` is a queued EVAL, EVALSHA or FCALL. WRITE and DENYOOM are set if they apply
-        to any of the scripts, and STALE if it applies to all.
-
-        If a script's flags are not known yet, ask the shards in the background and return None.
-        `session` is resumed once they have replied, so that it can try again.
+        WRITE and DENYOOM are set if any script has them, and STALE if all do. Return None if the
+        shards must be asked first. `session` is then resumed once they have replied, and must call
+        this again.
         """
         names: set[Name] = set()
 

@@ -1,11 +1,11 @@
 """Runs a Lua script in the worker, if it cannot run on one shard or be batched with others.
 
-A script runs in a greenlet, and its redis.call commands are sent to the shards several at a time
-(router/worker/calls). It locks the keys that it uses. It locks the whole server instead if it uses
-many keys or calls a command such as KEYS.
+The script runs in a cross-shard transaction, and its redis.call commands are sent to the shards
+several at a time (router/worker/calls). The transaction locks the keys that the script uses. It
+locks the whole server instead if the script uses many keys or calls a command such as KEYS.
 
-When a client pipelines the same short script several times, the runs form a *group*, which shares
-one transaction and its round trips.
+If a client pipelines several calls of the same short script, they run as a *group*: one
+transaction, whose round trips they share.
 """
 
 from __future__ import annotations
@@ -106,19 +106,18 @@ class ScriptHost:
         return sum(one.used for one in self.interpreters)
 
     def beats_copies(self, command: Command, args: list[bytes]) -> bool:
-        """Whether a script is probably cheaper to run in this worker than on one shard.
+        """Whether running a script in this worker is probably cheaper than copying its keys.
 
-        In the worker, the script's calls cost round trips to the shards. On one shard, the cost is
-        copying in its keys from the other shards. The estimate charges all of that copying to this
-        script, as if it were alone in its batch.
+        The alternative is to copy all its keys to one shard and run it there. The estimate comes
+        from the script's earlier runs, and assumes that no other command shares the copies.
         """
         return self._profile(name_of(command, args)).beats_copies
 
     def note_copies(self, command: Command, args: list[bytes], cost: int) -> bool:
-        """Record what it cost to copy a script's keys to the one shard that ran the script.
+        """Record the `cost` of copying a script's keys to one shard in order to run it there.
 
-        `cost` is measured in round trips to a shard. Return True if later runs of the script would
-        probably be cheaper in this worker, which needs no copies.
+        The unit is one round trip to a shard. Return True if running the script in this worker,
+        without copies, would probably be cheaper.
         """
         profile = self._profile(name_of(command, args))
         profile.copy_cost = cost
@@ -220,11 +219,9 @@ class ScriptHost:
     def run_in_block(
         self, shards: Shards, log: CallLog, command: Command, args: list[bytes]
     ) -> bytes:
-        """Run a script that was queued in a MULTI block, and return its raw reply.
+        """Run a script that was queued in a MULTI, and return its raw reply.
 
-        It runs in the EXEC's own fiber (a greenlet). Unlike `run`, this ignores the limit on the
-        number of Lua interpreters (`self.places`). Waiting for a free one could deadlock, because
-        the running scripts may be waiting for this EXEC's locks.
+        This blocks, so the EXEC must be running under `run_in_fiber`.
         """
         name = name_of(command, args)
         if name not in log.sources:
@@ -234,6 +231,8 @@ class ScriptHost:
                     log.sources[name] = args[1]
             else:
                 log.sources[name] = wait(source_of(shards, name))
+        # Unlike `run`, do not wait for a free interpreter (`self.places`). That could deadlock,
+        # because the running scripts may be waiting for this EXEC's locks.
         source = log.sources.get(name, args[1])
         return self._evaluate(shards, log, command, [args], source, self._profile(name))[0]
 
@@ -309,10 +308,10 @@ class ScriptHost:
 
 
 def note_conflict(shards: Shards, profile: Profile) -> None:
-    """Remember the keys of a script that hit a lock conflict, so later runs lock them up front.
+    """Remember a script's keys in its `profile`, after it has failed to get a lock midway.
 
-    The keys are added to `profile`, the record of the script's earlier runs. When the failed run is
-    retried, it too locks all the keys in that record. This avoids a separate retry for each key.
+    The retry and the script's next runs lock all the remembered keys up front. This avoids a
+    separate retry for each key.
     """
     profile.contended.update(shards.needs.keys)
     if sum(map(len, profile.contended)) > CONTENDED_BYTES_MAX:
@@ -333,8 +332,7 @@ def has_text(command: Command) -> bool:
 def name_of(command: Command, args: list[bytes]) -> tuple[bytes, bytes]:
     """Return an identifier for the script or function that an EVAL, EVALSHA or FCALL runs.
 
-    It is (b"EVALSHA", the script's SHA1) or (b"FCALL", the function's name). The internal command
-    SHARDIS.SCRIPT takes these two arguments to look up the source.
+    It is (b"EVALSHA", the script's SHA1) or (b"FCALL", the function's name).
     """
     if has_text(command):
         return b"EVALSHA", hashlib.sha1(args[1]).hexdigest().encode()

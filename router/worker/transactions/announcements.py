@@ -2,8 +2,15 @@
 
 An append such as TS.ADD normally goes straight to its shard, without a transaction. That is unsafe
 while a transaction changes the series' compaction rules, or starts a new compaction bucket. Such a
-transaction therefore first *announces* its keys in shared memory. All workers then run appends to
-those keys as transactions too. See protocol/link_windows.pxd.
+transaction therefore takes these steps:
+
+1. It *announces* the series' key in shared memory. From then on, all workers run appends to that
+   key as transactions too.
+2. It waits until the other workers have sent the appends that they had already queued.
+3. It takes its locks and runs.
+4. It retracts the announcement.
+
+See protocol/link_windows.pxd.
 """
 
 from __future__ import annotations
@@ -24,26 +31,21 @@ POLL_SECONDS: Final = 0.001
 def needs_announcement(needs: Needs) -> bool:
     """Return whether a transaction must call `announce` before it takes its locks.
 
-    Appends such as TS.ADD normally run outside transactions. They could then race with a
-    transaction that changes a series' compaction rules or starts a new compaction bucket.
-    `announce` prevents that for the series listed in `needs.announced`.
-
-    A transaction that locks the whole server cannot restart to add a series to that list. So it
-    announces all keys up front, if any time series has a compaction rule.
+    That is the case if it may change a time series' compaction rules, or start a new bucket.
     """
+    # A transaction that locks the whole server cannot restart to announce a key later. So it
+    # announces all keys up front, if any series has a compaction rule (`has_marks`).
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 
 
 async def announce(needs: Needs, host: Barriers) -> Announcement:
-    """Warn all workers that a transaction will change the time series in `needs.announced`.
+    """Make all workers run appends to the time series in `needs.announced` as transactions.
 
-    Workers then run each append to those series (such as TS.ADD) in a transaction of its own, so
-    that it cannot race with the announced transaction. Appends that a worker has already queued are
-    not affected, so this waits until they have been sent to the shards.
-
-    Call this before locking. The caller must `retract` the returned announcement afterwards.
+    This keeps a TS.ADD from racing with the caller's own transaction. Call it before taking the
+    locks, and call `retract` on the result when the transaction ends.
     """
     announcement = Announcement(None if needs.mode == EXCLUSIVE else needs.announced)
+    # Wait until the other workers have sent the appends that they queued before the announcement.
     grace, polls = GracePeriod(), 0
     try:
         while not grace.has_passed():

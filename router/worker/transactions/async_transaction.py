@@ -1,12 +1,13 @@
-"""Wraps a cross-shard transaction (transaction.pxd), so that asyncio tasks can await its steps.
+"""Provides `Transaction`, the asyncio interface to a cross-shard transaction (transaction.pxd).
 
-    with Transaction(context, {shard: {key: exclusive}}) as transaction:
-        replies = await transaction.look([(shard, command), ...])
-        replies = await transaction.write([(shard, command), ...])
+    with Transaction(context, {shard: {key: is_exclusive}}) as transaction:
+        replies = await transaction.look([(shard, command), ...])   # read without side effects
+        replies = await transaction.write([(shard, command), ...])  # write and commit
 
-The first request takes the locks. `look` reads without side effects. `write` also commits, so it
-can normally be called only once. To write more than once, call `begin_undo` first and `commit`
-last; leaving the block before `commit` rolls back.
+The first request takes the locks, and leaving the block releases them.
+
+Because `write` commits, it can be called only once. To write several times, call `begin_undo` first
+and `commit` last. Leaving the block before `commit` then rolls the writes back.
 """
 
 from __future__ import annotations
@@ -68,13 +69,13 @@ class ClientGone(Unanswerable):
 
 
 class Transaction:
-    """A cross-shard transaction whose requests can be awaited.
+    """A cross-shard transaction, with async methods that lock keys, read, write and commit.
 
-    A request to an unavailable shard raises one of two exceptions:
+    If a shard is unavailable, they raise one of two exceptions:
 
-    - ShardAbsent means that nothing has taken effect yet.
-    - ShardLost means that something may have. It is raised during the commit, and in an EXEC or a
-      script (`begin_block`), whose commands may have had effects outside the shards.
+    - ShardAbsent: nothing has taken effect.
+    - ShardLost: something may have. Either the commit had begun, or this is an EXEC or a script,
+      whose earlier commands may have had effects that cannot be rolled back.
     """
 
     def __init__(
@@ -86,11 +87,10 @@ class Transaction:
         *,
         granted: native.Transaction | None = None,
     ) -> None:
-        """Begin a transaction. `locks` is {shard: {key: whether its lock is exclusive}}.
+        """Begin a transaction that will take `locks`, given as {shard: {key: is exclusive}}.
 
-        `mode` adds a lock on each whole shard: none (KEYS_ONLY), SHARED or EXCLUSIVE. If `granted`
-        is given, take over that Cython-level transaction, which already holds these locks, instead
-        of beginning a new one.
+        A `mode` of SHARED or EXCLUSIVE also locks each of those shards as a whole. To continue a
+        Cython transaction that already holds the locks, pass it as `granted`.
         """
         self.context = context
         self.locks = locks
@@ -191,11 +191,10 @@ class Transaction:
             return [some[-1] for some in checked(await self._replies(parts)).values()]
 
     async def run(self, steps: Sequence[Step], flags: int = 0) -> list[bytes]:
-        """Run (shard, command) steps, and return their raw replies in order.
+        """Run (shard, command) steps without committing, and return their raw replies in order.
 
-        Only reads are allowed by default. To run writes, first call `begin_undo`, so that they can
-        be rolled back. `flags` are added to the transaction's own flags (protocol/run_flags) for
-        this call only.
+        Writes are allowed only after `begin_undo`. `flags` are extra run flags (protocol/run_flags)
+        for these commands.
         """
         return in_order(steps, await self._request(by_shard(steps), self.flags | flags))
 
@@ -209,20 +208,21 @@ class Transaction:
     async def borrow(
         self, key: bytes, to: int, lent: bytes, source: int, name: bytes, *, stores: bool = False
     ) -> None:
-        """Copy the key `name` on shard `source` to `key` on shard `to`, for this transaction.
+        """Give shard `to` a temporary copy, called `key`, of the key `name` on shard `source`.
 
-        `lent` is the source's reply to SHARDIS.LEND: the serialized value, or only its size if it
-        is large. A large value is sent in pieces, so that other clients are served in between.
-
-        Set `stores` if shard `to` will store the copy as it is, instead of only reading it. The
-        pieces may then be written to its AOF as they arrive (persistence/migration/staging).
+        The caller must first run SHARDIS.LEND on the source key, and pass the raw reply as `lent`.
+        Set `stores` if the copy will be stored unchanged, as by RENAME, and not just read.
         """
+        # `lent` is the serialized value, or only its size if it is large. A large value is sent in
+        # pieces, so that other clients are served in between.
         is_large = lent.startswith(b":")
         size = integer(lent) if is_large else len(lent)
         await self.reserve(size, is_large=is_large)
         if not is_large:
             self.give(to, [b"SHARDIS.BORROW", key, bulk(lent)])
             return
+        # A value that will be stored can be written to the AOF as its pieces arrive
+        # (persistence/migration/staging).
         needs_space = stores and size >= STAGED_BYTES_MIN
         if needs_space:
             await self._reserve_disk_space(to, key, size)
@@ -250,12 +250,10 @@ class Transaction:
     async def reserve(self, size: int, *, is_large: bool) -> None:
         """Wait until transit-memory-budget allows copying `size` more bytes between shards.
 
-        The budget always applies if `is_large` is set. Otherwise it applies only if memory use is
-        close to maxmemory and this transaction may grow the dataset.
-
-        A transaction that may grow the dataset has a function in `self.oom_error`. If memory use is
-        above maxmemory after the wait, raise the error that this function returns.
+        Unless `is_large` is set, this can wait only when memory is nearly full. If the server is
+        then above maxmemory and `self.oom_error` is set, raise `self.oom_error()`.
         """
+        # `oom_error` is set only for a transaction that may grow the dataset.
         budget, grows = self.context.copy_budget, self.oom_error is not None
         if is_large and not self._has_large_copy:
             self._has_large_copy = True
@@ -313,13 +311,11 @@ class Transaction:
     async def _first_request(self, parts: Mapping[int, Commands], flags: int) -> Replies:
         """Take the locks, run the transaction's first commands, and return their replies.
 
-        `parts` maps each shard to its commands. All commands must run with the same timestamp,
-        which is the moment when the last shard granted its locks. So they are normally sent after
-        all locks are granted.
-
-        Reads without side effects (QUIET in `flags`) are sent with the lock requests, to save a
-        round trip. If a shard ran them with an earlier timestamp, they are sent to it again.
+        `parts` maps each shard to its commands.
         """
+        # All commands must see the same time, which is known only once every shard has granted its
+        # locks. Reads without side effects (QUIET) go with the lock requests anyway, to save a
+        # round trip. They are sent again to any shard that ran them at an earlier time.
         early = parts if flags & QUIET else {}
         replies = await self._round_trip(early, partial(self._send, early, flags))
         late = {
@@ -350,40 +346,33 @@ class Transaction:
     async def lock(self, send: Callable[[], object]) -> Replies:
         """Take the locks, run some commands in the same round trip, and return their replies.
 
-        The callback `send` queues those commands after the lock requests. Each shard runs them as
-        soon as it grants its locks. The transaction's common time (`time_ms`) is not known yet, so
-        they see that shard's own time.
+        The callback `send` must queue those commands. Each shard runs them as soon as it grants its
+        own locks, so they may see an earlier time than `time_ms`. Check that with
+        `granted_on_time`.
         """
         return await self._round_trip((), send)
 
     @property
     def waited_ms(self) -> int:
-        """The milliseconds from when the first shard granted its locks until the last one did.
-
-        The start is read from the clock that decides key expiry, and the end from the wall clock.
-        The expiry clock can lag behind the wall clock, and any such lag is added to the result.
-        """
+        """The milliseconds from when the first shard granted its locks until the last one did."""
+        # The clock that expires keys can lag behind the wall clock. That lag counts as waiting.
         first_ms = min(map(expiry_time, self._granted_ms.values()), default=self.time_ms)
         return wall_time(self.time_ms) - first_ms
 
     def granted_on_time(self, shard: int, *, is_timeless: bool) -> bool:
-        """Whether `shard` granted its locks in the same millisecond as the last shard to do so.
+        """Whether the commands that `lock` ran on `shard` saw the transaction's time, `time_ms`.
 
-        That millisecond is the transaction's time (`time_ms`), which all its commands must see. But
-        a shard may run its commands as soon as it grants its own locks. False means that they saw
-        an earlier time, and must be run again.
-
-        Pass `is_timeless` if the commands do not depend on the exact time. The two times then only
-        need to fall in the same tick of the LRU clock.
+        If not, that shard granted its locks earlier than another, and the commands must be run
+        again. Pass `is_timeless` if they do not depend on the exact time: the same tick of the LRU
+        clock is then close enough.
         """
         tick_ms = LRU_TICK_MS if is_timeless else 1
         return self._granted_ms[shard] // tick_ms == self._native.time_ms // tick_ms
 
     async def _acquire(self, send: Callable[[], object]) -> Replies:
-        """Request all locks, and return the shards' replies once they have granted them.
+        """Take all locks, and return the replies to the commands that `send` pipelines after them.
 
-        `send` is called right after the lock requests are queued, so that it can pipeline commands
-        after them. All shards see lock requests in the same order, so waiting cannot deadlock.
+        All shards see lock requests in the same order, so waiting cannot deadlock.
         """
         extras: list[Command] = [[b"SHARDIS.ANCHOR"]] if self.locks_late else []
         if self.precheck:
@@ -459,17 +448,15 @@ class Transaction:
     # The commit
 
     async def write(self, steps: Sequence[Step]) -> list[bytes]:
-        """Run (shard, command) steps atomically, and return their raw replies in order.
+        """Run (shard, command) steps atomically, commit, and return their raw replies in order.
 
-        This also commits the transaction, unless `begin_undo` was called: then the writes can be
-        rolled back until `commit`.
-
-        Keyspace events from different shards could reach subscribers out of order. So outside
-        cluster mode, a cross-shard write's events are all published by one shard, `self.publisher`.
+        After `begin_undo`, this does not commit, and the writes can be rolled back until `commit`.
         """
         is_ordered = self.flags & UNDO or len({shard for shard, _ in steps}) > 1
         if not (is_ordered and self.context.coordinator.orders_events):
             return await self._write(steps)
+        # Keyspace events from different shards could reach subscribers out of order. So collect
+        # them, and have one shard publish them all.
         silent = [(shard, [SILENT, *command]) for shard, command in steps]
         answers = [[bulk(item) for item in items(one)] for one in await self._write(silent)]
         if events := [word for answer in answers for word in answer[1:]]:
@@ -479,17 +466,12 @@ class Transaction:
         return [answer[0] for answer in answers]
 
     async def _write(self, steps: Sequence[Step]) -> list[bytes]:
-        """Run the write commands in `steps`, commit, and return their replies.
-
-        If `begin_undo` has been called, this does not commit, and the caller must call `commit`.
-
-        The first step's shard becomes the *leader*, which commits before any other shard, in two
-        cases. One is that it is the only shard that writes. The other is that its writes use values
-        copied from other shards, and so cannot be redone after a crash. Otherwise there is no
-        leader.
-        """
+        """Run `steps` as `write` does, but let each shard publish its own keyspace events."""
         parts = by_shard(steps)
         first = next(iter(parts), -1)
+        # The leader is a shard that commits before all others, or -1 for none. The first shard
+        # leads if it is the only one, or if it writes values copied from other shards, because such
+        # writes cannot be redone after a crash.
         leader = first if len(parts) == 1 or first in self._borrowers else -1
         if self.flags & UNDO:
             lead = {} if leader < 0 else {leader: parts.pop(leader)}

@@ -50,11 +50,10 @@ class TransactionContext:
 
     @contextmanager
     def committing(self) -> Iterator[None]:
-        """Mark a commit as in flight for the duration of the `with` block.
+        """Mark a commit as in flight during the `with` block, so that `end_commits` waits for it.
 
-        `end_commits` waits for all such blocks to end, then checks for transactions in doubt. So if
-        a shard crashes during the commit, record the transaction's outcome before leaving the
-        block.
+        If a shard crashes meanwhile, record the transaction's outcome before leaving the block, or
+        `end_commits` will miss it.
         """
         ended = self.host.loop.create_future()
         self.commits.add(ended)
@@ -65,10 +64,10 @@ class TransactionContext:
             ended.set_result(None)
 
     async def end_commits(self) -> bool:
-        """Wait for the commits in flight, and return whether any transaction is newly in doubt.
+        """Wait for the commits that are in flight.
 
-        A transaction is in doubt if a shard crash has left its outcome unknown. The result covers
-        the time since the last call.
+        Return True if, since the last call, a shard crash has left some transaction's outcome
+        unknown.
         """
         if self.commits:
             await asyncio.wait(set(self.commits))

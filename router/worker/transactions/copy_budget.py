@@ -9,12 +9,11 @@ from collections.abc import Callable, Hashable
 class CopyBudget:
     """A FIFO semaphore that limits the bytes being copied between shards at one time.
 
-    A transaction reserves a value's size before copying it. A value larger than the limit waits
-    until no other copy is in flight. The callback `limit(grows)` returns the limit in bytes, or 0
-    for none. `grows` is true if the copy may be stored, which would grow the dataset.
+    A transaction reserves a value's size before copying it. A value above the limit waits until no
+    other copy is in flight.
 
-    Waiting cannot deadlock, because a transaction that holds a reservation never waits for another
-    transaction. It already has all its locks, and its further reservations are granted at once.
+    `limit(grows)` returns the limit in bytes, or 0 for none. `grows` is true for a copy that may be
+    stored, and so enlarge the dataset.
     """
 
     def __init__(self, limit: Callable[[bool], int]) -> None:
@@ -32,6 +31,8 @@ class CopyBudget:
         return self._limit(True) < self._limit(False)
 
     async def reserve(self, owner: Hashable, size: int, *, grows: bool) -> None:
+        # Only a transaction's first reservation waits, and by then it has all its locks. So the
+        # holder of a reservation never waits for another transaction, and cannot deadlock.
         if owner not in self._reserved:
             async with self._queue:
                 while self._reserved and (

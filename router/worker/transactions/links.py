@@ -1,12 +1,19 @@
-"""Runs commands on time series that have compaction rules, whose keys may be on several shards.
+"""Runs commands on time series whose compaction rules connect keys on different shards.
 
-A series' *links* are the names of its compaction source and destinations (protocol/links.pxd).
+For example, a TS.ADD may also have to write a sample to a rule's destination on another shard. A
+series' *links* are the names of its compaction source and destinations (protocol/links.pxd).
 
-Each command runs on its key's shard, which keeps an undo log for rollback. The shard may reply that
-it first needs the links of other keys. It may also return *outputs*, which are writes to apply to
-other keys. If those other keys are not locked yet, the transaction is retried with them locked too.
+A command runs in a transaction, in these steps:
 
-The code that runs in the shards is in shards/modules/timeseries/peers.py.
+1. It is sent to its own key's shard.
+2. That shard may ask for the links of other keys. The worker fetches them, and resends the command.
+3. The shard returns the reply, and any *outputs*: writes that must be applied to other keys.
+4. The worker sends the outputs to those keys' shards.
+
+If step 2 or 4 needs a key that is not locked, the transaction is rolled back and retried with that
+key locked too.
+
+The shards' side is in shards/modules/timeseries/peers.py.
 """
 
 from __future__ import annotations
@@ -39,13 +46,12 @@ def follows_links(shards: Shards, command: Command, args: Args) -> bool:
     """Whether a command may reach other shards through time series compaction rules.
 
     For example, TS.ADD also updates the destinations of the series' rules. Such a command must run
-    through `run_linked`. The result is False on a cluster node, where keys linked by a rule share a
-    slot.
+    through `run_linked`.
     """
     return (
         F.LINKED in command.flags
         and shards.count > 1
-        and shards.dispatcher.gate is None
+        and shards.dispatcher.gate is None  # on a cluster node, a rule's keys share a slot
         and needs_plan(shards.services.native_table, command.id, args)
     )
 
@@ -55,9 +61,7 @@ async def run_linked(
 ) -> bytes:
     """Run a command on time series that have compaction rules, and return its raw reply.
 
-    The rules link a series to other keys, which the command may also need. `run_plain` is a
-    callback that runs the command as on an ordinary key, ignoring the rules. It is called only for
-    RENAME and RENAMENX.
+    `run_plain` is used only for RENAME and RENAMENX. It must do the rename as for an ordinary key.
     """
     if F.WRITE not in command.flags:
         return await _run(shards, READ, args)
@@ -88,9 +92,8 @@ def single_key_calls(command: Command, args: Args) -> list[Args]:
 async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
     """Run commands that append to time series, such as TS.ADD, and return their raw replies.
 
-    The appends normally take one round trip. If compaction rules produce samples, a second round
-    trip writes those to the destination series. Unlike other time series commands, an append never
-    needs a round trip to fetch the rules of another series.
+    The appends normally take one round trip. A second one writes any samples that compaction rules
+    produce to their destination series.
     """
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]
@@ -117,13 +120,10 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
     """Return which of `keys` hold a time series, or None if appends to them cannot be batched.
 
-    They cannot be batched if one key is a compaction destination of another, because the order of
-    the appends then matters.
-
-    A series' destinations must be locked if this transaction plans to change its compaction rules
-    or start a new bucket in it (see announcements.py). If such a lock is missing, raise NeedsMore,
-    so that the transaction is retried with more locks.
+    They cannot if one key is a compaction destination of another, because the order of the appends
+    then matters. Raises NeedsMore if a destination that may be written is not locked.
     """
+    # The series whose rules may change, or that may start a new bucket; see announcements.py.
     moving = keys & shards.needs.announced
     asks = [(shard, [b"SHARDIS.RULES", *some]) for shard, some in shards.grouped(keys).items()]
     series: set[bytes] = set()
@@ -142,10 +142,10 @@ async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
 
 
 async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -> list[bytes]:
-    """Run a batch of commands that add samples, such as TS.ADD, and return their raw replies.
+    """Run appends such as TS.ADD as one batch, with their compactions. Return the raw replies.
 
-    The resulting writes to compaction destinations are applied too. `series` holds the keys that
-    are known to be time series. Their samples are merged into one TS.MADD per shard where possible.
+    `series` holds the keys that are known to be time series. Their samples are merged into one
+    TS.MADD per shard where possible.
     """
     steps = _Steps(shards)
     places = [
@@ -168,12 +168,7 @@ async def _run_together(shards: Shards, calls: list[Args], series: set[bytes]) -
 
 
 class _Steps:
-    """Builds a list of (shard, command) steps. A command's first key selects its shard.
-
-    To keep the list short, `merge` adds arguments to a shard's latest command instead of adding a
-    step. That can change the order of work across shards. So if keyspace events must be published
-    in order, `merge` extends only the last step in the list.
-    """
+    """Builds a list of (shard, command) steps, merging commands for the same shard where it can."""
 
     def __init__(self, shards: Shards) -> None:
         self.all: list[tuple[int, Args]] = []
@@ -185,17 +180,18 @@ class _Steps:
         """Add `command` as a new step for its key's shard. Return the step's index in `all`."""
         shard = self._shard_of(command[1])
         self._open.pop(shard, None)
+        # Extending an earlier step would run its new arguments before this command, which would
+        # reorder their keyspace events.
         if self._is_ordered:
             self._open.clear()
         self.all.append((shard, command))
         return len(self.all) - 1
 
     def merge(self, head: Args, arguments: Args) -> int:
-        """Append `arguments` to an existing command, or else add `head + arguments` as a new one.
+        """Add the command `head + arguments`, and return its step's index in `all`.
 
-        Return that command's index in `self.all`. `arguments[0]` is a key, which selects the shard.
-        Only that shard's latest command can be extended, and only if `merge` created it. If
-        keyspace events must stay in order, the command must also be the last one in `self.all`.
+        `arguments[0]` is a key, which selects the shard. If that shard's latest step also came from
+        `merge`, then `arguments` are appended to it instead, where possible.
         """
         shard = self._shard_of(arguments[0])
         if (place := self._open.get(shard)) is None:
@@ -206,13 +202,10 @@ class _Steps:
 
 
 async def _deliveries(shards: Shards, outputs: Args) -> list[Step]:
-    """Return the (shard, command) pairs that carry out the writes listed in `outputs`.
+    """Return the (shard, command) steps that apply a time series command's writes to other keys.
 
-    These writes are side effects of a time series command, such as samples for a compaction's
-    destination key. `outputs` is [key, serialized command, key, serialized command, ...].
-
-    If one of those keys is not locked yet, raise NeedsMore, so that the transaction is retried with
-    the missing locks.
+    An example is a sample for a compaction's destination. `outputs` lists the writes as [key,
+    serialized command, ...]. Raises NeedsMore if one of those keys is not locked.
     """
     keys = dict.fromkeys(outputs[::2], True)
     shards.needs.require(keys)
@@ -239,22 +232,18 @@ def _marks(homes: Iterable[int], sequence: int) -> list[Step]:
 
 
 async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
-    """Run a time series command on its key's shard, and return its raw reply.
+    """Run a time series command, including its writes to other keys, and return its raw reply.
 
-    The command is wrapped in the internal command `wrapper`, which is SHARDIS.LINKED for a write
-    and SHARDIS.LINKED_RO for a read. The shard may reply that it needs the compaction rules of
-    other keys. If so, fetch them and retry. Finally, apply any writes that the command makes to
-    other keys.
-
-    Replicas get only the original command, and derive the writes to other keys themselves. The
-    replication stream must still order that command among the other writes of every shard involved.
-    So each of those shards is sent a SHARDIS.PART as a placeholder for it.
+    `wrapper` is the internal command that carries it to its shard: the constant WRITE or READ.
     """
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])
     home = shards.of(key)
     given: Args = []
     others: set[int] = set()
+    # Replicas get only the original command, and derive its writes to other keys themselves. The
+    # replication stream must still order it among the writes of every shard involved, so each of
+    # those shards gets a placeholder for it (`_marks`).
     is_marked = wrapper == WRITE and _is_replicated(shards)
     while True:
         steps: list[Step] = [(home, [wrapper, key, b"%d" % (len(given) // 2), *given, *args])]
@@ -265,6 +254,7 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
         reply, more = _parse((await run(steps))[-1])
         if reply:
             break
+        # The shard first needs the links of the keys in `more`. Fetch them, and try again.
         # A write locks the linked keys exclusively, because it is likely to change them next.
         shards.needs.require(dict.fromkeys(more, wrapper == WRITE))
         await shards.locate(more)
@@ -286,8 +276,8 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
 async def _rename(shards: Shards, args: Args, run_plain: Callable[[], Awaitable[bytes]]) -> bytes:
     """Rename a key that may have compaction rules, and return the raw reply.
 
-    Detach the rules, call `run_plain` to do the rename, and reattach them. The series at the other
-    end of each rule is updated with the new name.
+    `run_plain` does the rename itself. The series at the other end of each rule gets the new name
+    too.
     """
     _, old, new = args
     await shards.locate([old, new])

@@ -38,11 +38,10 @@ class LongMerges:
         return reply_bytes > INLINE_BYTES_MAX
 
     async def run(self, merge: Callable[[], T], client: Session | None = None) -> T:
-        """Call `merge`, which combines the shards' replies, in time slices, and return its result.
+        """Call `merge` and return its result, pausing it regularly to serve other clients.
 
-        `merge` must call a checkpoint function (protocol/checkpoints) regularly, as that is the
-        only place where it can pause for other clients. Once `client` has disconnected, the next
-        checkpoint aborts the merge with CommandError.
+        `merge` can pause only where it calls a checkpoint function (protocol/checkpoints), so it
+        must do that often. Raises CommandError if `client` disconnects meanwhile.
         """
         async with self._turn:
             fiber = greenlet(_in_slices)

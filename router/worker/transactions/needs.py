@@ -86,10 +86,10 @@ class Needs:
         self.mode = EXCLUSIVE if exclusive or self.mode == EXCLUSIVE else SHARED
 
     def require(self, keys: Mapping[bytes, bool] | None) -> None:
-        """Check that the transaction already holds locks on `keys`, given as {key: is exclusive}.
+        """Raise NeedsMore unless the transaction has locked `keys`, given as {key: is exclusive}.
 
-        None stands for an exclusive lock on the whole server. If a lock is missing, raise
-        NeedsMore, which rolls the transaction back and retries it with that lock.
+        The transaction is then retried with those locks. None stands for an exclusive lock on the
+        whole server.
         """
         if self.mode != EXCLUSIVE and (
             keys is None or any(self.keys.get(key, -1) < how for key, how in keys.items())
@@ -97,12 +97,11 @@ class Needs:
             raise NeedsMore(keys)
 
     def require_announced(self, keys: set[bytes]) -> None:
-        """Make sure that other workers know that this transaction changes the series `keys`.
+        """Declare that the transaction may change the compaction rules or buckets of the `keys`.
 
-        A transaction that changes a time series' compaction rules or buckets must announce the key
-        before locking it. Otherwise a TS.ADD on another worker could race with it
-        (announcements.py). If a key is not announced yet, add it to `announced`, and raise
-        NeedsMore to restart the transaction.
+        Other workers must be told that before the keys are locked, or their TS.ADDs could race with
+        it. If they have not been told, raise NeedsMore, so that the retry tells them
+        (announcements.py).
         """
         is_missing = not keys <= self.announced
         self.announced |= keys

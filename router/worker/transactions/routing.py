@@ -1,8 +1,10 @@
-"""Checks whether the commands of a cross-shard transaction need a cluster redirection.
+"""Checks that this cluster node may serve the keys of a cross-shard transaction.
 
-Shards do not check slot ownership for these commands. The worker checks it instead, after taking
-the locks, against its own copy of the cluster state. That copy cannot miss a migration, because
-SETSLOT MIGRATING is published to the workers before any key leaves the node.
+If it may not, the client gets an error such as MOVED or ASK. Shards do not make this check inside a
+transaction, so the worker makes it, once it holds the locks.
+
+The worker uses its own copy of the cluster state. That copy cannot miss a migration, because
+SETSLOT MIGRATING reaches all workers before any key leaves the node.
 """
 
 from __future__ import annotations
@@ -20,10 +22,10 @@ from sessions.host.barriers import Rejected
 
 
 class LockedRoute:
-    """Checks a transaction's commands against the cluster's slot map.
+    """Checks that this cluster node may serve the commands of one transaction.
 
-    Create this object once the transaction holds its locks. It keeps using the map from that
-    moment, so a later change of the map cannot fail a script halfway.
+    Create it once the transaction holds its locks. It keeps the slot map from that moment, so a
+    later change cannot fail a script halfway.
     """
 
     def __init__(self, gate: Gate, shards: Shards) -> None:
@@ -57,14 +59,13 @@ class LockedRoute:
     async def admit_script(self, id: int, args: list[bytes], *, in_exec: bool) -> None:
         """Raise Rejected unless this cluster node may serve the keys that a script declares.
 
-        `args` is the command that calls the script, such as EVAL, and `id` is its ID in the command
-        table. With `in_exec`, the check is skipped, because `admit_exec` has already done it.
-        Either way, the keys' slot is saved, so that `refuse_call` can reject a `redis.call` that
-        uses another slot.
+        `args` is the whole EVAL or similar command, and `id` is its command ID. Call this for a
+        script in a MULTI too, with `in_exec`, so that its `redis.call`s are held to its keys' slot.
         """
         request = self._gate.request([(id, args)], self._client)
         if request.keys:
             self._script_slot = key_slot(request.keys[0])
+        # In a MULTI, `admit_exec` has already checked the keys.
         if not in_exec:
             await self._admit(request)
 

@@ -129,15 +129,11 @@ class Shards(Caller):
         raise AssertionError("a command needs more than the whole server")
 
     def _publish_windows(self) -> None:
-        """Make the shards publish the append windows of time series in shared memory.
+        """Let TS.ADD skip transactions again on the series in `needs.announced`.
 
-        A series' append window is the time range of its current compaction buckets. A sample in
-        that range changes no other key, so workers can add it without a transaction (see
-        protocol/link_windows.pxd).
-
-        Windows are published only for the keys in `needs.announced`: the series whose compaction
-        rules or buckets this transaction may have changed. Call this after the commit, while the
-        keys are still locked.
+        The shards publish each series' *window*: the time range of its current compaction buckets.
+        A sample in that range changes no other key, so it needs no transaction. Call this after the
+        commit, while the keys are still locked.
         """
         needs = self.needs
         keys = needs.announced if needs.mode == EXCLUSIVE else needs.announced & needs.keys.keys()
@@ -156,21 +152,19 @@ class Shards(Caller):
         return self.time_us
 
     def check_grants(self) -> None:
-        """Raise NeedsMore to restart the transaction if it has waited too long for its locks.
+        """Restart the transaction (raise NeedsMore) if its initial locks took too long to get.
 
-        A transaction uses one fixed timestamp, which is out of date after a wait of more than
-        LOCK_WAIT_MS_MAX. Only a request's first attempt is checked.
+        The restart gives it an up-to-date timestamp. Only a request's first attempt is checked.
         """
         is_first, self._was_granted = not self._was_granted, True
         if is_first and self.transaction.waited_ms > LOCK_WAIT_MS_MAX:
             raise NeedsMore({})
 
     def check_time(self, asked_at: float) -> None:
-        """Raise NeedsMore to restart the transaction if it waited too long for an extra lock.
+        """Restart the transaction (raise NeedsMore) if a lock requested midway took too long.
 
-        A transaction runs with one fixed timestamp, which a long wait makes stale. The retry gets a
-        new timestamp, and takes that lock at the start. This happens at most once per client
-        request. `asked_at` is the event loop's time when the lock was requested.
+        The restart gives it an up-to-date timestamp, and happens at most once per request.
+        `asked_at` is the event loop's time when the lock was requested.
         """
         waited_ms = (self.host.loop.time() - asked_at) * 1000
         if waited_ms > LOCK_WAIT_MS_MAX and not self._has_renewed_time:
@@ -178,24 +172,20 @@ class Shards(Caller):
             raise NeedsMore({})
 
     def retry_on_oom(self) -> None:
-        """Have this EXEC or script rolled back and retried if memory use exceeds maxmemory midway.
+        """Have this EXEC or script rolled back and retried if other clients fill up memory midway.
 
-        As in Redis, it may fail with OOM only at its start. Unlike in Redis, other clients can fill
-        up memory while it runs. So memory is checked whenever keys are copied between shards. The
-        retry then goes through the usual OOM check at its start.
+        As in Redis, it may fail with OOM only at its start, so the retry decides that. Memory is
+        checked whenever keys are copied between shards.
         """
         if self.needs.mode != EXCLUSIVE:  # otherwise no other client can write
             self.transaction.oom_error = partial(NeedsMore, {})
 
     def note_command(self, command: Command) -> None:
-        """Prevent retries of the current EXEC or script if its next `command` can't be rolled back.
+        """Prepare an EXEC or script to run `command` next.
 
-        A reversible command changes nothing here. For any other, turn off two features that can
-        force a retry: maxmemory checks, and speculative execution with predicted `redis.call`
-        replies.
-
-        A script is also retried when it needs to lock more keys, so it must hold the server-wide
-        lock from now on. If it does not, raise NeedsMore, which restarts the script with that lock.
+        If the command cannot be rolled back, as with MIGRATE, turn off the features that could
+        force a retry later. A script must then have the whole server locked, or else this raises
+        NeedsMore.
         """
         if not is_reversible(command):
             if self.in_script:
@@ -239,10 +229,10 @@ class Shards(Caller):
         return groups
 
     async def locate(self, keys: Iterable[bytes]) -> None:
-        """Find the shard of each key whose slot is migrating, and remember it for `self.of(key)`.
+        """Find each key's shard, so that `self.of(key)` is right even during a slot migration.
 
-        The keys must be locked. A key belongs to the migration's source shard if it exists there,
-        and otherwise to the target shard. See router/control/topology/shard_ports.
+        The keys must be locked. A key of a migrating slot belongs to the source shard if it exists
+        there, and otherwise to the target.
         """
         unknown = {
             key: target
@@ -271,8 +261,8 @@ class Shards(Caller):
     def touch(self, name: bytes, keys: Iterable[bytes]) -> None:
         """Send the read command `name`, such as TOUCH, for each key, and ignore the replies.
 
-        This counts hits and misses, updates LRU and deletes expired keys. Use it for keys that were
-        read with `Shards.look`, which does none of that.
+        Use it after `look`, which skips a read's side effects: counting hits and misses, updating
+        LRU data and deleting expired keys.
         """
         self.transaction.tell([(self.of(key), [name, key]) for key in keys])
 

@@ -83,6 +83,7 @@ class ShardClient:
 
         If the shard dies, a read gets a LOADING error for its reply, and a write raises ShardLost.
         """
+        # Run the command in a session that has no client connection.
         session = self.dispatcher.open_session(0)
         session.driver = call = Call(self.host.loop.create_future())
         session.pinned = shard
@@ -96,12 +97,11 @@ class ShardClient:
     def unwatch(self, session: Session, shard: int) -> None:
         """Drop a client's watches on a shard, in the next iteration of the event loop.
 
-        The delay is needed because the session may be in the middle of using the worker's shared
-        RESP parser. If the client sends a new WATCH meanwhile, the old watches are dropped before
-        it runs.
+        If the client sends a new WATCH meanwhile, the old watches are dropped before it runs.
         """
         if shard >= 0:  # negative for LOST_WATCH
             self.dispatcher.unwatches.add((session.id, shard))
+            # Defer it, because the session may be using the worker's shared RESP parser right now.
             self.host.loop.call_soon(self.send_unwatch, session.id, shard)
 
     def send_unwatch(self, client_id: int, shard: int) -> None:
@@ -113,10 +113,9 @@ class ShardClient:
 
 
 class Call:
-    """Collects the reply to one command that the worker itself sends to a shard.
+    """Collects the reply to a command that the worker itself sends to a shard.
 
-    The command runs in a session that has no client. The future `reply` gets the complete raw
-    reply, or ShardLost if that session closes first.
+    The future `reply` gets the complete raw reply, or ShardLost if none will arrive.
     """
 
     def __init__(self, reply: asyncio.Future[bytes]) -> None:

@@ -1,7 +1,8 @@
-"""Keeps WATCH working across a slot migration.
+"""Keeps WATCH working when a watched key migrates to another shard.
 
-Before a slot changes owner, each watch on one of its keys is duplicated in the target shard. The
-source shard reports changes up to the cutover, the target reports later ones, and EXEC asks both.
+Just before the key's slot changes owner, the watch is duplicated on the target shard. The source
+shard then knows of any change before the move, and the target of any change after it. EXEC asks
+both.
 """
 
 from __future__ import annotations
@@ -63,10 +64,9 @@ def follow_moved_keys(shards: ShardClient) -> None:
 
 
 async def leave_shard(shards: ShardClient, shard: int) -> None:
-    """Before an emptied shard is removed, drop the WATCHes that clients still have on it.
+    """Drop clients' leftover WATCHes on an emptied shard, before it is removed. Raises ShardLost.
 
-    If a client's watched key changed on that shard, the client's watches are kept instead. Its EXEC
-    then finds the shard gone and fails, as it must after such a change. Raises ShardLost.
+    Otherwise those clients' EXECs would fail, even though their keys have only moved.
     """
     sessions = [
         session
@@ -76,6 +76,8 @@ async def leave_shard(shards: ShardClient, shard: int) -> None:
     questions = ([b"SHARDIS.UNCHANGED", b"%d" % session.id] for session in sessions)
     answers = await asyncio.gather(*(shards.call(shard, question) for question in questions))
     for session, answer in zip(sessions, answers, strict=True):
+        # If a watched key did change there, keep the watches. EXEC then finds the shard gone and
+        # fails, as it must.
         if session.watched and answer.startswith(b":") and int(answer[1:]):
             for name in [name for name in session.watched if name[0] == COPY - shard]:
                 del session.watched[name]
