@@ -56,14 +56,15 @@ def receive(state: State, text: str) -> None:
 
 
 def _meet(state: State, group: Group, id: str, address: Address) -> Peer | None:
-    """Return the sentinel that sent a hello, adding it or updating its address as needed.
+    """Return our record of the sentinel that sent a hello, creating or updating it.
 
-    Any other sentinel at that address is removed. Return None if the sender is new, but its address
-    is unresolved or the group is full.
+    Return None for an unknown sender that cannot be added, because its hostname is unresolved or we
+    already know too many sentinels.
     """
     peer = group.peers.get(id)
     if not address.ip or (peer and peer.address.matches(address)):
         return peer
+    # Only one sentinel can be at an address, so forget any other that we knew there.
     for replaced in [one for one in group.peers.values() if one.address.matches(address)]:
         notify(state, group, "+sentinel-invalid-addr", replaced)
         membership.remove_peer(state, group, replaced)

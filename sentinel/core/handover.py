@@ -19,12 +19,12 @@ PAUSE_MS_MIN: Final = 3000
 
 
 def request(state: State, group: Group, failover: Failover, chosen: Server) -> None:
-    """Ask the primary to hand its role to the replica `chosen`, with FAILOVER TO.
+    """Send FAILOVER TO, which asks the primary to hand its role to the replica `chosen`.
 
-    This is called repeatedly during a failover, but sends the command only once. Every call
-    schedules an immediate INFO poll of both servers, to track their progress.
+    Repeated calls send the command only once.
     """
     primary = group.primary
+    # Poll both servers with INFO at once, to follow the progress of the failover.
     for server in (primary, chosen):
         if server.answered_at is not None:
             server.polled_at = NEVER

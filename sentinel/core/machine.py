@@ -58,10 +58,9 @@ def _observe(state: State, group: Group) -> None:
 
 
 def _react(state: State, group: Group, reporter: Server | None = None) -> None:
-    """Advance the group's failover right after a vote or INFO reply, not at the next tick.
+    """Act on a vote or an INFO reply at once, instead of at the next tick.
 
-    `reporter` is the server that sent the INFO reply, or None for a vote. That server is
-    reconfigured first if necessary. Nothing happens in TILT mode.
+    `reporter` is the server that replied to INFO, or None for a vote.
     """
     if not state.is_tilted:
         if reporter is not None:

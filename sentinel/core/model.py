@@ -167,7 +167,7 @@ class Group:
     primary: Server
     replicas: list[Server] = field(default_factory=list)
     peers: dict[str, Peer] = field(default_factory=dict)  # by ID
-    config_epoch: int = 0
+    config_epoch: int = 0  # the epoch to report with the `advertised` primary
     vote: Vote = field(default_factory=Vote)
     odown_since: int | None = None
     stuck_since: int | None = None  # see fencing.is_stuck
@@ -191,9 +191,8 @@ class Group:
     def advertised(self) -> Server:
         """The server that this sentinel reports as the primary to clients and other sentinels.
 
-        This is normally `primary`. During a failover it is the promoted replica, as soon as this
-        sentinel has promoted it, whereas `primary` changes only when the failover ends.
-        `config_epoch` is the epoch to report with this server.
+        This is `primary`, except late in a failover that this sentinel leads. Then it is the
+        promoted replica, because `primary` changes only when the failover ends.
         """
         failover = self.failover
         if failover and failover.chosen and failover.stage is Stage.RECONFIGURATION:

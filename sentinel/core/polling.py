@@ -20,11 +20,9 @@ REPLIDS_MAX: Final = 16
 
 
 def poll(state: State, group: Group, server: Server, on_report: Callable[[], None]) -> None:
-    """Send INFO to `server` if it is due, and call `on_report` once the reply has been recorded.
+    """Send INFO to `server` if one is due. Record the reply, then call `on_report`.
 
-    Setting `server.polled_at` to NEVER makes INFO due at once. Otherwise the period counts from the
-    last reply. If it counted from the last request, INFOs would pile up at a slow server, and delay
-    the PINGs behind them until the server counted as down.
+    To make an INFO due at once, set `server.polled_at` to NEVER.
     """
     if server is group.primary:
         urgent = group.has_unresolved
@@ -34,6 +32,8 @@ def poll(state: State, group: Group, server: Server, on_report: Callable[[], Non
     # Poll a server with sentinel-group often: its priority changes at each start, sync and stop.
     if urgent or server.asks_sentinels or server.reported_at < server.polled_at:
         period = min(period, URGENT_PERIOD_MS)
+    # Count the period from the last reply, not the last request. Otherwise INFOs would pile up at a
+    # slow server, and delay the PINGs behind them until it counted as down.
     is_due = server.answered_at is not None and state.now - server.answered_at >= period
     if not server.link.ready or not (is_due or server.polled_at == NEVER):
         return

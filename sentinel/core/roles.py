@@ -15,10 +15,10 @@ KILL_CLIENTS: Final = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", 
 
 
 def assign(state: State, group: Group, server: Server, primary: Server | None) -> bool:
-    """Tell `server` to replicate `primary`, or to become a primary itself if `primary` is None.
+    """Tell `server` to replicate `primary`, or to become a primary if `primary` is None.
 
-    Return whether the commands were sent; only a later INFO confirms the change. The server's
-    clients are disconnected, so that they ask a sentinel for the primary again.
+    Return False if there is no connection to `server`. True means only that the commands were sent:
+    a later INFO shows whether they worked.
     """
     if not server.link.ready:
         return False
@@ -32,7 +32,7 @@ def assign(state: State, group: Group, server: Server, primary: Server | None) -
         *([("FAILOVER", "ABORT")] if server.is_failing_over else []),
         ("SLAVEOF", *(state.words(primary.address) if primary else ("NO", "ONE"))),
         ("CONFIG", "REWRITE"),
-        *KILL_CLIENTS,
+        *KILL_CLIENTS,  # so that they ask a sentinel for the primary again
     ):
         server.link.send(group.command(server, *words))
     server.link.send(group.command(server, "EXEC"), on_exec)
@@ -56,11 +56,9 @@ def is_alias(server: Server, other: Server) -> bool:
 
 
 def repair(state: State, group: Group, server: Server) -> None:
-    """Make `server` replicate the group's primary if it reports a different role or primary.
+    """Make `server` replicate the group's primary, if it has failed to do so for too long.
 
-    This sentinel's configuration may be the stale one, so it acts only after a grace period. That
-    leaves time for a newer configuration to arrive, or for the leader of a failover to reconfigure
-    all replicas at the pace of parallel-syncs.
+    For example, this turns an old primary that returns after a failover into a replica.
     """
     primary, now, timings = group.primary, state.now, state.timings
     if server is primary or is_alias(server, primary) or follows(state, server, primary):
@@ -69,6 +67,8 @@ def repair(state: State, group: Group, server: Server) -> None:
         return
     if now - primary.reported_at >= 2 * timings.info_period:
         return
+    # Wait first, because this sentinel may be the one that is out of date. A newer configuration
+    # may yet arrive, or a failover's leader may still be reconfiguring replicas (parallel-syncs).
     if server.role == "master":
         event, grace = "+convert-to-slave", DEMOTION_GRACE_HELLOS * timings.publish_period
     else:

@@ -21,17 +21,15 @@ The limit is this many times down-after-milliseconds.
 def best_replica(state: State, group: Group) -> Server | None:
     """Return the replica to promote, or None if none is eligible.
 
-    The lowest priority number wins, then the highest offset, then the lowest run ID.
-
-    Offsets can mislead, because a primary that restarts may get a new replication ID and a lower
-    offset. So among replicas of equal priority, one that still has an older replication ID of the
-    primary ranks last, however high its offset.
+    The lowest priority number wins, then the most recent data, then the lowest run ID.
     """
     candidates = [replica for replica in group.replicas if _is_eligible(state, group, replica)]
     # If a coordinated failover lost its leader, its target may already be taking writes. Keep it.
     for one in candidates:
         if one.role == "master" and follows(state, group.primary, one):
             return one
+    # A primary that restarts may get a new replication ID and a lower offset. So a replica with a
+    # newer ID of the primary beats one with an older ID, whatever their offsets.
     held = {one.replication.replid for one in candidates if one.replication.offset}
     superseded = [replid for replid in group.primary.replids if replid in held][:-1]
 

@@ -41,11 +41,10 @@ class LocalDispatcher(Dispatcher):
 
 
 class Service(Barriers):
-    """Hosts the sentinel's client sessions, and runs their commands.
+    """Accepts the sentinel's client connections, and runs their commands.
 
-    The handlers of the sentinel's admin commands receive this object as their first argument. The
-    ACL and CLIENT handlers come from shardis-server, and expect components of its router. This
-    object stands in for those components.
+    Command handlers get this object as their first argument. The ACL and CLIENT handlers are shared
+    with shardis-server, so this class also imitates the parts of the server that they call.
     """
 
     def __init__(self, system: System) -> None:

@@ -1,11 +1,17 @@
 """Keeps one process's copy of the ACL users, for authentication and permission checks.
 
-The router owns the users (router/acl), and sends every change to every process.
+The router owns the users (router/acl), and sends every change to every process. It sends each
+changed user as a list of these fields:
 
-The router sends each user as [number, name, enabled, nopass, password hashes, selectors, channels].
-The number identifies the user in all processes, and the selectors are as for `Permissions.assign`.
-`channels` is None unless the change revokes some of the user's channels. It then lists the channel
-patterns that remain, and clients subscribed to anything else are disconnected.
+    number      the user's numeric ID, which is the same in all processes
+    name
+    enabled
+    nopass
+    passwords   SHA-256 hashes
+    selectors   the user's rules, in the form that `Permissions.assign` takes
+    channels    if the user has lost access to channels, the patterns still allowed; else None
+
+A client is disconnected if it is subscribed to a channel that its user has lost.
 """
 
 from __future__ import annotations
@@ -138,10 +144,10 @@ class Accounts:
         return account.permissions
 
     def record_login(self, slot: int, client: int, user: int, password: bytes) -> None:
-        """Remember the hash of the password that a client logged in with, for `is_revoked`.
+        """Remember which password a client logged in with, so that `is_revoked` can check it.
 
-        `slot` is the session's index in the dispatcher, not a hash slot. `client` is the client ID,
-        and `user` is the number that identifies the ACL user in all processes.
+        `slot` is the index of the client's session, not a hash slot. `client` and `user` are the
+        IDs of the client and its ACL user.
         """
         if self.by_number[user].nopass:
             self._logins.pop(slot, None)
@@ -149,10 +155,10 @@ class Accounts:
             self._logins[slot] = client, user, sha256(password).hexdigest().encode()
 
     def is_revoked(self, slot: int, client: int, user: int) -> bool:
-        """Whether the password that a client used to log in is no longer valid.
+        """Whether the password that a client logged in with has been removed from its user.
 
-        `slot` is the index of the client's session in the dispatcher, not a hash slot. `client` is
-        the client ID, and `user` is the numeric ID of its ACL user.
+        `slot` is the index of the client's session, not a hash slot. `client` and `user` are the
+        IDs of the client and its ACL user.
         """
         login, account = self._logins.get(slot), self.by_number.get(user)
         if login is None or account is None or login[:2] != (client, user):
@@ -199,10 +205,10 @@ class Accounts:
     def refuse_waiting(
         self, number: int, args: list[bytes], client_id: int, session: ClientInfo | None
     ) -> bytes | None:
-        """Recheck a blocked command. Return the error if the ACL now denies it, or else None.
+        """Check whether the ACL still allows a blocked command, such as BLPOP.
 
-        `number` identifies the user. `session` is None if the client is connected to another
-        process, and the ACL log then identifies the client by `client_id`.
+        Return None if it does, or else the error for the client. `number` is the ACL user's ID.
+        `session` is None if the client is connected to another process.
         """
         command = self.table.table.by_id[self.table.lookup(args)]
         account = self.by_number.get(number)
@@ -221,19 +227,14 @@ class Accounts:
     def refuse_in_script(
         self,
         permissions: Permissions,
-        id: int,
-        verdict: int,
-        subject: bytes,
+        id: int,  # the denied command's ID
+        verdict: int,  # one of the DENIED_* reasons
+        subject: bytes,  # the denied key or channel, if any
         client_id: int,
-        session: ClientInfo | None,
-        caller: int,
+        session: ClientInfo | None,  # None if the client is connected to another process
+        caller: int,  # the ID of the command that started the script, such as EVAL
     ) -> bytes:
-        """Log that the ACL denied a script's call of command `id`, and return the error message.
-
-        `verdict` is a DENIED_* reason, and `subject` is the denied key or channel, if any. `caller`
-        is the ID of the command that started the script, such as EVAL. `session` is None if the
-        client is connected to another process; the log then identifies it by `client_id`.
-        """
+        """Add a script's denied command to the ACL log, and return the error for the script."""
         command = self.table.table.by_id[id]
         if verdict == DENIED_COMMAND:
             subject = command.name.lower().encode()
@@ -268,8 +269,6 @@ def sort_denial(permissions: Permissions, args: list[bytes]) -> bytes | None:
     """Return the error for a SORT whose BY or GET patterns the user may not use, or None.
 
     Such patterns need read access to all keys, because the keys that they name depend on the data.
-    Redis reports whichever comes first in the arguments, this denial or a syntax error. So after a
-    syntax error this returns None, and SORT itself reports the error.
     """
     if args[0].upper() not in (b"SORT", b"SORT_RO") or permissions.may_read_any_key(args):
         return None
@@ -277,6 +276,7 @@ def sort_denial(permissions: Permissions, args: list[bytes]) -> bytes | None:
     at = 2
     while at < len(args):
         word = args[at].upper()
+        # As in Redis, a syntax error takes precedence over a later denial. SORT itself reports it.
         if at + following.get(word, len(args)) >= len(args) or (
             word == b"LIMIT" and None in map(parse_int64, args[at + 1 : at + 3])
         ):

@@ -20,11 +20,10 @@ class NewClient(ClientInfo, Protocol):
 def log_in_by_certificate(
     accounts: Accounts, session: NewClient, certificate: Mapping[str, Any], field: str
 ) -> None:
-    """Log the session in as the first enabled user that its verified certificate names.
+    """Log a client in as the first enabled ACL user that its verified certificate names.
 
-    `field` is the value of tls-auth-clients-user, which says where the certificate has the names.
-    If it has names but none is an enabled user, record that in the ACL log and leave the session
-    unchanged.
+    `field` is the part of the certificate that holds user names: "CN" or "URI". If no name matches
+    an enabled user, the session is left unchanged.
     """
     names = [name.encode() for name in _names(certificate, field)]
     for name in names:

@@ -88,19 +88,14 @@ class Denials:
 
     def note(
         self,
-        reason: int,
-        context: str,
+        reason: int,  # a key of REASONS
+        context: str,  # TOPLEVEL, MULTI or LUA
         subject: bytes,
         user: bytes,
-        client: ClientInfo | int,
-        command: str | None = None,
+        client: ClientInfo | int,  # only the ID if the client is connected to another process
+        command: str | None = None,  # shown as the client's last command
     ) -> None:
-        """Record that `user` was denied access to `subject`: a command, key or channel.
-
-        `reason` is a key of REASONS, and `context` is TOPLEVEL, MULTI or LUA. `client` is the
-        session, or only its client ID if the connection is in another process. `command`, if given,
-        is shown as the client's last command.
-        """
+        """Record for ACL LOG that `user` was denied `subject`: a command, key or channel."""
         if isinstance(client, int):  # the router adds the other CLIENT LIST fields
             shown = b"id=%d cmd=%b user=%b" % (client, (command or "NULL").encode(), user)
         else:

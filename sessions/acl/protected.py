@@ -15,9 +15,9 @@ def is_local(address: str, local_address: str) -> bool:
 def allowed(setting: str, address: str, local_address: str, *, is_relayed: bool = False) -> bool:
     """Whether a client may use a feature that a directive such as enable-debug-command guards.
 
-    `setting` is the directive's value: no, yes or local. The addresses are the client's `addr` and
-    `laddr` in CLIENT LIST. `is_relayed` means that a replica forwards the client's connection to
-    this server. Such a client never counts as local.
+    `setting` is the directive's value: "no", "yes" or "local". The addresses are the client's
+    `addr` and `laddr` in CLIENT LIST. A client that a replica forwards here (`is_relayed`) is never
+    local.
     """
     return setting == "yes" or (
         setting == "local" and not is_relayed and is_local(address, local_address)

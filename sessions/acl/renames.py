@@ -1,7 +1,7 @@
-"""Implements rename-command, by mapping the names that clients use to the original command names.
+"""Implements rename-command, with a map from the names that clients send to the original names.
 
-All names are in upper case. The original name of a renamed or disabled command maps to b"", unless
-another command has taken that name.
+For example, `rename-command CONFIG cfg` gives {b"CFG": b"CONFIG", b"CONFIG": b""}. Names are in
+upper case, and b"" means that a name no longer works. Unchanged commands are not in the map.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ class RenameError(Exception):
 def renames_of(lines: Sequence[Sequence[str]], table: CommandTable) -> Renames:
     """Apply rename-command lines in order, and return {name that clients use: original name}.
 
-    Each line is (old name, new name). The result has only the names that have changed, and a name
-    that clients can no longer use maps to b"". Raises RenameError.
+    For example, [("CONFIG", "cfg")] gives {b"CFG": b"CONFIG", b"CONFIG": b""}, where b"" means that
+    the name no longer works. Raises RenameError.
     """
     originals = {
         command.name: command.name
@@ -47,10 +47,9 @@ def renames_of(lines: Sequence[Sequence[str]], table: CommandTable) -> Renames:
 
 
 def use_renames(table: NativeTable, renames: Mapping[bytes, bytes]) -> Renames | None:
-    """Mark in `table` the commands that rename-command has renamed or disabled.
+    """Flag the commands in `table` that rename-command has renamed or disabled.
 
-    `renames` maps each new name to the command's original name, and each name that no longer works
-    to b"". Return a copy of `renames`, or None if it is empty.
+    `renames` is the result of `renames_of`. Return a copy of it, or None if it is empty.
     """
     names = {name.decode() for pair in renames.items() for name in pair}
     table.set_renamed(name for name in names if name in table.table)

@@ -1,12 +1,13 @@
-"""Describes the cluster topology to clients when each shard is a node with its own port.
+"""Describes the cluster to clients, when each shard acts as a cluster node with its own port.
 
-The topology consists of the slot owners, and the nodes' addresses and states. Every worker has a
-`Cluster` for the main port, and every shard has one for its own port. A node is identified by its
-shard's index. Output uses Redis's formats, which the tests compare with a cluster of redis-servers.
+It produces the replies to commands such as CLUSTER NODES, and the MOVED and ASK errors. The tests
+compare their formats with those of a real Redis Cluster.
 
-All nodes are on one machine, so a node's address is `cluster-announce-ip`, or else the address that
-the client connected to. A node's port is the main port plus `Node.port_offset`, which is 1 + i for
-shard i by default. The same offset applies to announced ports. TLS clients are given the TLS ports.
+All nodes are on one machine, so they share an IP address and differ only in their ports. By
+default, shard i uses the server's port + 1 + i. The same offset applies to TLS ports and announced
+ports.
+
+Each process has its own copy of the topology, in a `Cluster`.
 """
 
 from __future__ import annotations
@@ -52,16 +53,10 @@ class Node:
 
 
 class Cluster:
-    """One process's view of the cluster's nodes, with their slots and their state.
+    """One process's copy of the cluster topology: the nodes, their slots, and which are down.
 
-    Each shard is a node. Each item of `nodes` holds the constructor arguments of one `Node`.
-    `settings` is the live configuration.
-
-    `is_node` is true if this process serves clients as a cluster node, as a shard does on its own
-    port. It is false for the server's main port, which belongs to no node.
-
-    `myself` is the index of the node that CLUSTER NODES flags as "myself". Clients expect that
-    flag, so the main port puts it on the first node.
+    Each node is a shard, and is identified by the shard's index. Each item of `nodes` holds the
+    fields of one `Node`. `settings` is the live configuration.
     """
 
     def __init__(
@@ -74,7 +69,11 @@ class Cluster:
     ) -> None:
         self.set_nodes(nodes)
         self.settings = settings
+        # The node that CLUSTER NODES flags as "myself". Clients expect that flag, so the main port
+        # puts it on the first node.
         self.myself = myself
+        # True if this process serves clients as a node, as a shard does on its own port. False for
+        # a main port that serves all keys.
         self.is_node = is_node
         self.ranges: list[tuple[int, int, int]] = []  # (first slot, last slot, owner), sorted
         self.down_since_ms: dict[int, int] = {}
@@ -99,9 +98,8 @@ class Cluster:
     def set_open(self, states: Iterable[Sequence[int]]) -> None:
         """Record which slots this node is migrating or importing.
 
-        `states` is built in router/control/topology/shard_ports. Each entry is (node, slot, other
-        node, flag), where the flag is true for migrating and false for importing. Entries whose
-        `node` is not this node are ignored.
+        Each item of `states` is (node, slot, peer, is_migrating): `node` is migrating the slot to
+        `peer`, or else importing it from `peer`. Items for other nodes are ignored.
         """
         self.open = sorted(
             (slot, peer, bool(gives)) for node, slot, peer, gives in states if node == self.myself
@@ -222,10 +220,10 @@ class Cluster:
         return str(self.settings["cluster-announce-hostname"] or "")
 
     def endpoint(self, reached: Reached) -> str:
-        """Return the hostname or IP for redirections, as cluster-preferred-endpoint-type selects.
+        """Return the host to give a client in MOVED, ASK and CLUSTER SLOTS replies.
 
-        The IP defaults to `reached`, the address that the client connected to. The result is "?" if
-        a hostname is preferred but not set, and "" for unknown-endpoint.
+        cluster-preferred-endpoint-type decides whether this is an IP address, a hostname or "".
+        `reached` is the client's connection.
         """
         match self.settings["cluster-preferred-endpoint-type"]:
             case "hostname":

@@ -105,13 +105,10 @@ class Routes:
         return bytes(mask)
 
     def reassigned_since(self, before: ClusterView) -> bytes:
-        """Return one byte per slot: 1 if the slot has lost or changed its owner since `before`.
+        """Return one byte per slot: 1 if the slot's owner in `before` no longer owns it, else 0.
 
-        A slot that was unassigned in `before` does not count.
-
-        If this node is a replica that has switched primaries, all slots that the new primary does
-        not own get a 1 too. That rule applies only if the server reports Redis version 7.4 or
-        later.
+        The caller ends the SSUBSCRIBE subscriptions in these slots. On a replica that has switched
+        primaries, slots that the new primary does not own may get a 1 too.
         """
         indexes = {node.id: index for index, node in enumerate(self.view.nodes)}
         gone = len(self.view.nodes)
@@ -123,6 +120,8 @@ class Routes:
             if old[block] != new[block]:
                 pairs = zip(old[block], new[block], strict=True)
                 mask[block] = [was not in (now, NOBODY) for was, now in pairs]
+        # From Redis 7.4 on, a replica that switches primaries keeps only the subscriptions in the
+        # new primary's slots.
         moved = before.primary >= 0 and self.view.primary >= 0 and REPORTED.has_74
         if moved and before.nodes[before.primary].id != self.view.nodes[self.view.primary].id:
             return bytes(map(max, mask, self.view.mask({self.view.primary: 0}, 1)))
@@ -133,11 +132,11 @@ class Routes:
     ) -> bytes | None:
         """Return the redirection or error for a request, or None if this node may serve it. O(keys)
 
-        The node may serve keys only while it holds a lease, which the cluster bus process keeps
-        renewing. `leased` is false if that lease has expired, and the cluster then counts as down.
+        If `leased` is false, this node's time-limited permission to serve keys has expired, and the
+        cluster counts as down.
 
-        `exists` tells whether a key is on this node. If `exists` is None, all keys are assumed to
-        exist, and the caller must check again once it has locked the keys.
+        `exists(key)` tells whether a key is on this node, which matters while its slot migrates.
+        Without it, all keys are assumed to exist, so call again with it once the keys are locked.
         """
         keys, view = request.keys, self.view
         if not keys:
@@ -148,6 +147,7 @@ class Routes:
             return SLOT_UNSERVED
         if len(keys) > 1 and any(key_slot(key) != slot for key in keys):
             return CROSS_SLOT
+        # The cluster bus process keeps renewing the lease.
         if not (view.ok and leased) and (down := self._refusal_while_down(request)):
             return down
         migrating = owner == view.myself and slot in self.migrating

@@ -1,20 +1,12 @@
 """Keeps a cluster node's routing table (ClusterView) in shared memory.
 
-Processes read it when they need it, so an update does not have to wake them.
+Processes read the table when they need it, so an update does not have to wake them. Each update is
+a complete table. A reader may therefore skip updates, and a restarted process needs only the
+latest. If a writer dies halfway, the previous table stays in force.
 
-Contract
-1. Each update is a complete view. A reader may skip any number of updates, and a restarted process
-   needs only the latest.
-2. There is one writer at a time. Normally that is the cluster bus process. When this node's role or
-   slots change, the router applies the change and writes the view instead. If a writer dies
-   halfway, the previous view stays in force.
-3. When a slot changes owner, workers must be woken to end the SSUBSCRIBE subscriptions in it. This
-   is normally skipped for a move between two other nodes, because a client here can subscribe in
-   their slots only after ASKING. Such a subscription sets the flag `asked_for_channel[0]`, which
-   disables the shortcut. A subscription that races with a move counts as made after the move.
-4. `deletions[0]` counts the running tasks that delete the keys of slots this node has lost. While
-   there are any, a worker may be about to send an UNLINK based on an older view. So every new view
-   must then go through the router, which waits for the workers.
+There is one writer at a time. Normally the cluster bus process writes the table itself. But some
+changes need more work, such as a change of this node's role or slots. The bus process hands those
+to the router, which applies them and writes the table.
 """
 
 from __future__ import annotations
@@ -40,8 +32,15 @@ class SharedView:
         self._bulletin = Bulletin(VIEW_BYTES_MAX)
         self._cached = 0, NO_CLUSTER
         self.version = self._bulletin.version
+        # Set once a client has used ASKING for a shard channel, the only way to subscribe in
+        # another node's slot. From then on, even a slot that moves between two other nodes must
+        # wake the workers, to end its subscriptions. A subscription that races with a move counts
+        # as made after the move.
         self.asked_for_channel = shared_words(1)
-        self.deletions = shared_words(1)  # how many are running; only an assignment starts one
+        # How many tasks are deleting the keys of slots that this node has lost. Only a new
+        # assignment starts one. While any runs, a worker may be about to send an UNLINK based on an
+        # older view. So every new view must go through the router, which waits for the workers.
+        self.deletions = shared_words(1)
 
     def publish(self, view: ClusterView) -> None:
         """Write new cluster routing state to shared memory for all processes. O(slots + nodes)"""

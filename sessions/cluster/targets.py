@@ -1,13 +1,15 @@
 """Implements the sending side of MIGRATE: connects to target servers and transfers the keys.
 
-Contract
-1. `Migration.parse` rejects what redis-server rejects, in the same order and with the same errors.
-2. `migrate` implements the whole command. It reads the keys from a `Source`, which keeps them
-   unchanged until it deletes exactly those that the target has acknowledged.
-3. A connection serves one command at a time. Up to IDLE_MAX idle ones are kept, for IDLE_SECONDS.
-4. All socket I/O goes through a `Waits` object. With `LoopWaits`, the process keeps serving other
-   clients. `BlockingWaits` blocks the process, and is for a script that runs in a shard. The
-   coroutines here then never suspend, so `finish_now` can run them without an event loop.
+`migrate` runs the whole command:
+
+1. It reads the keys from a `Source`, which stops other clients from changing them.
+2. It sends them to the target with RESTORE, over a connection that no other command is using.
+3. It returns the connection to a pool, which keeps up to IDLE_MAX of them for IDLE_SECONDS.
+4. Unless COPY was given, it deletes exactly the keys that the target has acknowledged.
+
+All socket I/O goes through a `Waits` object. Normally that is `LoopWaits`, which lets the process
+serve other clients meanwhile. A script that runs in a shard uses `BlockingWaits` instead. The
+coroutines here then never suspend, so `finish_now` can run them without an event loop.
 """
 
 from __future__ import annotations
@@ -65,7 +67,10 @@ class Migration:
 
     @classmethod
     def parse(cls, args: Sequence[bytes]) -> Migration:
-        """Parse a whole MIGRATE command, including its name. Raises CommandError."""
+        """Parse a whole MIGRATE command, including its name.
+
+        Raises CommandError, with the same checks and messages as Redis, in the same order.
+        """
         flags = {b"COPY": False, b"REPLACE": False}
         credentials: tuple[bytes, ...] = ()
         keys: Sequence[bytes] = args[3:4]
@@ -133,8 +138,8 @@ class Source(Protocol):
     async def read(self, keys: Sequence[bytes], older: bool) -> list[Value]:
         """Serialize those of `keys` that exist. With `older`, use a format that Redis 7.0 reads.
 
-        From the first call on, an implementation must stop other clients from changing the keys
-        being migrated, unless MIGRATE has the COPY option.
+        Other clients must then be unable to change the keys until MIGRATE ends, unless it has the
+        COPY option.
         """
 
     async def delete(self, keys: Sequence[bytes]) -> None:
@@ -429,10 +434,9 @@ class Delivery:
         target.database = -1 if self.error else self.migration.database
 
     async def _exchange(self, values: Sequence[Value]) -> list[bytes]:
-        """Send the unexpired `values` to MIGRATE's target, and read its replies.
+        """Send a RESTORE to the target server for each unexpired value, and read the replies.
 
-        Return the keys that the target rejected because their RDB version is too new for it. They
-        must be sent again in the format that Redis 7.0 reads.
+        Return the keys that must be sent again in an older RDB format.
         """
         target, migration = self.target, self.migration
         requests: list[bytes | memoryview] = []

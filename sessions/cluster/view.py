@@ -49,10 +49,10 @@ class ClusterView(NamedTuple):
         return ord(self.owners[slot]) - 1
 
     def is_shared(self) -> bool:
-        """Whether other nodes may hold some of the cluster's keys.
+        """Whether this node may hold only a part of the cluster's keys.
 
-        That is so if another node owns slots, or if a slot is migrating away from this node. On a
-        replica, the slots of its own primary do not count.
+        That is so if a slot is migrating away, or is owned by a node other than this one or its
+        primary.
         """
         own = owner_code(self.myself if self.primary == UNASSIGNED else self.primary)
         return bool(self.migrating or self.owners.strip(own + owner_code(UNASSIGNED)))

@@ -1,11 +1,11 @@
 """Handles the cluster commands that a process can answer from its own copy of the topology.
 
-By default, each shard is a cluster node, and answers as that node on its own port. The main port
-serves all keys. It reports the first node as "myself", so that cluster-aware clients can use it as
-a seed. READONLY and ASKING have no effect there.
+By default, each shard is a cluster node with its own port. The server's main port is not a node: it
+serves all keys, so READONLY and ASKING have no effect there. It still answers CLUSTER commands as
+if it were the first node, so that cluster clients can discover the nodes through it.
 
-With `cluster-member server`, the whole server is one node, and READONLY and ASKING do work on the
-main port.
+With `cluster-member server`, the whole server is one node. READONLY and ASKING then work on the
+main port as they do in Redis.
 """
 
 from __future__ import annotations

@@ -219,10 +219,9 @@ def _filter(kind: bytes, value: bytes) -> Callable[[Command], bool]:
 def _called(session: Session, call: list[bytes]) -> Command | None:
     """Return the command or subcommand that the arguments `call` would run, or None if unknown.
 
-    A container such as CONFIG is returned itself if `call` has no subcommand. The spelling
-    "config|get" is unknown here, because a client cannot run it.
+    For example, [b"config", b"get", b"port"] gives CONFIG GET, and [b"config"] gives CONFIG.
     """
-    if b"|" in call[0]:
+    if b"|" in call[0]:  # a client cannot run a command by a name such as "config|get"
         return None
     declared = _public(session, call[0])
     if declared is None or not declared.subcommands or len(call) == 1:

@@ -1,8 +1,7 @@
 """Handles the subscribe and unsubscribe commands. PUBLISH is in shards/commands/pubsub.py.
 
-A handler only updates the session's subscriptions and writes the reply. The code that calls it then
-tells the shards about the change (`Subscriptions.announce`). The client gets the reply once the
-shards have acknowledged the change.
+These handlers only update the session and build the reply. Their caller then tells the shards about
+the change, and holds the reply back until they have acknowledged it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Handles the parts of MULTI, EXEC, DISCARD and WATCH that need only the client's session.
+"""Declares MULTI, EXEC, DISCARD, WATCH and UNWATCH, and handles the cases that need no shard.
 
-The command queue is in sessions/buffers/queue, and sessions/core/multi has the fast paths. The
-process that serves the session (its host) handles WATCH, and any EXEC that a single shard cannot
-run.
+For EXEC and WATCH, the handlers here only report misuse. A valid EXEC takes a fast path
+(sessions/core/multi) if one shard can run it. Any other EXEC, and WATCH, are run by the process
+that serves the client. The queue of commands is in sessions/buffers/queue.
 """
 
 from __future__ import annotations

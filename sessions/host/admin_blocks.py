@@ -26,26 +26,19 @@ Some clients add such a command to every MULTI block.
 
 
 class Grant(TypedDict):
-    """The router's reply to an EXEC that asks for exclusive use of the server.
+    """The router's reply to a request to pause all other clients during an EXEC."""
 
-    If `granted` is True, the EXEC runs. If `error` is set, it fails with that message. Otherwise it
-    is retried from the start, including the checks that it passed on arrival. That matters because,
-    for example, a client pause may have begun since then.
-    """
-
-    granted: bool
-    error: bytes
+    granted: bool  # whether the EXEC may run now
+    error: bytes  # if not empty, the EXEC fails with this message
 
 
 @asynccontextmanager
 async def isolated(
     router: ControlLink[ToRouter] | None, clients: ClientControl, session: Session
 ) -> AsyncIterator[None]:
-    """Pause other clients while an EXEC runs, if its transaction contains admin commands.
+    """Wrap an EXEC, and pause all other clients during it if it contains admin commands.
 
-    Run the EXEC inside the `with` block. Raises CommandError if the router rejects the EXEC, and
-    Readmit if the EXEC must be retried. A retry repeats the checks that precede every command, such
-    as the one for CLIENT PAUSE.
+    Raises CommandError if the router rejects the EXEC, and Readmit if the EXEC must be retried.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:
@@ -61,7 +54,7 @@ async def isolated(
         session.discard()
         raise CommandError(ABORTED + grant["error"])
     if not grant["granted"]:
-        raise Readmit
+        raise Readmit  # check the EXEC again from the start: a CLIENT PAUSE may have begun
     try:
         yield
     finally:

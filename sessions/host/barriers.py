@@ -78,11 +78,10 @@ class Barriers:
     async def ask_router(
         self, session: Session, args: list[bytes], *, in_exec: bool = False, resp: int = 0
     ) -> bytes:
-        """Run an ADMIN command in the router, and return its raw reply.
+        """Have the router run an admin command, such as CONFIG SET, and return its raw reply.
 
-        `in_exec` means that the command is part of an EXEC that has already taken its locks. `resp`
-        is the RESP version for the reply, or 0 for the client's own. A script may use a different
-        version than its client.
+        `in_exec` means that the command is part of an EXEC that already holds its locks. `resp`
+        overrides the client's RESP version for this reply, as a script may need.
         """
         caller: Caller = {
             "id": session.id,
@@ -110,12 +109,10 @@ class Barriers:
         return reply
 
     def begin_wait(self, session: Session, command: Command, args: list[bytes]) -> None:
-        """Start a WAIT, bypassing the router if possible.
-
-        The replicator process counts the replicas' acknowledgements, so WAIT normally goes straight
-        there. It goes to the router if it may be invalid (bad arguments, or this server is a
-        replica), or if this process is not yet connected to the replicator.
-        """
+        """Start a WAIT command. The client gets its reply later."""
+        # The replicator counts the replicas' acknowledgements, so WAIT normally goes straight
+        # there. Use the router if the WAIT may be invalid, or if we are not connected to the
+        # replicator yet.
         if not session.settings.get("replicaof") and self.acks.bypass_router(session, args):
             self.dispatcher.count_call(session, command.id, 0, args, b"")
         else:
@@ -142,22 +139,21 @@ class Barriers:
         raise NotImplementedError
 
     def declared_flags(self, session: Session, calls: list[list[bytes]]) -> int | None:
-        """Return the combined command flags of the scripts or functions that `calls` invoke.
+        """Return the combined command flags of the scripts that a MULTI block calls.
 
-        Each call is the argument list of an EVAL, EVALSHA or FCALL. WRITE and DENYOOM are set if
-        they apply to any script, and STALE if it applies to all.
+        Each of `calls` is a queued EVAL, EVALSHA or FCALL. WRITE and DENYOOM are set if any script
+        has them, and STALE if all do.
 
-        Return None if a script's flags must first be fetched from the shards. The caller must then
-        pause the session, which is resumed when the flags arrive.
+        Return None if the flags must first be fetched from the shards. The caller must then pause
+        `session`, which is resumed when they arrive.
         """
         raise NotImplementedError
 
     def only_reads(self, args: list[bytes]) -> bool:
-        """Whether an EVAL, EVALSHA or FCALL calls a script that has the no-writes flag.
+        """Whether an EVAL, EVALSHA or FCALL may run while writes are paused.
 
-        Such a script may run while writes are paused. If this process does not know the script's
-        flags yet, return False and fetch them in the background. The paused commands are retried if
-        the fetched flags include no-writes.
+        It may if its script has the no-writes flag. If the flags are not known yet, return False
+        and fetch them in the background. The paused command is retried if they include no-writes.
         """
         raise NotImplementedError
 
@@ -334,12 +330,12 @@ class Barriers:
     async def _receive_invalidations(self, session: Session) -> None:
         """Wait for the CLIENT TRACKING invalidations that are on their way to this client.
 
-        PING does this so that they arrive before its reply. The wait is limited to
-        WAIT_SECONDS_MAX, so that PING still works as a liveness check when a process is slow.
+        PING calls this, so that they arrive before its reply.
         """
         sources = [self.spawn(self.hear_shards())]
         if session.id in self.dispatcher.trackers.targets:
             sources.append(self.spawn(self.clients.redirect_listener.drain()))
+        # Limit the wait, so that PING still works as a liveness check when a process is slow.
         await asyncio.wait(sources, timeout=WAIT_SECONDS_MAX)
         for source in sources:
             source.cancel()
@@ -352,19 +348,17 @@ class Barriers:
         raise NotImplementedError
 
     def tracking_ended(self, gone: int, wanted: bool) -> None:
-        """Update the shards after a client has stopped using CLIENT TRACKING.
+        """Tell the shards that a client has stopped using CLIENT TRACKING.
 
-        `gone` is the client's ID if it has disconnected, else 0. `wanted` is true if the set of
-        invalidations that this process needs (`Trackers.wanted`) has changed, and must be resent to
-        the shards.
+        `gone` is the client's ID if it has disconnected, else 0. `wanted` is true if this changes
+        which invalidations the process needs, as when the last user of a BCAST prefix leaves.
         """
         raise NotImplementedError
 
     async def route_to(self, client: int, origin: int) -> Send | None:
-        """Return a function that sends invalidations to the client with ID `client`.
+        """Return a function that sends invalidations to `client`, or None if it is unreachable.
 
-        `origin` is the ID of the client that asked for this with CLIENT TRACKING REDIRECT. Return
-        None if `client` does not exist or cannot be reached.
+        Both arguments are client IDs: `origin` has sent CLIENT TRACKING ON REDIRECT `client`.
         """
         trackers = self.dispatcher.trackers
         for target in sessions_of(self.dispatcher):

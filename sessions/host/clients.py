@@ -42,18 +42,17 @@ FACTS: Final[dict[str, Callable[[Session], Any]]] = {
 
 
 class Readmit(Exception):
-    """Raised to resubmit a waiting command, so that it is checked again before it runs.
+    """Raised to restart a waiting command as if it had just arrived.
 
-    The command has not started, and the checks that it passed on arrival may no longer hold. For
-    example, a CLIENT PAUSE may have begun.
+    The command has not run yet. It must be checked again because, for example, a CLIENT PAUSE may
+    have begun while it waited.
     """
 
 
 def holds_only_writes(slots: bytes | None) -> bool:
-    """Whether the paused slots are paused only for writes, so that reads may continue.
+    """Whether a pause of hash slots blocks only writes.
 
-    `slots` has one byte per slot, which says how that slot is paused. Return False if `slots` is
-    None, which means that nothing is paused.
+    `slots` has each slot's pause mode, one byte per slot. None means no pause, and gives False.
     """
     return slots is not None and WRITES_HELD in slots
 
@@ -140,11 +139,10 @@ def send_here(trackers: Trackers, target: Session, payload: bytes | None) -> boo
 
 
 class ClientControl:
-    """Handles the router's messages about this process's clients, such as list, kill and pause.
+    """Lists, kills, pauses and unblocks this process's clients when the router asks.
 
-    The constructor takes two callbacks. `flush()` sends the clients' queued output. `barriers()`
-    returns the asyncio tasks that have commands in flight on the shards. A pause must wait for
-    those tasks.
+    `flush()` sends the clients' queued output. `barriers()` returns the asyncio tasks that are
+    running commands on the shards, so that a pause can wait for them.
     """
 
     def __init__(
@@ -283,11 +281,10 @@ class ClientControl:
         self.flush()
 
     def _still_paused(self) -> frozenset[Session]:
-        """Return the sessions that must stay paused when an EXCLUSIVE pause ends.
+        """Return the clients that stay paused after an EXEC that paused all other clients.
 
-        An EXCLUSIVE pause stops other clients while an EXEC with admin commands runs. Some sessions
-        may already have been waiting because of an earlier pause, such as CLIENT PAUSE. As in
-        Redis, they keep waiting unless that earlier pause has ended or become less strict.
+        These were already paused before the EXEC, for example by CLIENT PAUSE. As in Redis, they
+        keep waiting unless that pause has ended or become less strict.
         """
         mode, queue, sessions = self._before_block
         self._before_block = "", [], frozenset()
@@ -296,23 +293,19 @@ class ClientControl:
 
     @property
     def stats(self) -> dict[str, int]:
-        """Return an override for INFO's `paused_clients`, or {} if none is needed.
+        """A corrected `paused_clients` for INFO, or {} if the usual count is right.
 
-        An EXEC that contains admin commands pauses all other clients (an EXCLUSIVE pause). INFO
-        should not show that pause, so the override counts only the clients that were already paused
-        before the EXEC.
+        An EXEC with admin commands pauses all other clients, but INFO should not count those.
         """
         if self.mode != EXCLUSIVE:
             return {}
         return {"paused_clients": sum(one.paused for one in self._before_block[2])}
 
     async def _pause(self, message: Pause) -> None:
-        """Apply a client pause sent by the router, then wait for the commands in flight.
-
-        The wait is needed because the reply to CLIENT PAUSE promises that the data has stopped
-        changing. It is skipped if the message has "at_once" set.
-        """
+        """Start, change or end a client pause, as the router's `message` says."""
         self.set_pause(message["mode"], message["until"])
+        # Wait for the running commands: the reply to CLIENT PAUSE promises that the data has
+        # stopped changing.
         if message["mode"] and not message.get("at_once"):
             await self.settle(ignored=self.admin_blocks if message.get("for_block") else ())
 
@@ -321,8 +314,8 @@ class ClientControl:
     def hold(self, slots: bytes | None) -> None:
         """Pause the commands that may access certain hash slots. Pass None to end the pause.
 
-        `slots` has one byte per slot. The byte is 0 if the slot is not paused, and WRITES_HELD if
-        only writes are paused.
+        `slots` has one byte per slot: 0 to leave it alone, 1 to pause it, or WRITES_HELD to pause
+        only its writes. `Dispatcher.hold_slots` has the details.
         """
         released, self.released = self.released, None
         self.held = slots
@@ -343,10 +336,10 @@ class ClientControl:
     async def admit(self) -> None:
         """Delay a multi-shard command until no slots are paused for a migration.
 
-        Raise Readmit if clients were paused, as by CLIENT PAUSE, at any time during the delay. The
-        caller must then check again whether the command may run. This is needed because a client
-        pause does not wait for the commands that are delayed here.
+        Raises Readmit, which restarts the command, if a pause such as CLIENT PAUSE was in effect
+        during the delay.
         """
+        # A client pause does not wait for the commands delayed here, so they must check for one.
         pauses_ended = self._pauses_ended
         if await self.slots_released() and (self.mode or self._pauses_ended != pauses_ended):
             raise Readmit
@@ -354,8 +347,7 @@ class ClientControl:
     async def slots_released(self) -> bool:
         """Wait until no slots are paused for a migration. Return whether this call had to wait.
 
-        A pause that blocks only writes is ignored. So is a pause that began while the calling
-        asyncio task was already running a command.
+        Do not wait if only writes are paused, or if the caller's command began before the pause.
         """
         task = asyncio.current_task()
         while self.released is not None and task not in self.begun:
@@ -370,11 +362,10 @@ class ClientControl:
             await asyncio.sleep(POLL_SECONDS)
 
     async def settle(self, shard: int = -1, ignored: Container[Any] = ()) -> bool:
-        """Wait until all running commands have finished, except those blocked on keys.
+        """Wait for the running commands to finish, except blocked ones such as BLPOP.
 
-        Do not wait for the asyncio tasks in `ignored`. If `shard` is given, do not wait for
-        commands that run only on other shards either. Always return True, as the acknowledgement to
-        the router.
+        If `shard` is given, skip commands that run only on other shards. Also skip the asyncio
+        tasks in `ignored`.
         """
         # A shard may hand a script or an EXEC back to this process, which continues it as a task.
         # So wait for the shards first, unless slots are paused: such a task then waits in `admit`.
@@ -390,7 +381,7 @@ class ClientControl:
         await self._all_answered(shard)
         while any(task in self.barriers() and task not in self.waiting for task in barriers):
             await self._hear_shards()  # a task leaves `barriers` when its command blocks on keys
-        return True
+        return True  # the acknowledgement to the router
 
     async def _all_answered(self, shard: int) -> None:
         marks = self.dispatcher.unanswered_marks(shard)

@@ -1,12 +1,13 @@
-"""Drains a process's clients before a planned restart, closing each between two commands.
+"""Disconnects a process's clients gracefully before a planned restart.
 
-A connection is closed right after a reply, so its client notices before it sends more. Requests
-already read are answered. Later ones are never executed, so they are safe to retry on another
-connection.
+Each connection is closed right after a reply, so that the client notices before it sends more.
+Requests that were already read are answered. Later ones never run, so the client can safely retry
+them on a new connection.
 
-Clients that are in a transaction, blocked or subscribed get a grace period. After that, the
-transaction is discarded, and a blocked command ends without consuming any data. Replicas stay until
-the process exits, so that they get the last writes.
+A client that is in a transaction, blocked or subscribed gets a grace period first. When that ends,
+its transaction is discarded, or its blocked command ends without consuming any data.
+
+Replicas stay connected until the process exits, so that they get the last writes.
 """
 
 from __future__ import annotations
@@ -43,19 +44,16 @@ async def drain(
 ) -> dict[str, float]:
     """Stop accepting connections, and close each client's connection between two commands.
 
-    Busy clients get `grace_seconds` to finish. Return when no client is left, or at the latest
-    FAREWELL_SECONDS after the grace period. In the result, "since" is when accepting stopped
-    (time.monotonic), and "late" counts the clients that did not finish in time.
+    Busy clients get `grace_seconds` to finish, and FAREWELL_SECONDS more to read their replies.
+    Pass `alone` if no other process accepts connections. `pipelining()` returns additional sessions
+    to treat as busy.
 
-    Pass `alone` if no other process accepts connections, so that stopping causes an outage. To
-    shorten the outage, this first waits up to `grace_seconds` for blocked and subscribed clients to
-    finish, and only then stops accepting.
-
-    `pipelining()` returns the sessions whose commands are in a cross-shard batch. These sessions
-    count as busy, because they may still have to run commands that the batch leaves undone.
+    Return {"since": monotonic time when accepting stopped, "late": number of clients cut off}.
     """
     dispatcher = connections.dispatcher
     deadline = time.monotonic() + grace_seconds
+    # If we are alone, the outage begins when we stop accepting. To keep it short, first let blocked
+    # and subscribed clients use up their grace period.
     # Poll, because an event would add work to the hot path for a rare case.
     while alone and time.monotonic() < deadline and _any_lasts(connections):  # noqa: ASYNC110
         await asyncio.sleep(LOOK_SECONDS)
@@ -68,6 +66,7 @@ async def drain(
     late = 0
     while (now := time.monotonic()) < deadline + FAREWELL_SECONDS:
         left = [one for one in sessions_of(dispatcher) if not one.closing and not one.is_link]
+        # A session in a cross-shard batch may still have to run what the batch leaves undone.
         unfinished = pipelining()
         for session in left:
             if _is_between(session) and session not in unfinished:

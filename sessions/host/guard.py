@@ -1,8 +1,9 @@
 """Makes a process refuse commands on the router's orders, or while the server is unhealthy.
 
-For example, the router orders commands to be refused while the data is loading. A *fault* is a
-period in which the server is unhealthy, such as when a shard is down. Faults are detected without
-the router; see actors/ipc/health.
+The router gives such an order while the data is loading, for example.
+
+A period of bad health, such as when a shard is down, is called a fault. Each process detects faults
+for itself (actors/ipc/health), so this works even if the router is stuck.
 """
 
 from __future__ import annotations
@@ -43,14 +44,13 @@ class Scripts(Protocol):
 def _needs_primary(session: Session) -> bool:
     """Whether a client is using the dataset, and so should reconnect to the new primary.
 
-    The client must be recently active or awaiting a reply, and its last command must be a write, a
-    read, EXEC, WAIT or WAITAOF. Checking only for writes would miss a client that followed a
-    refused write with, say, a read or WAIT.
+    This means a recently active client whose last command was a read, write, EXEC, WAIT or WAITAOF.
     """
     name = session.last_command_name.upper()
     is_active = session.idle_seconds <= DISMISS_SECONDS or session.blocked or session.unanswered
     if not is_active or name not in session.table:
         return False
+    # Writes alone would not do: a client may follow a refused write with a read or a WAIT.
     return name in AFTER_WRITES or bool(session.table[name].flags & DATA_FLAGS)
 
 
@@ -71,14 +71,9 @@ def _has_just_read(session: Session) -> bool:
 
 
 class Guard:
-    """Refuses commands when the router orders it, or when the server is unhealthy.
+    """Makes one process refuse commands on the router's orders, or while the server is unhealthy.
 
-    Each process has its own Guard. It covers both clients' commands and those that Lua scripts
-    call.
-
-    `reactor` serves the process's clients, and is None in a process that accepts none. `holding` is
-    the optional object that delays replies until min-sync-replicas is met. It can make the Guard
-    refuse reads or writes too. `settings` is the live configuration.
+    This covers the commands of both clients and Lua scripts. `settings` is the live configuration.
     """
 
     def __init__(
@@ -86,8 +81,8 @@ class Guard:
         health: Health,
         settings: Mapping[str, Any],
         scripts: Scripts,
-        reactor: Reactor | None,
-        holding: Holding | None = None,
+        reactor: Reactor | None,  # None in a process that accepts no clients
+        holding: Holding | None = None,  # can refuse commands too, for min-sync-replicas
     ) -> None:
         self._holding = holding
         self._health = health
@@ -161,13 +156,10 @@ class Guard:
         self.on_refresh()
 
     def _dismiss_clients(self, dispatcher: Dispatcher) -> None:
-        """Disconnect the clients that need the primary, so that they find the new one.
+        """Disconnect the clients that need the primary, so that they ask a sentinel for it again.
 
-        These are clients that access keys, subscribe, or have CLIENT TRACKING on. They ask the
-        sentinels for the primary only when they reconnect.
-
-        After a failover, the sentinels normally tell the old primary to disconnect its clients. A
-        stuck server may never run that command, so it disconnects them on its own.
+        After a failover, the sentinels normally do this with CLIENT KILL. But an unhealthy server
+        may never run that command.
         """
         self._dismiss_at = time.monotonic() + DISMISS_SECONDS
         is_replica = bool(self._settings["replicaof"])

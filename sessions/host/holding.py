@@ -1,8 +1,8 @@
 """Implements min-sync-replicas in a worker: replies wait until replicas confirm the writes.
 
-This module decides whether replies must wait, and for how long. It also decides when the worker
-must refuse commands because replicas are missing or silent. See sessions/net/held for the waiting
-replies, and actors/ipc/confirmations for the protocol.
+This module sets the policy: when replies must wait, for how long, and when to refuse commands
+because replicas are missing or silent. The waiting replies are kept in sessions/net/held, and the
+confirmations arrive through actors/ipc/confirmations.
 """
 
 from __future__ import annotations
@@ -26,11 +26,8 @@ logger = logging.getLogger("shardis")
 class Holding:
     """Holds back a worker's replies until replicas confirm the writes, for min-sync-replicas.
 
+    It also tells the worker when to refuse commands, through `refuses_writes` and `refuses_reads`.
     `worker` is the worker's index, and `settings` is the live configuration.
-
-    The `on_change` callback runs when the replicas' status changes, and periodically while replies
-    are held. The caller must set it to a function that calls `refresh`, and then makes the worker
-    refuse or accept commands as `refuses_writes` and `refuses_reads` say.
     """
 
     def __init__(
@@ -43,6 +40,9 @@ class Holding:
         self._settings = settings
         self._was_primary = False
         self._grace_until_us = 0
+        # Called when the replicas' status changes, and periodically while replies are held. The
+        # owner replaces it with a function that calls `refresh`, then applies `refuses_writes` and
+        # `refuses_reads`.
         self.on_change: Callable[[], None] = self.refresh
         self.replies = HeldReplies(
             board, worker, host.dispatcher, self._watch_later, host.acks.nudge
@@ -79,11 +79,10 @@ class Holding:
         return int(self._settings["sync-replicas-timeout"]) * 1000
 
     def refresh(self) -> None:
-        """Start or stop delaying replies until replicas confirm the clients' writes.
+        """Send the replies that replicas have confirmed, and disconnect clients that timed out.
 
-        Replies are delayed only while min-sync-replicas is set and this server is a primary. Also
-        release the replies whose writes are now confirmed, and disconnect the clients that have
-        waited too long for a confirmation.
+        Also turn the holding of replies on or off. It is on while this server is a primary with
+        min-sync-replicas set.
         """
         replies, host, settings = self.replies, self._host, self._settings
         is_wanted, is_primary = bool(settings["min-sync-replicas"]), not settings["replicaof"]
@@ -120,11 +119,10 @@ class Holding:
         self.replies.release()
 
     def _abandon(self, *, in_flight: bool) -> None:
-        """Disconnect the clients whose replies are waiting for a replica to confirm writes.
+        """Disconnect the clients with unconfirmed replies, because a failover may be under way.
 
-        This is done when another server may be taking over. With `in_flight`, also disconnect
-        clients with commands in flight, if their replies could reveal writes that no replica has
-        confirmed.
+        With `in_flight`, also disconnect those whose running commands might read unconfirmed
+        writes.
         """
         if count := self.replies.abandon(in_flight=in_flight):
             logger.warning("Disconnected %d clients with unconfirmed replies", count)

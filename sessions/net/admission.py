@@ -95,9 +95,8 @@ class Admission:
         """Count a new connection towards maxclients, and enable TCP keepalive on it.
 
         Return None if it is admitted, or the error to send if there is no room. Raises OSError.
-
-        A few connections beyond maxclients are reserved for replicas and sentinels
-        (sessions/net/reserve). This connection may take one of them only if `is_main_port` is true.
+        With `is_main_port`, it may use one of the extra connections kept for replicas and
+        sentinels.
         """
         keep_alive(connection, int(self.settings["tcp-keepalive"]))
         if self._connect() > self.settings["maxclients"] and not (

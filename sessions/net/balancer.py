@@ -1,16 +1,20 @@
 """Gives each new connection to the worker that has the fewest.
 
-All workers watch the same listeners, and the kernel wakes one of them. That worker accepts only
-its own share. It leaves the rest in the listen queue, and wakes the workers that have fewer
-connections through their doorbells (datagram sockets). A worker that does not respond in time is
-skipped until it runs again.
+All workers watch the same listening sockets. When connections arrive:
 
-Descriptors never move between processes. A connection is either in the listen queue, which the
-router keeps open, or with the worker that serves it.
+1. The kernel wakes one worker.
+2. That worker accepts only its own share, and leaves the rest in the listen queue.
+3. It wakes the workers that have fewer connections, by sending each a datagram (its "doorbell").
+4. If one of them does not respond in time, it is skipped until it runs again.
 
-The alternatives are worse. Passing an accepted descriptor would strand the connection if the
-receiver stopped. SO_REUSEPORT ignores load, gives a stopped worker its full share, and does not
-cover Unix sockets. Accepting in the router would make new clients wait for administrative commands.
+So a stalled worker cannot strand a new connection. Until some worker accepts it, the connection
+stays in the listen queue, which the router keeps open.
+
+The alternatives are worse:
+
+- Passing an accepted socket to another worker would strand it if that worker stopped.
+- SO_REUSEPORT ignores load, gives a stopped worker its full share, and excludes Unix sockets.
+- Accepting in the router would make new clients wait for admin commands.
 """
 
 from __future__ import annotations
@@ -58,10 +62,7 @@ class Watched:
     def queue_length(self, workers: int) -> int:
         """Return the number of connections waiting to be accepted.
 
-        A Unix socket does not report this number, so it is estimated. The estimate starts at 1, and
-        grows by the worker count (`workers`) after every STREAK_PER_EXTRA_ACCEPT accepts that leave
-        the queue non-empty. With a fixed estimate of 1, a burst would be accepted one connection at
-        a time, at the pace of the slowest worker.
+        For a Unix socket this is an estimate, which depends on the number of `workers`.
         """
         if not self.poll.poll(0):
             return 0
@@ -71,6 +72,9 @@ class Watched:
             )
             if length := int(TCP_INFO_QUEUE.unpack(info)[0]):
                 return length
+        # A Unix socket does not report its queue length. Guess 1, and more the longer the queue
+        # stays non-empty. A fixed guess of 1 would make the workers accept a burst one connection
+        # at a time, at the pace of the slowest.
         return 1 + self.streak // STREAK_PER_EXTRA_ACCEPT * workers
 
 
@@ -78,15 +82,13 @@ class Watched:
 class Churn:
     """Lets a worker hold a few more connections than the others, if they are short-lived.
 
-    Balancing short-lived connections exactly gains nothing, and would wake another worker for each
-    one. `credit` limits the excess: each accepted connection takes one unit, and each closed
-    connection gives one back.
+    Balancing such connections exactly gains nothing, and would wake another worker for each one.
     """
 
     load: int = 0  # the worker's connection count after the last accept
     turnovers: int = 0  # recent accepts that followed a close
     turned_ns: int = 0
-    credit: int = 0
+    credit: int = 0  # limits the excess: each close adds one, and each accept takes one
 
     def slack(self, load: int, now_ns: int) -> int:
         if now_ns - self.turned_ns > CHURN_GAP_NS_MAX:

@@ -1,8 +1,7 @@
 """Manages the client connections of a worker, a sentinel, or a shard that has its own port.
 
-Each of these processes supplies its own command dispatcher and reactor (socket event loop).
-`Connections` adds what they all need: listening sockets, TLS, configured limits such as
-client-query-buffer-limit, idle timeouts and stats.
+These processes run commands in different ways, but need the same listening sockets, TLS, client
+limits, idle timeouts and stats. `Connections` provides those.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Runs the remaining commands of a client whose connection has been reset.
 
-Redis runs all the commands that it has read before it writes any reply, so a failed write loses
-none of them. In shardis, a write can fail while later commands are still waiting, for example for
-another client's EXEC. To match Redis, those commands must still run.
+A client may send a pipeline and disconnect without reading the replies. Redis still runs every
+command that it has read, because it does so before it writes any reply. shardis may notice the
+reset sooner, while some commands are still waiting, for example for another client's EXEC. To match
+Redis, it keeps the session until they have run.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Reserves connections beyond maxclients for replicas and sentinels.
+"""Reserves a few connections beyond maxclients for replicas and sentinels.
 
-A primary, its replicas and its sentinels must be able to connect to each other even when a server
-is full, or writes may be refused. But a new connection from one of them looks like any other
-client. So any client of the main port may take a reserved connection. It is disconnected unless it
-identifies itself as a replica or sentinel within a short grace period.
+They must be able to connect even to a full server, or the primary may have to refuse writes. But a
+new connection from one of them looks like any other. So when the server is full:
+
+1. Any client of the main port may take a reserved connection.
+2. It gets a short grace period to identify itself as a replica or sentinel.
+3. If it does not, or if it runs a data command first, it is disconnected.
 
 The grace period is also long enough for a health check, an INFO from another server, or an
 operator's CONFIG SET.
@@ -68,13 +70,10 @@ class Reserve:
         self._unproven.pop(client, None)
 
     def intruders(self, sessions: Iterable[Session | None], *, has_room: bool) -> list[Session]:
-        """Return the sessions that must be closed because they occupy a reserved connection.
+        """Return the clients to disconnect for using a connection kept for replicas and sentinels.
 
-        A few connections beyond maxclients are reserved for replicas and sentinels. Any other
-        client that uses one is closed once its grace period ends or it runs a data command.
-
-        `has_room` means that the server is within maxclients again. All sessions on reserved
-        connections then become ordinary clients, and the result is empty.
+        A client is returned once its grace period is over or it has run a data command. If
+        `has_room`, the server is within maxclients again, and all clients may stay.
         """
         if has_room:
             self._held.clear()

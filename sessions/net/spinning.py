@@ -25,18 +25,18 @@ REVIEW_SECONDS: Final = 10.0
 """How often to recompute the busy-poll time, because a container's CPUs and quota can change."""
 
 
-def spin_microseconds(setting: int, cpus: int, quota: float, processes: int, peers: int) -> int:
-    """Return how many microseconds to busy-poll before sleeping, or 0 if no CPU is spare.
-
-    `setting` is the configured time, or AUTOMATIC. `cpus` counts the server's CPUs, and `processes`
-    counts its workers and shards. `peers` is how many of those processes share our CPU affinity
-    list.
-
-    `quota` is the container's limit, in CPUs. Exceeding it stalls the whole server, so AUTOMATIC
-    reserves one CPU for the router and the background threads.
-    """
+def spin_microseconds(
+    setting: int,  # the configured time, or AUTOMATIC
+    cpus: int,  # the CPUs that the server may run on
+    quota: float,  # the container's limit, in CPUs
+    processes: int,  # the number of workers and shards
+    peers: int,  # how many of those share this process's CPU affinity list
+) -> int:
+    """Return how many microseconds to busy-poll before sleeping, or 0 if no CPU is spare."""
     if setting != AUTOMATIC:
         return setting if has_spare_cpus(min(cpus, quota), processes, peers) else 0
+    # Exceeding the quota stalls the whole server, so leave one CPU for the router and the
+    # background threads.
     is_spare = cpus >= AUTOMATIC_CPUS_MIN and has_spare_cpus(min(cpus, quota - 1), processes, peers)
     return AUTOMATIC_MICROSECONDS if is_spare else 0
 

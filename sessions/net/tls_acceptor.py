@@ -70,15 +70,13 @@ class TlsAcceptor:
     ) -> None:
         """Take over a non-blocking socket, and start its TLS handshake. Raises OSError.
 
-        The handshake must be the next data to be read from the socket. If `refusal` is set, send
-        that error after the handshake and close the connection. Otherwise call `on_session`, if
-        given, with the new session before its first command runs.
-
-        A connection without `on_session` counts as a client of the main port. Only such a client
-        may exceed maxclients, by using the reserve for replicas and sentinels
-        (sessions/net/reserve).
+        The handshake must be the next data on the socket. After it, `on_session` is called with the
+        new session, before any command runs. If `refusal` is set, the client instead gets that
+        error and is disconnected.
         """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
+        # Only the main port passes no `on_session`. Its clients may use the connections beyond
+        # maxclients that are kept for replicas and sentinels (sessions/net/reserve).
         is_main_port = on_session is None
         if stream is None or self._admission.admit(connection, is_main_port=is_main_port):
             connection.close()  # an error reply would cost a handshake

@@ -104,10 +104,10 @@ def client_context(settings: Settings) -> ssl.SSLContext:
 
 
 def outgoing_context(settings: Settings) -> ssl.SSLContext:
-    """Return a TLS context for outgoing connections, built from the current TLS files.
+    """Build a TLS context for outgoing connections from the current certificate files.
 
-    If the files are invalid, return the last context that was built, provided that the TLS
-    directives have not changed since. If there is no such context, raise TlsError.
+    If the files have become invalid, return the last good context for the same settings. Raises
+    TlsError if there is none.
     """
     directives = tuple(value for name, value in settings.items() if name.startswith("tls-"))
     try:

@@ -1,8 +1,9 @@
-"""Detects changes to the TLS certificate, key and CA files, for tls-auto-reload-interval.
+"""Reloads the TLS certificate, key and CA files when they change, for tls-auto-reload-interval.
 
-The files are polled by path, which follows swapped symlinks and works on network file systems.
-Changed files are reloaded only after they have stayed the same for TICK_SECONDS, because a partly
-written certificate chain or CA bundle may look valid.
+It polls the files by path, because that follows swapped symlinks and works on network file systems.
+
+After a change, it waits until the files have stayed the same for TICK_SECONDS. Otherwise it might
+load a partly written certificate chain or CA bundle, which can look valid.
 """
 
 from __future__ import annotations

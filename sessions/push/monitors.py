@@ -1,8 +1,12 @@
 """Implements MONITOR in one process: records its clients' commands and serves its monitor clients.
 
-The router merges the streams of all processes (router/control/clients/monitor_stream). When a
-process reports new lines (the control message "feed-due"), the router fetches them ("feed-take",
-"feed-rest"), and sends back the merged lines of all processes ("feed-show").
+A monitor client must see the commands of all processes, so the lines go through the router
+(router/control/clients/monitor_stream):
+
+1. A process records commands, and tells the router that it has new lines ("feed-due").
+2. The router fetches them in chunks ("feed-take", then "feed-rest").
+3. The router merges the lines of all processes, and sends back the result ("feed-show").
+4. The process writes the merged lines to its monitor clients.
 """
 
 from __future__ import annotations
@@ -26,11 +30,10 @@ logger = logging.getLogger("shardis")
 
 
 class Monitors:
-    """The MONITOR state of one process: the commands it has recorded, and its monitor clients.
+    """Records one process's commands for MONITOR, and sends output to its monitor clients.
 
-    `feed` is the buffer of recorded commands. `dispatcher` parses and routes this process's client
-    requests, and is None if it serves no clients. `flush` is a callback that sends the clients'
-    queued output.
+    `feed` buffers the recorded commands. `dispatcher` is None in a process without clients.
+    `flush()` sends the clients' queued output.
     """
 
     def __init__(
@@ -57,13 +60,12 @@ class Monitors:
         self.feed.on = on
 
     async def begin(self, session: Session, ask: Callable[[], Awaitable[bytes]]) -> bytes:
-        """Register the session as a monitor, and return the raw reply to its MONITOR command.
+        """Run a client's MONITOR command, and return the raw reply.
 
-        `ask` forwards MONITOR to the router, and returns the router's reply. If the session is
-        already a monitor, do nothing and return b"".
+        `ask()` forwards the command to the router, and returns the router's reply.
         """
         if session.monitoring is not None:
-            return b""  # as in Redis
+            return b""  # as in Redis, a repeated MONITOR gets no reply
         # Register before the router is asked, so that the client misses no line.
         session.monitoring = Monitoring()
         self.clients.append(session)

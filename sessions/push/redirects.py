@@ -1,8 +1,12 @@
 """Carries the invalidations of CLIENT TRACKING REDIRECT to a client of another process.
 
-The process that serves the REDIRECT target listens on a Unix socket. The router is only asked for
-that socket's path (router/control/clients/redirections.py). Each process that sends invalidations
-there keeps one connection to it.
+Suppose that client A redirects its invalidations to client B, which another process serves:
+
+1. A's process asks the router where B is (router/control/clients/redirections.py).
+2. B's process listens on a Unix socket, and the router returns the socket's path.
+3. A's process connects, and sends the invalidations there without involving the router.
+
+All of a process's clients share its connection to another process.
 """
 
 from __future__ import annotations
@@ -38,10 +42,10 @@ class Redirection(Op[Literal["redirected", "drain"]]):
 
 
 class RedirectListener:
-    """Receives CLIENT TRACKING invalidations from other processes, for REDIRECT targets here.
+    """Receives the invalidations that other processes redirect to this process's clients.
 
-    The callback `deliver` sends each invalidation to its target client. It returns the IDs of the
-    tracking clients whose target has disconnected. Those IDs are the reply to the sending process.
+    `deliver` sends a batch of invalidations to their target clients. It returns the IDs of the
+    clients whose CLIENT TRACKING REDIRECT target has disconnected.
     """
 
     def __init__(
@@ -90,9 +94,7 @@ class RedirectListener:
 class RedirectLink:
     """Sends invalidations to another process, which serves a CLIENT TRACKING REDIRECT target.
 
-    The first invalidation in an event loop iteration is sent at once, and the rest in batches.
-    `on_broken` is called with the IDs of the tracking clients whose REDIRECT target has
-    disconnected.
+    `on_broken` is called with the IDs of the clients whose target has disconnected.
     """
 
     def __init__(
@@ -125,6 +127,7 @@ class RedirectLink:
             return True
         self._entries.append((target, origin, payload))
         self._size += len(payload) + ENTRY_BYTES
+        # Send the first invalidation of an event loop iteration at once, and batch the rest.
         if not self._is_batching:
             self._is_batching = True
             self._loop.call_soon(self._end_batching)

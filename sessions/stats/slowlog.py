@@ -1,12 +1,10 @@
 """Keeps one process's slow log and latency monitor. The router merges the data of all processes.
 
-A process calls `Monitor.note` for each command that took at least `Monitor.least_us` microseconds,
-so a fast command costs only one comparison. Latency events other than commands are recorded with
-`Latency.add`.
+After each command, the process compares its duration with `Monitor.least_us`, and calls
+`Monitor.note` only if it was that slow. So a fast command costs just one comparison.
 
-Slow log entries get their IDs from a counter that all processes share, so sorting the merged log by
-ID puts it in time order. The slow log keeps at most `slowlog-max-len` entries, and the latency
-monitor at most SAMPLES_MAX samples of each event.
+Slow log entries get their IDs from a counter that all processes share. Sorting the merged log by ID
+therefore puts it in time order.
 """
 
 from __future__ import annotations
@@ -83,7 +81,7 @@ def redacted(args: Sequence[bytes]) -> list[bytes]:
 
 
 class Latency:
-    """Latency samples by event name, keeping the highest in each second."""
+    """The latest SAMPLES_MAX latency samples of each event, keeping the highest in each second."""
 
     def __init__(self) -> None:
         self.events: dict[str, deque[tuple[int, int]]] = {}  # (Unix time, latency in ms)
@@ -168,14 +166,13 @@ class Monitor:
         address: str = "",
         name: bytes = b"",
         *,
-        fast: bool = False,
-        lengths: Sequence[int] | None = None,
+        fast: bool = False,  # whether the command has the FAST flag
+        lengths: Sequence[int] | None = None,  # the original lengths, if `args` is truncated
     ) -> bool:
-        """Record a slow command. Return whether it entered the slow log. O(logged arguments)
+        """Record a command in the slow log and the latency monitor, if it was slow enough.
 
-        `client`, `address` and `name` are the client's ID, address and name. `fast` means that the
-        command has the FAST flag, so its latency event is "fast-command". If `args` is already
-        truncated, `lengths` has the original length of every argument.
+        Return whether it entered the slow log. `client`, `address` and `name` identify the client.
+        O(logged arguments)
         """
         if name == DASHBOARD_CLIENT_NAME and poll_name(args):
             return False

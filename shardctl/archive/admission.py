@@ -31,10 +31,10 @@ def group_object(group: str) -> str:
 
 
 def default_group(client: Client, target: Target) -> str:
-    """Return the default name by which a backup identifies the server that it belongs to.
+    """Return the name that identifies the server in its backup, if --group is not given.
 
-    For a member of a Sentinel group, this is the group's name and the sentinels' addresses. For any
-    other server, it is the server's address.
+    A server in a Sentinel group gets a name like "GROUP at SENTINEL-ADDRESSES". Any other server is
+    named by its address.
     """
     try:
         settings = config_of(client, "sentinel-group", "sentinel-addresses")
@@ -70,12 +70,10 @@ def _has_replicated(client: Client) -> bool:
 
 
 def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> bool:
-    """Return whether the old primary kept running after the promotion recorded in `branch`.
+    """Return whether the old primary kept running after one of its replicas was promoted.
 
-    If so, the promoted server is a separate copy of the data, not a successor.
-
-    This watches the old primary's backup in `store` for WATCH_SECONDS. The result is True if the
-    backup grows in that time, or if it ends more than OVERLAP_SECONDS_MAX after the promotion.
+    If so, the promoted server is a separate copy of the data, not a successor. `branch` describes
+    the promotion. To find out, this watches the old primary's backup in `store` for WATCH_SECONDS.
     """
     try:
         before = Archive(store).catalog.tip(branch.parent)
@@ -89,6 +87,7 @@ def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> boo
     if (tip := archive.catalog.tip(branch.parent)) is None:
         return False
     diverged = archive.first_mark_from(branch.offset + 1, tip)
+    # Either its backup is still growing, or it went on for too long after the promotion.
     return tip != before or tip.second - diverged.second > OVERLAP_SECONDS_MAX
 
 

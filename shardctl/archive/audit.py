@@ -44,13 +44,9 @@ class AuditedStore:
         self._store.delete(name)
 
     def listing(self) -> dict[str, str]:
-        """Map each stored object's name to a stamp made of its size and its mtime or ETag.
-
-        While the store is being listed, compaction may merge segments of the replication stream
-        into a larger object (a pack). The result then includes the segments, the pack or both, so
-        no data is missed.
-        """
+        """Return {name: stamp} for all stored objects. A stamp is a size plus an mtime or ETag."""
         known = list(self._intact)
+        # List the packs last, so that a segment that is merged meanwhile is found in its pack.
         found = dict([*self.stamps(), *self.stamps(PACKS)])
         for name in known:
             if name not in found:
@@ -58,11 +54,10 @@ class AuditedStore:
         return found
 
     def usable(self, listing: dict[str, str], replid: str) -> list[Entry]:
-        """Return an Entry for each backup object in `listing` that is not known to be corrupt.
+        """Return the backup objects in `listing`, except those known to be corrupt.
 
-        `listing` is the result of `self.listing()`. This call verifies the checksums of the objects
-        needed to restore the latest state of replication ID `replid`. An object that is unchanged
-        since its last check is not verified again.
+        First verify the checksums of the objects needed to restore the latest data of replication
+        ID `replid`. An object is verified again only if it has changed.
         """
         while True:
             entries = list(
@@ -88,11 +83,10 @@ class AuditedStore:
 
 
 def last_restorable(catalog: Catalog, entries: list[Entry], replid: str) -> Mark | None:
-    """Return the latest restore point in `entries` that the backup can restore, or None.
+    """Return the latest point in time that the backup can restore, or None.
 
-    `entries` describe stored objects, and `catalog` says what data the backup has. A restore point
-    (a Mark) is a time with the replication ID and offset at that time. Points in the history of the
-    replication ID `replid` are preferred over all others, even later ones.
+    The candidates are the points recorded in the objects `entries`. Those of replication ID
+    `replid` and its ancestors are preferred, even over later ones.
     """
     lineage = catalog.lineage(replid)
     marks = [mark for one in entries if isinstance(one, Segment) for mark in one.marks]

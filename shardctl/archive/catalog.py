@@ -1,14 +1,14 @@
-"""Works out which replication offsets can be restored from a set of backup objects. No I/O.
+"""Works out which points in time can be restored from a set of backup objects. No I/O.
 
-It uses these terms:
+A *mark* is a point in time, with the server's replication ID and offset at that time. Restoring it
+takes an earlier snapshot, and the whole replication stream from that snapshot to the mark. The
+stream is stored in pieces called *segments*.
 
-- A *history* is the replication stream under one replication ID. A promotion starts a new history,
-  which branches off the old one at some offset.
-- A *segment* is a stored piece of a history.
-- A *mark* records the server's replication ID and offset at some point in time.
+The stream of one replication ID is a *history*. A promotion starts a new history, which branches
+off the old one at some offset. So a restore may begin in one history and end in a descendant.
 
-The offset ranges of adjacent segments are merged. So a catalog's size depends on the number of gaps
-in the stream, and not on the length of the stream.
+A catalog merges the offset ranges of adjacent segments. Its size therefore depends on the number of
+gaps in the stream, and not on the stream's length.
 """
 
 from __future__ import annotations
@@ -34,11 +34,7 @@ class Catalog:
             self.add(entry)
 
     def add(self, entry: Entry) -> None:
-        """Add a backup object to the catalog.
-
-        It is a snapshot, a piece of the replication stream, or a record of the offset at which a
-        replication ID began or ended. Amortized O(log n) for n gaps in the cataloged stream.
-        """
+        """Add a backup object. Amortized O(log n) for n gaps in the stored replication stream."""
         self._latest = None
         if isinstance(entry, Snapshot):
             self.snapshots.add(entry)
@@ -53,12 +49,12 @@ class Catalog:
             merge_range(self._ranges[entry.replid], entry.start, entry.end)
 
     def summary(self) -> list[Segment]:
-        """Summarize the stored stream as one `Segment` per contiguous range of offsets. O(gaps)
+        """Return one `Segment` for each unbroken range of the stored replication stream. O(gaps)
 
-        These segments do not refer to stored objects. They hold just enough to build a catalog with
-        the same ranges and latest restore points (marks) as this one. Each replication ID's latest
-        mark is put in the first segment of that ID.
+        These segments are not real objects. They hold just enough for another catalog to learn the
+        same ranges, and the last recorded point of each replication ID.
         """
+        # Each replication ID's last mark goes into its first segment.
         tips = {replid: (tip,) for replid, tip in self._tips.items()}
         return [
             Segment(start, end, 0, replid, tips.pop(replid, ()), "")
@@ -72,18 +68,16 @@ class Catalog:
         return Catalog(chain(self.snapshots, records, self.summary(), added))
 
     def overtaken(self, now: Mark) -> list[Ended]:
-        """Find old replication IDs that look like the newest because the clock went back.
+        """Return new `Ended` records for old replication IDs whose timestamps lie in the future.
 
-        `now` is the server's current time, replication ID and offset. For each other ID with a
-        timestamp after that time, return an `Ended` record, which marks the ID as superseded.
-
-        An ID is skipped if it is already marked, or if the current ID's history includes all of its
-        writes. O(replication IDs)
+        `now` is the server's current time and position. If its clock has stepped back, an old ID
+        can look newer than the current one. The records correct that. O(replication IDs)
         """
         return [
             Ended(tip.offset, tip.replid)
             for tip in self._tips.values()
             if tip.replid != now.replid and tip.time_ms > now.time_ms
+            # Skip an ID that already has a record, or whose writes are all in the current data.
             if not self._has_ended(tip) and not self.includes(now, tip)
         ]
 
@@ -91,11 +85,10 @@ class Catalog:
         return tip.replid in self._ended and tip.offset <= self._ended[tip.replid].offset
 
     def tip(self, replid: str) -> Mark | None:
-        """Return the last mark (a timestamped stream position) of a replication ID, or None.
+        """Return the last point recorded for the replication ID `replid`, or None. O(ancestors)
 
-        If the ID has no marks yet, use the last mark of its nearest ancestor: an ID that it
-        descends from through failovers. An ancestor is skipped if that mark lies past the offset at
-        which the two streams diverged. O(ancestors)
+        Right after a failover, the new ID has no points yet. Then return the last point of an
+        earlier ID, if the new ID's data includes that point.
         """
         tips = ((self._tips.get(one), limit) for one, limit in self.lineage(replid).items())
         return next((tip for tip, limit in tips if tip and tip.offset <= limit), None)
@@ -106,16 +99,14 @@ class Catalog:
         return self._latest
 
     def last_of(self, marks: Iterable[Mark]) -> Mark | None:
-        """Return the latest of `marks` (timestamped stream positions), or None if there are none.
+        """Return the most recent of the recorded points `marks`, or None if there are none.
 
-        Marks are compared by stream position, since a clock can step back. Positions cannot be
-        compared if their replication IDs have diverged or are unrelated. In that case, a mark is
-        older if the backup records its ID as superseded (`Ended`). Otherwise the timestamps decide.
-
-        O(marks + replication IDs * ancestors per ID)
+        Replication offsets decide where possible, because the clock can step back. Timestamps are
+        the last resort. O(marks + replication IDs * ancestors per ID)
         """
         tips: dict[str, Mark] = {}
         _advance_tips(tips, marks)
+        # An ID's last mark loses if another ID continues from it, or if it has an `Ended` record.
         superseded = {
             tips[replid]
             for tip in tips.values()
@@ -126,10 +117,10 @@ class Catalog:
         return max(tips.values(), key=lambda tip: (tip not in superseded, tip), default=None)
 
     def ends(self) -> list[Mark]:
-        """Return the last recorded point of each abandoned replication history, in time order.
+        """Return the last point of each replication ID that is a dead end, in time order.
 
-        A history is the stream of one replication ID. It is abandoned if no other history continues
-        from its last point, and that point is not the catalog's latest. O(histories²)
+        For example, an old primary's ID is a dead end if a failover discarded its last writes. The
+        backup's latest point is never included. O(replication IDs²)
         """
         tips = self._tips.values()
         return sorted(
@@ -155,10 +146,10 @@ class Catalog:
         return is_named or any(one.replid == replid for one in self.snapshots)
 
     def lineage(self, replid: str, offset: int = sys.maxsize) -> dict[str, int]:
-        """Return {replication ID: last offset} for the streams that lead to `replid` at `offset`.
+        """Return `replid` and its ancestors, each with the offset up to which its stream applies.
 
-        For example, if B branched from A at offset 100, `lineage(B, 150)` is {B: 150, A: 100}. No
-        offset in the result exceeds `offset`. O(ancestors)
+        For example, if a failover started ID B from ID A at offset 100, then `lineage(B, 150)` is
+        {B: 150, A: 100}, and `lineage(B, 80)` is {B: 80, A: 80}. O(ancestors)
         """
         limits = {replid: offset}
         while (branch := self.branches.get(replid)) and branch.parent not in limits:
@@ -191,10 +182,9 @@ class Catalog:
         return offset
 
     def covers(self, mark: Mark) -> bool:
-        """Return whether the backup can restore the data as of `mark`, a replication position.
+        """Return whether the backup can restore the point in time `mark`. O(snapshots + gaps)
 
-        It can if it has a snapshot from no later than `mark`, and the whole replication stream from
-        that snapshot to `mark`. O(snapshots + gaps)
+        That takes a snapshot at or before `mark`, and the whole replication stream between them.
         """
         bases = self.bases(mark.replid, mark.offset)
         return bool(bases) and self.reach(mark.replid, bases[0].offset) >= mark.offset
@@ -204,13 +194,12 @@ class Catalog:
     ) -> int | None:
         """Return the offset from which to resume with PSYNC, or None if a full sync is needed.
 
-        Each snapshot is followed by an unbroken range of the stored replication stream. The end of
-        any such range is a candidate. The result is the lowest candidate that is still in the
-        server's backlog, which begins at `backlog_start`.
-
-        Set `partial` if this catalog may omit the backup's older snapshots. The end of every stored
-        range is then a candidate. O(snapshots * gaps)
+        This is the lowest offset at which the stored stream breaks off, and which the server's
+        backlog still has. The backlog begins at `backlog_start`. Pass `partial` if this catalog may
+        lack some of the backup's snapshots. O(snapshots * gaps)
         """
+        # Only a range of the stream that follows a snapshot is worth continuing. With `partial`,
+        # any range may follow one.
         starts = [base.offset for base in self.bases(replid)]
         for history, limit in self.lineage(replid).items() if partial else ():
             starts += (start for start, _ in self._ranges.get(history, ()) if start <= limit)

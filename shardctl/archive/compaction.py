@@ -1,10 +1,10 @@
 """Merges a backup's small pieces of replication stream (segments) into larger objects (packs).
 
-Small packs are merged again if they fall in the same time window. A window is at most an hour long.
+Small packs are later merged again, with others from the same period of at most an hour.
 
-An object is deleted only after a pack that replaces it has been uploaded, verified and indexed.
-That pack has all the object's bytes and marks (pairs of time and offset). It is therefore safe for
-two backup processes to compact at once.
+A merge never loses data, even if two backup processes compact at once. The new pack gets all the
+bytes and restore points of the originals. They are deleted only after the pack has been uploaded,
+verified and added to the index.
 """
 
 from __future__ import annotations
@@ -164,14 +164,10 @@ def _plan(segments: Iterable[Segment]) -> Iterator[_Group]:
 
 
 def _split_at_gaps(segment: Segment) -> list[Segment]:
-    """Split a segment of the replication stream into parts, if it may span a gap in time.
+    """Split a segment whose restore points (marks) may have a gap in time between them.
 
-    Compaction merges segments into packs, and a pack must not span a gap. A segment's marks are its
-    recorded (time, offset) pairs. If the first and last are over MARK_SECONDS_MAX apart, return one
-    part per mark, so that the parts can go into different packs. The first part gets all the
-    stream's bytes.
-
-    Otherwise, or if `segment` is already a pack, return [segment].
+    Segments are merged into packs, and a pack must not span such a gap. So return one part per
+    mark, with all the data in the first part. If no split is needed, return [segment].
     """
     marks = sorted(segment.marks)
     if segment.is_pack or not marks or marks[-1].second - marks[0].second <= MARK_SECONDS_MAX:

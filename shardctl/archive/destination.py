@@ -91,10 +91,9 @@ class Destination:
             self.received.add(entry)
 
     def claim(self) -> None:
-        """Record which Sentinel group or server this backup belongs to.
+        """Record in the store which server or Sentinel group this backup belongs to.
 
-        The record goes to the backup store, and to the local upload queue (the spool). Call this
-        only after receiving data from the server, so that a refused sync leaves nothing behind.
+        Call this only once the server has sent data, so that a refused sync leaves nothing behind.
         Raises StoreError if another backup process is claiming the same empty store.
         """
         group, known = self.group, self.groups
@@ -125,12 +124,9 @@ class Destination:
             self._stopping.wait(self._audit())
 
     def load_catalog(self) -> set[str]:
-        """List the backup's objects in the store, and add them to two in-memory catalogs.
+        """List the store, and add its objects to the catalogs `stored` and `received`.
 
-        `self.stored` has the uploaded objects. `self.received` also has those that await upload.
-
-        Return the names of the store's `group-*` objects, which record the Sentinel groups or
-        servers that the backup belongs to.
+        Return the names of its `group-*` objects, which say whose backup the store holds.
         """
         names = list(self.store.names())
         groups, spool = {name for name in names if name.startswith(GROUP)}, self.spool
@@ -204,11 +200,12 @@ class Destination:
         return pause
 
     def upload(self, queue: deque[Entry]) -> None:
-        """Upload the spooled objects in `queue`, in order. This needs no connection to the server.
+        """Upload the local files in `queue` to the store, in order, and remove them from the queue.
 
-        Uploads are postponed while the store lacks its `group-*` object, which records the server
-        that the backup belongs to. Without that object, the store might be an unmounted volume.
+        Stop early if the store or the next file is not ready. This needs no connection to the
+        server.
         """
+        # A store without its group-* object might be an unmounted volume, so upload nothing to it.
         while queue and self.groups and not (self._is_vanished or self._awaits_snapshot(queue[0])):
             path = self.spool.path / queue[0].name
             if not path.exists():
@@ -238,10 +235,9 @@ class Destination:
             _log.info("Uploads have resumed")
 
     def _awaits_snapshot(self, entry: Entry) -> bool:
-        """Return whether `entry` must wait for a snapshot to be uploaded first.
+        """Return whether `entry` is stream data that builds on a snapshot not yet uploaded.
 
-        A segment of the replication stream can be replayed only on top of an earlier snapshot. If
-        the segment were uploaded first, a reader would conclude that the snapshot was lost.
+        It must wait for that snapshot, or a reader would conclude that the snapshot was lost.
         """
         if not (isinstance(entry, Segment) and self.spool.snapshots):
             return False
@@ -259,12 +255,10 @@ class Destination:
     def maintain(self, now: Mark) -> None:
         """Delete expired backup objects and merge small ones, if either task is due.
 
-        `now` holds the server's current time and replication offset.
-
-        Do nothing unless an audit has recently confirmed that the uploaded objects still exist.
-        Audits start only once replication has begun. So nothing is deleted while the server refuses
-        to replicate to this backup process.
+        `now` is the server's current time and replication offset.
         """
+        # Delete nothing unless a recent audit has checked the stored objects. Audits begin with
+        # replication, so nothing is deleted while the server refuses to replicate to us.
         if time.monotonic() > self.audited_until:
             return
         # Delete expired objects first, because compaction fails in a full store.
@@ -288,10 +282,9 @@ class Destination:
 
 
 def has_hole(catalog: Catalog, replid: str) -> bool:
-    """Return whether the backup is missing data needed to restore its latest writes.
+    """Return whether the backup lacks data needed to restore the latest writes under `replid`.
 
-    That is the case if `catalog` has no snapshot for the replication ID `replid`, or if the
-    replication stream has a gap after the newest snapshot.
+    Either there is no snapshot, or the replication stream has a gap after the newest one.
     """
     tip, bases = catalog.tip(replid), catalog.bases(replid)
     return not bases or (tip is not None and catalog.reach(replid, bases[0].offset) < tip.offset)

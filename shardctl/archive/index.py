@@ -1,14 +1,16 @@
-"""Maintains a backup's index: an object that holds the names of all the backup's packs.
+"""Maintains a backup's index, an object that lists all of the backup's packs.
 
 The replication stream is uploaded in small segments, which are later merged into packs. The index
 saves readers from listing the store's packs/ folder.
 
-An index is never modified, only replaced. A writer lists the existing indexes, then lists the
-packs, and stores a new index. Only then does it delete the old indexes and the objects that were
-merged into packs. Two concurrent writers may leave two indexes, so a reader takes their union.
+An index is never modified, only replaced. To replace it, a writer:
 
-A reader must list the objects outside packs/ before it reads the indexes. Otherwise it could miss a
-segment that is being merged into a pack.
+1. Lists the existing indexes.
+2. Lists the packs, and uploads a new index of them.
+3. Deletes the old indexes, and the objects that were merged into packs.
+
+Two concurrent writers may leave two indexes, so a reader takes their union. A reader must list the
+segments before it reads the indexes. Otherwise it could miss a segment merged in between.
 """
 
 from __future__ import annotations
@@ -27,11 +29,7 @@ INDEX: Final = "index-"
 
 
 def list_all(store: Store) -> list[str]:
-    """Return the names of all objects in a backup's store. Raises StoreError.
-
-    This includes the objects under packs/, which hold merged pieces of the replication stream. That
-    directory is listed directly, without relying on the backup's index of it.
-    """
+    """List every object in the store, including the packs/ folder. Raises StoreError."""
     return [*store.names(), *store.names(PACKS)]
 
 
@@ -47,10 +45,9 @@ def pack_names(store: Store) -> set[str]:
 
 
 def pack_summary(store: Store) -> list[Entry]:
-    """Return entries that say which ranges of the replication stream the backup's packs cover.
+    """Return the ranges of the replication stream that are stored in the packs/ folder.
 
-    A pack is an object merged from smaller pieces of the stream. The ranges come from the backup's
-    index, or from listing packs/ if there is no index. Raises StoreError.
+    The entries are meant for a `Catalog`, and need not name real objects. Raises StoreError.
     """
     if not (indexes := _read(store)):
         return list(parse(store.names(PACKS)))
@@ -64,14 +61,11 @@ def pack_summary(store: Store) -> list[Entry]:
 def write(
     store: Store, scratch: Path, added: Collection[str] = (), removed: Collection[str] = ()
 ) -> list[str]:
-    """Upload a new index for the backup. Return the old indexes' names, for deletion.
+    """Upload a new index of the packs/ folder, unless it is empty. Raises StoreError, OSError.
 
-    An index lists the backup's packs: objects that hold merged pieces of the replication stream. If
-    there are no packs, nothing is uploaded.
-
-    `added` and `removed` name packs that the caller has uploaded or is deleting, because the
-    store's listing may be out of date. `scratch` is a directory for temporary files. Raises
-    StoreError, OSError.
+    Return the names of the old indexes, which the caller must delete. `added` and `removed` name
+    objects that the caller has just uploaded or is about to delete, since a listing may not show
+    that yet. `scratch` is a directory for temporary files.
     """
     old = list(store.names(INDEX))
     if packs := sorted({*store.names(PACKS), *added}.difference(removed)):
@@ -82,11 +76,7 @@ def write(
 
 
 def _read(store: Store) -> list[bytes]:
-    """Return the contents of each of the backup's index objects in `store`.
-
-    An index names the backup's packs, the large objects that hold merged parts of the replication
-    stream. Return [] if any index is corrupt, or disappears before it can be read.
-    """
+    """Return the contents of every index object, or [] if any is corrupt or has just vanished."""
     try:
         return [b"".join(unpack(store, name)) for name in list(store.names(INDEX))]
     except (MissingError, CorruptError):

@@ -20,15 +20,14 @@ UNREACHABLE_REPLICAS: Final = "1000000"
 
 
 def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
-    """Return the server's replication position, and prompt the continuous backup to upload.
+    """Return the server's current position, and make a running backup upload up to that point.
 
-    The result is (position, fields of INFO replication). A position is a time, a replication ID and
-    an offset. Call this before waiting for the backup to reach that position.
-
-    The prompt is a brief WAIT, which puts a REPLCONF GETACK into the replication stream. An idle
-    backup process then uploads what it has received, even if it is connected to a replica.
+    The result is (time and replication offset, fields of INFO replication). This does not wait for
+    the upload.
     """
     mark, info = read_position(client)
+    # WAIT puts a REPLCONF GETACK into the replication stream. That makes an idle backup process
+    # upload what it has received, even if it is connected to a replica.
     with contextlib.suppress(ServerError):
         client.call("WAIT", UNREACHABLE_REPLICAS, "200")
     return mark, info
@@ -67,13 +66,13 @@ class Link(ReplicationClient):
             raise
 
     def announce(self) -> None:
-        """Register this continuous backup with the server, so that INFO reports the backup's age.
+        """Register this backup with the server, without starting replication.
 
-        This sends a special PSYNC that starts no replication stream. A shardis 0.3.0 server does
-        not recognize it, and starts a full sync. To keep such a sync tiny, a REPLCONF first asks
-        for only the function libraries, and no keys.
+        The server's INFO then reports the backup's age.
         """
         self._introduce()
+        # shardis 0.3.0 does not know the special PSYNC below, and starts a full sync. Keep that
+        # sync tiny by asking for only the function libraries.
         self._call("REPLCONF", "capa", "eof", "rdb-only", 1, "rdb-filter-only", "functions")
         self._call("PSYNC", ANNOUNCE, -1)
 

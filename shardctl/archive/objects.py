@@ -70,21 +70,17 @@ class Segment(NamedTuple):
 
     @property
     def is_pack(self) -> bool:
-        """Whether this piece of the replication stream is a pack, which spans a time range.
+        """Whether this is a pack: an object that covers a range of time without gaps.
 
-        A pack is made by merging smaller segments, or to cover a time when the server was idle. The
-        first line of a pack's content lists all its marks. A mark is a time, with the replication
-        offset that the server had reached by then.
+        A pack is made by merging smaller segments, or to cover a time when the server was idle.
         """
         return not self.name.startswith("stream-")
 
     @property
     def spans(self) -> list[tuple[Mark, Mark]]:
-        """The gap-free time ranges that this segment is known to cover, as (first, last).
+        """The ranges of time that this object covers without a gap, each as (first, last).
 
-        Each end is a `Mark`: a time with its replication offset. A pack (a segment that was merged
-        from smaller ones, or written for an idle period) has one range, from its first mark to its
-        last. Any other segment has a zero-length range, (mark, mark), for each of its marks.
+        A merged object (a pack) has one range. Any other has (mark, mark) for each of its marks.
         """
         if self.is_pack and self.marks:
             return [(self.marks[0], self.marks[-1])]
@@ -102,10 +98,9 @@ class Branch(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """A backup record which says that the replication ID `replid` was superseded at `offset`.
+    """A record that the replication ID `replid` was replaced by a newer one at `offset`.
 
-    Timestamps normally show which ID is the newest. This record is needed only if the clock has
-    stepped back, so that an old ID has later timestamps than the current one.
+    It is written only if the clock has stepped back. Otherwise timestamps show which ID is newer.
     """
 
     offset: int
@@ -174,14 +169,10 @@ def stream_order(mark: Mark) -> tuple[int, int]:
 def pack_head(
     replid: str, start: int, end: int, time_ms: int, marks: Collection[Mark]
 ) -> tuple[str, bytes]:
-    """Return (object name prefix, header line) for a pack, which merges several segments.
+    """Return (name without checksum, first line) for a pack: an object of merged stream data.
 
-    The pack holds the replication stream from offset `start` to `end`. `marks` are its (time,
-    offset) pairs. The header lists them all, and the name only the first and last.
-
-    The header also holds a random ID, which changes the checksum in the full object name. This
-    makes every pack's name unique, even for the same data. If names could be reused, two backup
-    processes could each delete the other's copy of that data.
+    The pack holds the offsets from `start` to `end`. `marks` are its restore points. The first line
+    lists them all, and the name only the first and last.
     """
     ordered = sorted(marks)
     ends = {*ordered[:1], *ordered[-1:]}
@@ -189,6 +180,8 @@ def pack_head(
         ends |= {min(ordered, key=stream_order), max(ordered, key=stream_order)}
     steps = list(pairwise([Mark(0, replid, 0), *ordered]))
     head = {
+        # This makes the checksum, and so the name, unique even for the same data. If names could
+        # repeat, two backup processes could each delete the other's copy of that data.
         "id": os.urandom(8).hex(),
         "times": [after.time_ms - before.time_ms for before, after in steps],
         "offsets": [after.offset - before.offset for before, after in steps],
@@ -273,11 +266,10 @@ def unpack(store: Store, name: str) -> Iterator[bytes]:
 
 
 def read_segment(store: Store, segment: Segment) -> tuple[list[Mark], bytes]:
-    """Download one stored piece of the replication stream, and return (marks, stream bytes).
+    """Download a piece of the replication stream, and return (restore points, stream bytes).
 
-    Each mark pairs a time with the offset that the server had reached by then. The list is
-    complete, unlike `segment.marks`, which has only the marks encoded in the object's name. Raises
-    ArchiveError, OSError.
+    This gives all its restore points, whereas `segment.marks` may have only the first and last.
+    Raises ArchiveError, OSError.
     """
     data = b"".join(unpack(store, segment.name))
     if not segment.is_pack:

@@ -38,10 +38,8 @@ class Period:
 class Archive:
     """A read-only view of a continuous backup, as listed at one moment.
 
-    A backup stores the replication stream in small objects (segments), and later merges them into
-    larger ones (packs). The view keeps working during such merges. By default, the packs' names are
-    read from an index in the store. With `use_index=False`, they come from listing the store's
-    objects. Any method may raise ArchiveError.
+    It keeps working while the backup process merges objects. With `use_index=False`, it lists all
+    objects instead of trusting the backup's index. Any method may raise ArchiveError.
     """
 
     def __init__(self, store: Store, *, use_index: bool = True) -> None:
@@ -79,11 +77,9 @@ class Archive:
         return list(filter(self._is_retained, marks))
 
     def first_mark_from(self, offset: int, until: Mark) -> Mark:
-        """Return the first mark at or after `offset` in the replication stream.
+        """Return the first restore point at or after the replication offset `offset`.
 
-        A mark records the offset that the server had reached at a certain time. The search covers
-        only the history that leads to the mark `until`: its replication ID and that ID's ancestors,
-        up to `until.offset`. Return `until` if no earlier mark qualifies.
+        Only points that lead up to the point `until` count. If there is none, return `until`.
         """
         limits = self.catalog.lineage(until.replid, until.offset)
         later = [until, *self.outline]
@@ -123,13 +119,13 @@ class Archive:
         return f"{self.store}/stream-{replid}-{end:016}-* is missing"
 
     def lost_segments(self, since_ms: int, until_ms: int) -> Iterator[str]:
-        """Yield an error message for each gap where the backup has lost replication stream data.
+        """Yield an error message for each piece of the stream that has vanished from the store.
 
-        Only the time from `since_ms` to `until_ms` is checked. A gap that ends at a snapshot is not
-        a loss, because the backup process takes a new snapshot whenever it misses part of the
-        stream. Any other gap means that a stored piece of the stream has disappeared.
+        Only the time from `since_ms` to `until_ms` is checked.
         """
         for segment in self.segments:
+            # The backup process takes a snapshot whenever it misses part of the stream. So if a
+            # segment's start cannot be restored, something before it was stored and then lost.
             start = Mark(segment.time_ms, segment.replid, segment.start)
             times = [segment.time_ms, *(mark.time_ms for mark in segment.marks)]
             is_wanted = since_ms <= max(times) and min(times) <= until_ms
@@ -170,11 +166,10 @@ class Archive:
         return periods
 
     def ended(self) -> list[Mark]:
-        """Return the restorable end points of the backup's abandoned replication histories.
+        """Return the last point of each replication ID that is a dead end, if it can be restored.
 
-        A history is the stream of one replication ID. It is abandoned if no other history continues
-        from its end, as when a failover discards its last writes. The backup's latest point is
-        never included.
+        For example, an old primary's ID is a dead end if a failover discarded its last writes. The
+        backup's latest point is never included.
         """
         return list(filter(self.catalog.covers, self.catalog.ends()))
 
@@ -182,10 +177,10 @@ class Archive:
         return self.catalog.is_abandoned(mark), self.problem(mark)
 
     def mark_at(self, second: int | None) -> Mark:
-        """Return the recorded position (mark) to restore for the Unix time `second`.
+        """Return the last restore point at or before the Unix time `second`.
 
-        This is the last mark at or before `second`, or the latest mark if `second` is None. Raises
-        ArchiveError if the backup does not cover that time.
+        If `second` is None, return the backup's latest point. Raises ArchiveError if the backup
+        does not cover that time.
         """
         if second is None:
             return self.latest
