@@ -1,7 +1,8 @@
-"""Converts a continuous backup into the base and incr files of an AOF.
+"""Converts a continuous backup into an AOF, so that a server can load it.
 
-A server expires no keys while it replays an AOF, so the commands find their keys even if the TTLs
-have run out since the backup.
+A snapshot becomes the AOF's base file, and the replication stream after it becomes the incr file.
+An AOF is used because no keys expire while it is replayed. Each command thus finds its keys, even
+if their TTLs have run out since the backup.
 """
 
 from __future__ import annotations
@@ -44,10 +45,10 @@ class Point(NamedTuple):
 
 
 def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flush: bool) -> Point:
-    """Write the AOF files `base` and `incr` for the dataset at the backup position `mark`.
+    """Write the dataset at the backup position `mark` to the AOF files `base` and `incr`.
 
-    With `before_flush`, stop just before the last FLUSHALL or FLUSHDB that precedes `mark`. Return
-    a description of the point in time reached. Raises ArchiveError, OSError.
+    With `before_flush`, stop just before the last FLUSHALL or FLUSHDB up to that position. Return
+    the point in time reached. Raises ArchiveError, OSError.
     """
     catalog, earlier = archive.catalog, archive.outline
     warnings: list[str] = []
@@ -85,11 +86,10 @@ def rebuild(archive: Archive, mark: Mark, base: Path, incr: Path, *, before_flus
 
 
 def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list[str]) -> Snapshot:
-    """Write `snapshot` to the file `base`, and return the snapshot that was actually used.
+    """Write `snapshot` to the file `base`, or an older snapshot if it is corrupt.
 
-    If `snapshot` is corrupt, fall back on an older one and append to `warnings`. The backup must
-    then have all the writes made between the two snapshots. Raises ArchiveError if no older
-    snapshot qualifies.
+    Return the snapshot that was written. Using an older one adds a message to `warnings`. Raises
+    ArchiveError if no older snapshot can replace a corrupt one.
     """
     try:
         with base.open("wb") as file:
@@ -99,6 +99,7 @@ def _write_base(archive: Archive, snapshot: Snapshot, base: Path, warnings: list
     except ArchiveError as error:
         catalog = archive.catalog
         older = [one for one in catalog.bases(snapshot.replid, snapshot.offset) if one < snapshot]
+        # An older snapshot only helps if the backup has all the writes between the two.
         if not older or catalog.reach(snapshot.replid, older[0].offset) < snapshot.offset:
             raise ArchiveError(f"{error}, and no older snapshot can replace it") from None
         warnings.append(f"{error}. Using the previous snapshot and the writes since.")
@@ -138,15 +139,13 @@ def write_commands(stream: Iterable[bytes], offset: int, database: int, path: Pa
 def split_writes(
     stream: Iterable[bytes], offset: int, first_database: Callable[[], int]
 ) -> Iterator[tuple[bytes, bool, Flush | None]]:
-    """Split a replication stream into pieces, and yield (data, is_complete, flush) for each.
+    """Yield the writes in a replication stream, in pieces of one or more whole commands.
 
-    `data` has one or more whole commands. PING and similar commands are dropped. `is_complete` is
-    False if `data` ends inside a MULTI block. `flush` describes the FLUSHALL or FLUSHDB that takes
-    effect with `data`, or is None.
+    Each item is (data, is_complete, flush). `is_complete` is False if `data` ends inside a MULTI
+    block. `flush` is the FLUSHALL or FLUSHDB that takes effect with `data`, if any.
 
-    `offset` is the replication offset at which the stream begins, and `first_database()` returns
-    the database selected there. It is called only if a FLUSHDB comes before any SELECT. Raises
-    ProtocolError.
+    The stream begins at the replication offset `offset`, with the database `first_database()`
+    selected. Raises ProtocolError.
     """
     scanner, in_multi = Scanner(bulk_bytes_max=BULK_BYTES_MAX), False
     database: int | None = None
@@ -165,7 +164,7 @@ def split_writes(
             in_multi = name == b"MULTI"
         elif name in FLUSHES:
             if name == b"FLUSHDB" and database is None:
-                database = first_database()
+                database = first_database()  # only on demand: it may need a download
             flushed.add(database if name == b"FLUSHDB" else None)
         if flushed and not in_multi:
             flush, flushed = Flush(flushed.pop() if len(flushed) == 1 else None, 0, offset), set()

@@ -97,10 +97,9 @@ class Receiver:
             destination.await_uploads()
 
     def _full_sync(self, first: Link, start: Mark) -> None:
-        """Receive a snapshot on the connection `first`, and the stream after it on a second one.
+        """Download the snapshot that is arriving on `first`, and follow the writes after it.
 
-        `start` is the snapshot's position. The two connections are read concurrently, so that a
-        busy server need not buffer the stream during the transfer.
+        `start` is the snapshot's position in the replication stream.
         """
         self._backoff_seconds = min(2 * self._backoff_seconds or 1, SYNC_BACKOFF_SECONDS_MAX)
         with self._destination.lock:
@@ -118,6 +117,8 @@ class Receiver:
                 "a new snapshot. If this recurs, raise repl-backlog-size",
                 format_time(last.second),
             )
+        # Read the stream on a second connection during the download, so that a busy server need not
+        # buffer it.
         with contextlib.closing(Link(first.target)) as link, ThreadPoolExecutor(1) as pool:
             if link.sync(start.replid, start.offset) or link.replid != start.replid:
                 raise ConnectionError("the server no longer has the writes after the snapshot")
@@ -260,16 +261,14 @@ class Receiver:
 
 
 def _new_branches(catalog: Catalog, info: dict[str, str], partial: bool) -> list[Branch]:
-    """Record the server's last change of replication ID in the backup's `catalog`, if it is new.
+    """Add the server's last change of replication ID to `catalog`, and return it in a list.
 
-    Such a change is called a branch, and is read from `info`, the server's INFO replication. Return
-    [branch] if it was added, and [] otherwise.
-
-    A branch from an ID that the catalog does not know is ignored. Pass `partial` to add it anyway,
-    when the catalog is incomplete because the backup store is unreachable.
+    Return [] if there is nothing to add. `info` is the server's INFO replication. `partial` means
+    that the catalog is incomplete, because the backup's storage is unreachable.
     """
     branch = branch_of(info)
     is_new = branch.offset >= 0 and branch.replid not in catalog.branches
+    # Ignore a change from an ID that was never backed up. A partial catalog cannot tell.
     if not is_new or not (partial or catalog.knows(branch.parent)):
         return []
     catalog.add(branch)
@@ -280,12 +279,9 @@ def has_stalled(idle_seconds: float, unanswered_seconds: float, timeout_seconds:
     """Return whether the replication link has been idle for so long that it should be closed.
 
     `idle_seconds` is the time since the stream last advanced or was known to be up to date.
-    `unanswered_seconds` is the time since the server last replied to INFO. The link has stalled
-    once both exceed about `timeout_seconds`.
-
-    A server that still replies may only be slow, so its link may idle for the longer of
-    STALL_SECONDS_MAX and `timeout_seconds`. After a disconnect, the server's backlog could
-    overflow, which would force a new snapshot.
+    `unanswered_seconds` is the time since the server last replied to INFO.
     """
     is_gone = min(idle_seconds, unanswered_seconds) > timeout_seconds + MARK_SECONDS_MAX
+    # A server that still replies may only be slow, so wait longer for it. After a disconnect its
+    # backlog could overflow, which would force a new snapshot.
     return is_gone or idle_seconds > max(STALL_SECONDS_MAX, timeout_seconds)

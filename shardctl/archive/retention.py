@@ -1,10 +1,11 @@
-"""Deletes the backup objects that are not needed to restore any time in the retention period.
+"""Deletes the old snapshots and replication stream of a continuous backup.
 
-The period counts recorded time, not wall-clock time: for 7 days, the newest 7 days' worth of
-replication stream is kept. So neither an outage nor a clock jump expires anything.
+It keeps what is needed to restore:
 
-The last restorable point of each former replication ID is kept too, however old it is. Use
-`shardctl backup --forget-before` to let such points expire.
+- Any time in the retention period. Only time that the backup has recorded counts: a period of
+  7 days keeps the newest 7 days' worth of stream. So an outage or a clock jump expires nothing.
+- The last state under each of the server's former replication IDs, such as the state before a
+  crash. These are kept until the operator runs `shardctl backup --forget-before`.
 """
 
 from __future__ import annotations
@@ -127,10 +128,9 @@ class _Plan:
                 self.unneeded.add(snapshot)
 
     def _keep_from(self, mark: Mark) -> None:
-        """Keep what is needed to restore the point `mark`, and later points of its replication ID.
+        """Keep the last snapshot at or before the position `mark`, and the stream after it.
 
-        That is the last snapshot at or before `mark`, and all data after that snapshot. If there is
-        no such snapshot, keep the stream from its start.
+        If there is no such snapshot, keep the stream from its start.
         """
         bases = self._catalog.bases(mark.replid, mark.offset)
         for history, limit in self._catalog.lineage(mark.replid).items():
@@ -149,11 +149,10 @@ class _Plan:
 
 
 def _window(catalog: Catalog, segments: list[Segment], now: Mark, seconds: float) -> set[Segment]:
-    """Return the stream segments to retain: the newest ones that together cover `seconds`.
+    """Return the newest `segments` that together cover at least `seconds` of the stream.
 
-    Gaps in the backup do not count towards `seconds`. A segment that is only partly in the period
-    is retained, so that the start of the period can be restored. Any segment whose timestamp is
-    within `seconds` of `now.time_ms` is retained too.
+    Gaps in the backup do not count towards that time. The result also has every segment whose
+    timestamp is within `seconds` of `now`.
     """
     depths = {replid: depth for depth, replid in enumerate(catalog.lineage(now.replid))}
     tips = {replid: catalog.tip(replid) for replid in {one.replid for one in segments}}
@@ -186,10 +185,10 @@ def _last_of_each(marks: list[Mark], is_wanted: Callable[[Mark], bool]) -> list[
 
 
 def _continued(catalog: Catalog, marks: list[Mark]) -> dict[str, int]:
-    """Return {ancestor replication ID: the last offset of its stream that `marks` build on}.
+    """Return, for each earlier replication ID, the last offset that the positions `marks` inherit.
 
-    Each mark is a restore point, with a replication ID and offset. For example, if ID B branched
-    from ID A at offset 100, a mark at offset 150 of B gives {A: 100}.
+    For example, if a failover changed the ID from A to B at offset 100, a mark at offset 150 of B
+    gives {A: 100}.
     """
     limits: dict[str, int] = {}
     for mark in marks:

@@ -49,10 +49,7 @@ class RetentionSetting:
         return [one[0] for one in found]
 
     def sync(self, store: Store, scratch: Path) -> None:
-        """Read the retention period from `store`, and write it back if it changed or vanished.
-
-        The first call saves the --retention value, if one was given and it differs from the stored
-        period. Any call saves the period again if it has disappeared from the store.
+        """Load the retention period saved in `store`, and save a new --retention value there.
 
         `scratch` is a directory for temporary files. Raises StoreError, OSError.
         """
@@ -61,6 +58,7 @@ class RetentionSetting:
             raise StoreError(f"the backup has vanished from {store}")
         old = self.read(names)
         version, before = self._stored
+        # Save a changed --retention value, or a period that has vanished from the store.
         if (self._is_pending and self.seconds != before) or (before and not old):
             put_text(store, f"retention-{version + 1}-{self.seconds}", "", scratch)
             self._stored = version + 1, self.seconds

@@ -1,9 +1,11 @@
 """Cuts a replication stream into segments, the pieces that are uploaded to a backup.
 
-Segments also hold *marks*. A mark records the server's replication offset at a given time, so that
-a restore can stop at that time. A mark is added once the data up to its offset has been received.
+The stream has no timestamps, but a restore must be able to stop at a given time. So the server's
+replication offset is sampled once per second. Each sample, a time and an offset, is called a mark.
+It is stored in a segment once the stream has been received up to that offset.
 
-While no writes arrive, segments are finished less often, since the backup is still up to date.
+A segment normally ends after MARKS_PER_SEGMENT marks. While no writes arrive, segments stay open
+longer, since there is no new data to upload.
 """
 
 from __future__ import annotations
@@ -49,11 +51,9 @@ class Segmenter:
 
     @property
     def idle_until_ms(self) -> int | None:
-        """The Unix time in ms up to which the server is known to have had no writes, or None.
+        """The Unix time in ms up to which the current segment is known to have no writes.
 
-        This covers the stream from the start of the current segment. A segment normally ends after
-        MARKS_PER_SEGMENT offset samples, and stays open longer only while the server is idle. The
-        value is None if the segment has fewer samples than that.
+        None unless the segment is being kept open because the server is idle.
         """
         return self._marks[-1].time_ms if len(self._marks) >= MARKS_PER_SEGMENT else None
 
@@ -68,24 +68,15 @@ class Segmenter:
             self.seal()
 
     def flush(self) -> None:
-        """Finish and write the current segment if it has at least MARKS_PER_SEGMENT marks.
-
-        A mark is a periodic sample of the server's replication offset. A segment normally ends at
-        that many marks, so this only affects one that was kept open longer because no writes
-        arrived.
-        """
+        """End and write the current segment if it was kept open because the server was idle."""
         if len(self._marks) >= MARKS_PER_SEGMENT:
             self.seal()
 
     def take_marks(self, pending: deque[Mark], lineage: dict[str, int]) -> None:
-        """Move marks from `pending` to the current segment, once the stream reaches their offsets.
+        """Move offset samples from `pending` to the current segment once the stream reaches them.
 
-        A mark records the replication ID and offset that the server had reached at some time.
-        `lineage` maps the stream's current and earlier replication IDs to the last valid offset of
-        each.
-
-        Marks that are not on this stream are dropped: those whose ID is not in `lineage`, and those
-        whose offset is before the stream's start or past the last valid one.
+        Samples that do not belong to this stream are dropped. `lineage` maps each replication ID
+        that the stream has had to its last valid offset.
         """
         while pending:
             mark = pending[0]

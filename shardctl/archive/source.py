@@ -76,14 +76,10 @@ class Source:
             return any(map(destination.received.knows, replids))
 
     def _admit(self, client: Client, info: dict[str, str]) -> str:
-        """Check that the existing backup belongs to this server, and return the server's name.
+        """Raise ArchiveError if the existing backup belongs to another server.
 
-        The name is the --group option if given, else the server's Sentinel group, else its address.
-
-        A backup made under another name must contain the server's replication ID. For a promoted
-        replica, the ID from before the promotion is enough. But if its old primary kept running,
-        the replica is a separate copy of the data, and is refused. Raises ArchiveError if the check
-        fails.
+        Otherwise return the name that identifies this server in the backup: the --group option,
+        else its Sentinel group, else its address.
         """
         destination = self._destination
         group = self._group_name or admission.default_group(client, self.target)
@@ -99,6 +95,9 @@ class Source:
             destination.spool.set_group(name)
             return group
         catalog = destination.copy_received()
+        # A backup made under another name must have the server's replication ID. For a promoted
+        # replica, its previous ID is enough. But if the old primary kept running, the replica is a
+        # separate copy of the data, and is refused.
         if groups and not admission.shares_history(client, info, catalog):
             if not admission.was_promoted(client, info, catalog):
                 raise admission.refusal(destination.store, groups)
@@ -131,11 +130,10 @@ class Source:
                     return  # a load balancer may have left this connection on an old primary
 
     def announce(self) -> None:
-        """Register this backup with the primary if unreachable storage keeps it from starting.
+        """Tell the primary about this backup if it cannot start because its storage is unreachable.
 
-        Otherwise the primary would not know of the backup, and INFO could not show that it is
-        failing. This waits for the first attempt to list the storage. It does nothing if the
-        listing succeeded, or if the backup is already streaming.
+        This lets the primary's INFO show that the backup is failing. The call blocks until the
+        first attempt to reach the storage has ended.
         """
         self._destination.listing_tried.wait()
         if self.streaming or self._destination.groups is not None:

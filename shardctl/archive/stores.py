@@ -40,19 +40,17 @@ class MissingError(StoreError):
 
 
 class Store(Protocol):
-    """The interface of the storage that holds a backup's objects, such as an S3 bucket.
+    """The interface to the storage that holds a backup's objects: a directory or an S3 bucket.
 
-    Every method raises StoreError on failure. Writing an object is atomic and durable.
-
-    An object's name may include one folder, as in `packs/NAME`. An object's *stamp* is a string of
-    metadata, such as size and mtime, that changes when the object is modified.
+    An object's name may include one folder, as in `packs/NAME`. Every method raises StoreError on
+    failure.
     """
 
     def names(self, prefix: str = "") -> Iterator[str]: ...
-    def stamps(self, prefix: str = "") -> Iterator[tuple[str, str]]: ...
+    def stamps(self, prefix: str = "") -> Iterator[tuple[str, str]]: ...  # (name, stamp); see `put`
     def read(self, name: str) -> Generator[bytes, None, None]: ...
     def put(self, name: str, file: Path) -> str:
-        """Store a file as the object `name`, and read it back to verify it.
+        """Store `file` as the object `name`, atomically and durably, and read it back to verify it.
 
         Return the object's stamp, a string that changes when the object is modified.
         """
@@ -250,11 +248,9 @@ class S3Store:
         return _resuming(read_from)
 
     def put(self, name: str, file: Path) -> str:
-        """Upload a file, read it back to verify it, and return its stamp (size and ETag).
+        """Upload `file` as the object `name`, and read it back to verify it.
 
-        By default boto3 sends a checksum, which S3 Object Lock requires. However, some S3 services
-        corrupt such uploads by storing the aws-chunked framing with the data. So if verification
-        fails, checksums are turned off and the upload is retried once.
+        Return the object's size and ETag as one string.
         """
         client, key = self._client, self._prefix + name
         reply: dict[str, Any] = {}
@@ -262,6 +258,8 @@ class S3Store:
             client.upload_file(str(file), self._bucket, key, Config=self._transfer)
             if _equals(self._read(name, reply), file):
                 return f"{file.stat().st_size} {reply.get('ETag', '').strip(QUOTE)}"
+        # By default boto3 sends a checksum, which S3 Object Lock requires. But some S3 services
+        # then store the aws-chunked framing with the data, so retry once without checksums.
         if client is self._first_client:
             self._client = self._connect(request_checksum_calculation="when_required")
             return self.put(name, file)

@@ -36,10 +36,10 @@ class SpoolFull(OSError):
 
 
 class UploadQueue(Spool):
-    """A local directory (the spool) of backup objects that are waiting to be uploaded.
+    """A queue of backup objects that are waiting to be uploaded, stored as local files.
 
-    It is created in `parent`, or in the system's temporary directory. If an earlier backup process
-    left files there for the same `destination`, they are queued again.
+    Its directory is created in `parent`, or in the system's temporary directory. Files that an
+    earlier process left there for the same `destination` are queued again.
     """
 
     def __init__(self, parent: Path | None, destination: str, bytes_max: int) -> None:
@@ -80,8 +80,7 @@ class UploadQueue(Spool):
     def set_group(self, name: str) -> None:
         """Record on disk which server the queued files came from, for the next backup process.
 
-        `name` is `group-` plus a hash that identifies the server or its Sentinel group. The backup
-        store identifies the server by the same name. Pass "" to clear the record.
+        `name` identifies the server or its Sentinel group, as `group-HASH`. "" clears the record.
         """
         if name:
             (self.path / name).touch()
@@ -95,13 +94,12 @@ class UploadQueue(Spool):
         super().require_room(size, share)
 
     def stage(self, stem: str, chunks: Iterable[bytes], share: float = 1.0) -> Entry:
-        """Compress `chunks` into a new backup object on local disk, and return its catalog entry.
+        """Compress `chunks` into a local file whose name starts with `stem`, and return its entry.
 
-        The object's name starts with `stem`. It is queued for upload only when `commit` is called;
-        a crash before that discards it.
+        Pass the entry to `commit` to queue it for upload. A crash before that discards the file.
 
-        Raises SpoolFull if the disk is full, or if the queue's directory would grow beyond `share`
-        times its size limit. Raises OSError for other failures.
+        Raises SpoolFull if the disk is full, or if the queue would exceed the fraction `share` of
+        its size limit. Raises OSError for other failures.
         """
         try:
             file = SpoolFile(self, f"{PARTIAL}{stem}", share)

@@ -1,10 +1,10 @@
-"""Turns MONITOR lines into workload totals and a sample of requests.
+"""Summarizes a workload from its MONITOR output, for `shardctl assess`.
 
-The sample is used to predict how many shards `shards auto` would choose.
+The lines are grouped into requests. A request is a single command, a script with the commands that
+it calls, or a whole MULTI/EXEC block.
 
-A request is a single command, a script with the commands that it calls, or a whole MULTI/EXEC
-block. MONITOR shows no durations, so execution times are estimated from measured constants such as
-COMMAND_US.
+All requests are counted, and a random sample is kept to predict how many shards the workload could
+use. MONITOR shows no durations, so execution times are estimated from constants such as COMMAND_US.
 """
 
 from __future__ import annotations
@@ -193,10 +193,10 @@ class Profile:
         return command
 
     def _request(self, line: Line, command: Command | None) -> Draft | None:
-        """Return the request that a MONITOR line belongs to, or None if it is not sampled.
+        """Return the sampled request to which `line` must be added, or None.
 
-        The commands between MULTI and EXEC form one request. The lines for MULTI, EXEC, DISCARD,
-        WATCH, UNWATCH and RESET only update the client's state, and return None.
+        None means that the request is not in the sample, or that the line only controls a
+        transaction, as MULTI and WATCH do.
         """
         client = self._client(line.client)
         if line.name == "MULTI":

@@ -49,16 +49,11 @@ class Speed(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Spanning:
-    """The percentages of all requests that would use several shards, for three kinds of request.
+    """The percentages of all requests that would use several shards, by kind of request."""
 
-    In a `dependent` request, such as LMOVE or a script, one shard needs another's data. In an
-    `independent` one, such as MGET, each shard runs its part by itself. `transactions` are
-    MULTI/EXEC blocks of independent commands.
-    """
-
-    dependent: float
-    transactions: float
-    independent: float
+    dependent: float  # one shard needs another's data, as in LMOVE or a script
+    transactions: float  # MULTI/EXEC blocks of independent commands
+    independent: float  # each shard runs its part by itself, as in MGET
 
     @classmethod
     def of(cls, forecast: Forecast, shards: int) -> Spanning:
@@ -78,10 +73,9 @@ class Verdict:
 
 
 def fixed_shards(cpus: int) -> int:
-    """Return the shard count that the assessment assumes for a machine with `cpus` CPUs.
+    """Return the shard count to assume when estimating cross-shard requests on `cpus` CPUs.
 
-    This is the largest count that a server with `shards auto` would grow to. It is at least two, so
-    that requests can span shards.
+    This is the most that `shards auto` would use, but at least two.
     """
     return max(default_shards(cpus=cpus), 2)
 
@@ -118,10 +112,10 @@ def judge(profile: Profile, sample: Sample, statistics: Statistics, cpus: int) -
 
 
 def _saturation(profile: Profile, statistics: Statistics, redis_us: float) -> tuple[bool, str]:
-    """Return whether Redis is limited by its single core, and the evidence as report text.
+    """Return whether Redis is limited by its single core, and an explanation for the report.
 
-    `redis_us` is the estimated CPU time that Redis spent on the captured commands. It is used only
-    if `statistics` has no CPU usage.
+    If `statistics` has no CPU usage, judge by `redis_us`, the estimated CPU time of the captured
+    commands.
     """
     if statistics.cpu_share is not None:
         is_saturated = statistics.cpu_share >= SATURATED
@@ -164,10 +158,10 @@ def _limits(profile: Profile, cpus: int, gain: float) -> Iterator[tuple[Speed, s
 
 
 def _losses(profile: Profile, statistics: Statistics) -> Iterator[tuple[Speed, str]]:
-    """Yield a verdict and an explanation for each kind of traffic that Redis may serve faster.
+    """Yield (verdict, explanation) for each kind of traffic that Redis may serve faster.
 
-    The verdict is SLOWER if that traffic dominates the workload. Otherwise it is FASTER, which here
-    only means "no objection": the overall verdict is the worst one, so FASTER never changes it.
+    The verdict is SLOWER if that traffic dominates the workload. Otherwise it is FASTER, which has
+    no effect, because the worst verdict wins.
     """
 
     def speed(share: float) -> Speed:

@@ -78,8 +78,9 @@ class Client:
     def __init__(self, target: Target, *, exact: bool = False) -> None:
         """Connect, and authenticate if `target` has credentials. Raises OSError, ServerError.
 
-        Replies are decoded as UTF-8, and invalid bytes are replaced. With `exact`, they become
-        surrogates instead, so a reply can be sent back unchanged but must be escaped for printing.
+        Replies are decoded as UTF-8, with U+FFFD for invalid bytes. `exact` preserves those bytes
+        with "surrogateescape", so that binary data can be sent back unchanged. Such replies must be
+        escaped before printing.
         """
         self.target = target
         errors = "surrogateescape" if exact else "replace"

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 
 def printable(text: str | bytes) -> str:
-    r"""Replace each byte that is not part of a printable UTF-8 character with \xHH. O(length)
+    r"""Escape unprintable characters and invalid UTF-8 in `text` as \xHH, byte by byte. O(length)
 
-    This covers terminal controls, line separators, and bidirectional and zero-width formatting.
-    Backslashes are not escaped, so escaping twice is harmless, but two different inputs may give
-    the same result.
+    Terminal controls, line separators, and bidirectional and zero-width characters are all escaped.
+    Backslashes are not, so a second call changes nothing, but the escaping cannot be reversed.
     """
     if isinstance(text, bytes):
         text = text.decode("utf-8", "surrogateescape")

@@ -14,10 +14,10 @@ from shardctl.common.nodes import ClusterStatus, Node, take_cluster
 
 
 def connect_to_node(node: Node, cluster: ClusterStatus, seed: Target) -> Client:
-    """Connect to `node`, trying its possible addresses until one answers with its node ID.
+    """Connect to the cluster node `node`, trying its addresses until one answers with its ID.
 
-    `seed` is the address that reported `cluster`, and supplies the credentials and TLS options. If
-    all addresses fail, the first error is raised: OSError, ProtocolError or ServerError.
+    `seed` is the server from which `cluster` was fetched. Its credentials and TLS options are
+    reused. If every address fails, raise the first error: OSError, ProtocolError or ServerError.
     """
     errors = []
     for address in dict.fromkeys(_addresses(node, cluster, seed)):

@@ -129,10 +129,9 @@ def take_cluster(client: Client) -> ClusterStatus:
 
 
 def visible_cluster(client: Client) -> ClusterStatus | None:
-    """Fetch the cluster's status, or return None if it is not available.
+    """Fetch the cluster's status, or return None if the server is not a cluster node.
 
-    That is the case if the server is not a cluster node, or replies with an error, as it does while
-    loading or when ACLs deny the commands.
+    Also return None for an error reply, such as LOADING or NOPERM.
     """
     try:
         return take_cluster(client) if is_node(client) else None

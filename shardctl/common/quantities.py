@@ -137,11 +137,10 @@ def _resolve(wall: datetime, zone: tzinfo | None) -> int:
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.1
-    """An option type that converts a duration such as `1h30m` to a number, measured in `unit`.
+    """A click option type that converts a duration such as `1h30m` to a number of `unit`s.
 
-    `minimum` and `maximum` are in `unit` too. With `bare`, a plain number is accepted and taken to
-    be in `unit`. With `whole`, fractions are rejected and the result is an int. With `echo`, a
-    value that the user gave is printed to stderr in words, to show how it was understood.
+    For example, with `unit="ms"`, both `2s` and `2000` give 2000. `minimum` and `maximum` are in
+    the same unit.
     """
 
     name = "duration"
@@ -152,9 +151,9 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
         maximum: float = math.inf,
         *,
         unit: str = "s",
-        bare: bool = True,
-        whole: bool = False,
-        echo: bool = False,
+        bare: bool = True,  # accept a number without a unit
+        whole: bool = False,  # reject fractions, and return an int
+        echo: bool = False,  # print to stderr how the user's value was understood
     ) -> None:
         self._minimum, self._maximum, self._unit_ms = minimum, maximum, UNIT_MS[unit]
         self._bare, self._whole, self._echo = bare, whole, echo

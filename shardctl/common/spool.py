@@ -1,8 +1,9 @@
-"""Buffers replicated data on disk, up to a limit, so that a slow consumer never stalls the server.
+"""Buffers replicated data on disk, so that a slow consumer never stalls the server that sends it.
 
-The directory of buffer files is called a spool. A continuous backup uses one file for each object
-to upload, and a migration uses one file for its whole replication stream. Nothing is fsynced here:
-a caller whose files must survive a crash syncs them once they are complete.
+A `Spool` is a directory with a size limit, and a `SpoolFile` is one buffer in it. A continuous
+backup has a file for each pending upload. A migration has one file for its whole stream.
+
+Nothing is fsynced here. A caller whose files must survive a crash has to sync them itself.
 """
 
 from __future__ import annotations
@@ -28,11 +29,12 @@ class Spool:
         self._lock = threading.Lock()
 
     def require_room(self, size: int, share: float) -> None:
-        """Raise the exception made by `overflow` if the spool has no room for `size` more bytes.
+        """Raise the `overflow` error if the directory has no room for `size` more bytes.
 
-        `share` is the fraction of the size limit that may be used. Files that are still being
-        written do not count as used space.
+        `share` is the fraction of the size limit that may be used.
         """
+        # `_bytes` omits files that are still being written, so that a growing snapshot cannot take
+        # the space that the replication stream needs.
         if self._bytes + size > share * self._bytes_max:
             raise self._overflow()
 
@@ -46,12 +48,11 @@ class Spool:
 
 
 class SpoolFile:
-    """A new buffer file in `spool`, a directory with a size limit. Methods may raise OSError.
+    """A FIFO byte buffer, stored in the new file `name` in the directory `spool`.
 
-    Any thread may append, but only one may read. An append fails if the space in use would exceed
-    `share` times the size limit. That space counts this file and all completely written files. It
-    omits other files that are still being written, so a growing snapshot cannot take the space that
-    the replication stream needs.
+    An append fails if this file and the directory's finished files would exceed the fraction
+    `share` of its size limit. Any thread may append, but only one may read. Methods may raise
+    OSError.
     """
 
     def __init__(self, spool: Spool, name: str, share: float = 1.0) -> None:

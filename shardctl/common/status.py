@@ -136,8 +136,8 @@ def _number(text: str) -> Any:
 def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> Status:
     """Parse the reply to INFO everything. Raises ProtocolError if the server is not shardis.
 
-    `now` is the monotonic time of the sample, by default the present. `tls_port` is the port that
-    was queried if it uses TLS, and 0 otherwise; it only appears in an error message.
+    `now` is the monotonic time of the sample, by default the present. For a TLS connection, pass
+    its port as `tls_port`, so that error messages name the right port.
     """
     info = parse_info(text)
     if info.get("redis_mode") == "sentinel":
@@ -176,12 +176,11 @@ def status_from(text: str, now: float | None = None, *, tls_port: int = 0) -> St
 
 
 def _require_main_port(info: dict[str, str], tls_port: int) -> None:
-    """Raise ProtocolError if INFO came from a single shard's port instead of the main port.
+    """Raise ProtocolError if `info` came from one shard's port instead of the server's main port.
 
-    In cluster mode each shard has its own port. INFO there has a line for that shard only, and none
-    for the workers. `tls_port` is only for the error message: it is the port that was queried if
-    that uses TLS, and otherwise 0.
+    The message names `tls_port` as the port that was queried, or INFO's tcp_port if that is 0.
     """
+    # In cluster mode each shard has its own port, where INFO lists only that shard and no workers.
     listed = [index for index in range(int(info["shards"])) if f"shard{index}" in info]
     if info.get("redis_mode") == "cluster" and len(listed) == 1 and "worker0" not in info:
         port = tls_port or int(info["tcp_port"])

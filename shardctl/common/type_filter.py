@@ -22,14 +22,11 @@ CHECKSUM_VERSION: Final = 5
 
 
 class TypeFilter:
-    """Filters keys of unsupported types out of one server's snapshot and replication stream.
+    """Removes keys of unsupported types from one server's snapshot and replication stream.
 
-    Pass the snapshot to `copy_snapshot`, then each command in order to `translate`.
-    `module_commands` are the lower-case names of the source server's module commands.
-
-    The callback `report(database, key, description)` is called for each key removed from the
-    snapshot. It is also called when a command is filtered out, unless a key of the same name was
-    removed earlier.
+    Pass the snapshot to `copy_snapshot`, then each command in order to `translate`. Removed keys
+    are passed to `report(database, key, description)`. `module_commands` are the lower-case names
+    of the commands that the server's modules add.
     """
 
     def __init__(
@@ -112,6 +109,6 @@ class TypeFilter:
         return [words]
 
     def _leave_out(self, key: bytes, what: str) -> None:
-        if key not in self.names:
+        if key not in self.names:  # report a name once, not for every command that uses it
             self.names.add(key)
             self._report(self._database, key.decode(errors="surrogateescape"), what)

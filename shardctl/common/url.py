@@ -10,12 +10,11 @@ URL_SYNTAX: Final = "redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
 
 
 def parse_url(text: str, syntax: str = URL_SYNTAX) -> tuple[dict[str, Any], int | None]:
-    """Parse a URL, and return the `Target` fields that it sets and its database number, if any.
+    """Parse a redis:// URL into (keyword arguments for `Target`, database number or None).
 
-    Raises ValueError. For a malformed URL, the message shows `syntax` as the expected form. It
-    never repeats the input, which may hold a password.
+    Raises ValueError, whose message may show `syntax` as the expected form.
     """
-    invalid = ValueError(f"expected {syntax}")
+    invalid = ValueError(f"expected {syntax}")  # never show `text`, which may hold a password
     try:
         url = urlsplit(text)
         port = url.port

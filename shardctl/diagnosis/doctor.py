@@ -611,8 +611,7 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
 def _examine_server(target: Target) -> tuple[str, list[Finding], str]:
     """Run all checks on a running server, and return (report title, findings, INFO text).
 
-    The INFO text has the sections that are needed to analyze cross-shard commands. It is "" if the
-    server is too unresponsive to be examined.
+    The INFO text has the stats on cross-shard commands. It is "" if the server is stuck.
     """
     with Client(target) as client:
         try:

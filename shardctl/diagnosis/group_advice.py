@@ -109,10 +109,10 @@ def sampled_requests(info: Mapping[str, str]) -> list[Request]:
 
 
 def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tuple[int, Rule]]:
-    """Return (count, rule) for the most useful key group rules, best first.
+    """Choose the key group rules that would keep the most `requests` on a single shard.
 
-    Such a rule gives the keys with a prefix an implied hash tag. `count` is the number of requests
-    that the rule helps to keep on one shard. `stored` is a sample of the server's keys.
+    Return (number of requests helped, rule) pairs, best first. `stored` is a sample of the server's
+    keys.
     """
     groups, _ = recommend(Sample(requests, [(key, 1) for key in stored]), NO_GROUPS)
     covered: Counter[Rule] = Counter()
@@ -148,8 +148,8 @@ def _shell_word(word: bytes) -> str:
 def _size(target: Target, rule: KeyGroups, frequent: set[bytes]) -> Size | None:
     """Estimate the number and size of the keys that `rule` matches, by scanning all databases.
 
-    `frequent` holds the keys that cross-shard requests use most. They are always measured, while
-    the other keys are sampled. Return None if the server refuses a command.
+    Sizes are measured for a random sample, and for every matching key in `frequent`. Return None if
+    the server refuses a command.
     """
     prefix = rule.rules[0].prefix
     hot = {key for key in frequent if key.startswith(prefix)}

@@ -1,7 +1,8 @@
-"""Recommends key groups to an operator: rules that give keys an implied hash tag by prefix.
+"""Recommends key group rules, which put related keys on one shard without renaming them.
 
-These are the rules that a server with `shards auto` would learn from its traffic. They are
-generalized so that none contains an identifier, such as the 1234 in `user:1234:cart`.
+For example, a rule can hash `user:1234:cart` and `user:1234:name` by `user:1234` alone, as a hash
+tag would. The rules are learned from sampled traffic, as a server with `shards auto` learns them.
+They are then generalized, so that none contains an ID such as 1234.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ IDENTIFIER: Final = re.compile(
 
 
 def recommend(sample: Sample, groups: KeyGroups) -> tuple[KeyGroups, int]:
-    """Return (`groups` plus the key group rules learned from `sample`, number of rules left out).
+    """Learn key group rules from the traffic in `sample`, and return `groups` with them added.
 
-    A rule is left out if its text would have to contain an identifier from a key name, such as a
-    user's number or email address.
+    Also return the number of rules that were withheld because they would reveal an ID from a key
+    name, such as a user's number or email address.
     """
     learned = learn_groups(sample, groups)
     # `shards auto` rejects a rule that puts most keys in one slot. For a queue we suggest it
@@ -58,17 +59,14 @@ def _with_hot_keys(sample: Sample) -> list[Request]:
 
 
 def _anonymous(rule: Rule, others: list[bytes]) -> Rule | None:
-    """Generalize a key group rule so that it contains no ID, such as a user number.
+    """Shorten a key group rule's prefix so that it names no particular user, queue or the like.
 
-    Such a rule gives an implied hash tag to the keys with a prefix. The prefix is cut before its
-    first ID: `user:42:` becomes `user:`. Return None if no prefix is left, or if the rule has a
-    fixed hash tag that contains an ID.
-
-    A prefix without an ID is shortened too if it covers only one group of keys. For example, "hash
-    `bull:mail:*` up to the second colon" covers one queue, so the prefix becomes `bull:`. But it is
-    kept if the shorter prefix would match a key in `others`, the sampled keys that no rule covers.
+    For example, `user:42:` becomes `user:`. Return None if no prefix is left, or if the rule's hash
+    tag contains an ID. `others` are the sampled keys that no rule matches.
     """
     prefix = _before_id(rule.prefix)
+    # A prefix may name a single group without containing an ID. For example, `bull:mail:`, hashed
+    # up to the second colon, is one queue. Shorten it to `bull:`, unless that matches other keys.
     names_one_group = rule.depth > 1 and prefix.count(rule.separator) == rule.depth
     if prefix == rule.prefix and names_one_group:
         family = prefix.removesuffix(rule.separator).rpartition(rule.separator)[0] + rule.separator

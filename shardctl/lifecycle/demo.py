@@ -51,13 +51,11 @@ class Member:
 
     @property
     def pid(self) -> int | None:
-        """The PID of this server or sentinel, or None if it has exited.
-
-        A live upgrade replaces the original process, so the PID is then read from the PID file.
-        That PID is trusted only if it is in the same Unix session as the original process.
-        """
+        """The current PID of this server or sentinel, or None if it has exited."""
         if self.process.poll() is None:
             return self.process.pid
+        # A live upgrade replaces the original process, so consult the PID file. Trust it only if
+        # that process is in the same Unix session as the original one.
         with contextlib.suppress(OSError, ValueError):
             pid = int(self.log.with_name(PID_FILE).read_text())
             state, _, _, session, *_ = Path(f"/proc/{pid}/stat").read_text().split(")")[-1].split()

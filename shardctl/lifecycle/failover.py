@@ -32,10 +32,10 @@ def failover(target: Target, as_json: bool, group: str) -> None:
 
 
 def move_primary_away(target: Target) -> None:
-    """Before a restart or upgrade, fail over to a replica if `target` is a primary with sentinels.
+    """Prepare for a restart or upgrade of `target`, by making sure that a replica takes over.
 
-    This applies only to servers with `sentinel-group`. A server newer than 0.3.0 fails over by
-    itself, so in that case this function only prints a notice.
+    Do nothing unless `target` is a primary that has replicas and `sentinel-group` set. If the
+    server will fail over by itself, only print a notice.
     """
     with Client(target) as client:
         if not _leads_group(client):
@@ -46,6 +46,7 @@ def move_primary_away(target: Target) -> None:
             err=True,
         )
         try:
+            # Servers newer than 0.3.0 fail over by themselves.
             if json.loads(call_admin(client, "UPGRADE-STATUS")).get("hands_over"):
                 return
         except ServerError:  # the ACL user may be allowed to restart, but not to upgrade
@@ -66,10 +67,10 @@ def _leads_group(client: Client) -> bool:
 
 
 def _switch(target: Target, group: str) -> tuple[str, str, str]:
-    """Run a coordinated failover, and return (group name, old primary, new primary).
+    """Have Sentinel fail over, and return (group name, old primary's address, new one's address).
 
-    `group` is the name under which Sentinel monitors the primary. If it is "", the name is detected
-    automatically. If the failover leaves the same primary in place, shardctl exits with an error.
+    `group` is Sentinel's name for the primary, or "" to detect it. Exit with an error if the
+    primary has not changed.
     """
     sentinel, own_group = _connect_to_sentinel(target)
     with sentinel:

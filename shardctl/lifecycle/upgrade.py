@@ -52,10 +52,10 @@ def upgrade(target: Target, as_json: bool, grace: int) -> None:
 
 
 def wait_for_upgrade(target: Target) -> dict[str, Any]:
-    """Poll SHARDIS UPGRADE-STATUS until the upgrade has ended, and return the final status.
+    """Wait for an upgrade to end, and return the server's last reply to SHARDIS UPGRADE-STATUS.
 
-    Either the old or the new server may answer. The status's "state" is "done", "failed", or
-    "interrupted" if the server exited and was restarted. Raises OSError if no server survives.
+    Its "state" is "done", "failed", or "interrupted" if the server exited and was restarted. Raises
+    OSError if the server does not come back.
     """
     seen = time.monotonic()
     while True:

@@ -81,10 +81,10 @@ class Budget:
     def read(
         self, commands: Mapping[str, Sequence[str]], sizes: Sizes
     ) -> Iterator[tuple[str, Any]]:
-        """Run one command per key, in batches that fit the budget, and yield (key, reply).
+        """Run `commands`, one per key, in batches whose replies fit in the server's free memory.
 
-        `commands` maps each key to its command. `sizes` maps each key to its size in bytes. A key
-        is skipped if its reply is so large that buffering it would make the server evict keys.
+        Yield (key, reply). `sizes` has the estimated bytes of each key's reply. A key is skipped if
+        its reply alone would make the server evict keys.
         """
         for batch in self.batches({key: sizes[key] for key in commands if self.fits(sizes[key])}):
             replies = self._server.pipeline([commands[key] for key in batch])

@@ -88,11 +88,9 @@ class Completion:
             self._report.say("Persistence is disabled on the target: a restart will lose the data.")
 
     def _needs_snapshot(self) -> bool:
-        """Return whether the target must save an RDB snapshot for the data to survive a restart.
-
-        It must if it has save points. It also must if the migration turned on `appendonly`: until
-        the config file says so too, a restart would load the snapshot and ignore the AOF.
-        """
+        """Return whether the target needs an RDB snapshot for the data to survive a restart."""
+        # If the migration turned on appendonly, the config file may not say so yet. A restart would
+        # then load the snapshot and ignore the AOF.
         is_aof_new = "appendonly" in self._report.fields.get("copied_settings", ())
         return is_aof_new or bool(self._target.settings("save")["save"])
 

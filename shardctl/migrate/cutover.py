@@ -1,11 +1,10 @@
 """Switches writes from a migration's source to its target, losing no acknowledged write.
 
-    pause writes -> finish verifying -> fence the source -> catch up -> promote -> unpause
-
-The pause only keeps the data still while both sides are compared, and it may time out. Safety comes
-from the fence: a very high min-replicas-to-write, which makes the source reject every write. Once
-the fence is up, we read the source's replication offset and wait for the target to reach it. In a
-cluster the replicas are fenced too, so that a failover does not make the source writable again.
+1. Pause writes on the source with CLIENT PAUSE, and finish comparing the two sides.
+2. Fence the source: set min-replicas-to-write so high that it rejects every write. The pause is
+   not enough, because it may time out. In a cluster, fence the replicas too, in case of a failover.
+3. Read the source's replication offset, and wait for the target to reach it.
+4. Promote the target, and end the pause. The source stays fenced.
 """
 
 from __future__ import annotations
@@ -51,10 +50,9 @@ def cut_over(
 
     If a step before the promotion fails, the source accepts writes again.
 
-    `sources` are the source's primaries, and `standbys` are its other cluster nodes. `link` carries
-    the source's writes to the target. `busy` lists, for each primary, the keys that did not match
-    the target in an earlier comparison. They are compared again while writes are paused. Keys that
-    were skipped as unsupported are added to `left_out`.
+    `sources` are the source's primaries, and `standbys` are its other cluster nodes. `busy` has the
+    keys to compare once more, as returned by `Verifier.sample`. Keys that the migration skipped as
+    unsupported are added to `left_out`.
     """
     verifier, nodes = Verifier(sources, target, link), (*standbys, *sources)
     before = {node.address: node.settings(*FENCE) for node in nodes}
@@ -100,15 +98,14 @@ def _writes_paused(source: Server) -> Iterator[None]:
 
 
 def _lift_fence(before: dict[Target, dict[str, str]], undo: str) -> None:
-    """Make the servers that are being migrated from accept writes again.
+    """Let the source's nodes accept writes again, by restoring their settings from `before`.
 
-    `before` has the settings to restore on each server. This opens new connections, because the
-    existing ones may be in the middle of a reply. On failure it raises FenceError, whose message
-    tells the operator to run the command `undo`.
+    If that fails, raise FenceError, telling the operator to run the command `undo`.
     """
     errors = []
     for address, settings in before.items():
         try:
+            # Use a new connection, because the existing one may be in the middle of a reply.
             with Source(address) as source:
                 if source.settings(*settings) != settings:
                     source.configure(settings)

@@ -102,13 +102,11 @@ class Stream:
 
 
 class Feed(threading.Thread):
-    """A thread that acts as a replica of one of the primaries being migrated from.
+    """A thread that acts as a replica of the primary at `address`, and saves its data to disk.
 
-    It writes the RDB to the file `snapshot`, and appends later commands to `stream`, which all
-    Feeds share. If `types` is given, keys of unsupported data types are left out.
-
-    The thread runs until it is closed, or fails and sets `error`. Other threads only read its
-    attributes.
+    It writes the primary's RDB to the file `snapshot`, and appends the commands that follow to
+    `stream`. If `types` is given, keys of unsupported types are left out. The thread runs until it
+    is closed, or until it fails and sets `error`.
     """
 
     def __init__(
@@ -121,6 +119,7 @@ class Feed(threading.Thread):
         types: TypeFilter | None = None,
     ) -> None:
         super().__init__(daemon=True)
+        # Other threads may read the public attributes, but must not change them.
         self.address = address
         self.snapshot = snapshot
         self.snapshot_bytes = 0
@@ -130,7 +129,7 @@ class Feed(threading.Thread):
         self.types = types
         self.offset = 0  # the primary's replication offset up to which `stream` has its writes
         self.error: MigrationError | None = None
-        self._stream = stream
+        self._stream = stream  # shared by all Feeds
         self._is_cluster = is_cluster
         try:
             self._link = ReplicationClient(address)

@@ -45,9 +45,8 @@ def findings(target: Server, *, is_scan: bool) -> Iterator[Finding]:
 def await_replicas(target: Server, history: str) -> None:
     """Wait until all of the target's replicas have caught up, so that a failover loses no keys.
 
-    Disconnected replicas are waited for too, since one may have been promoted in the target's
-    place. `history` is the target's replication ID from earlier in the migration. Raises
-    MigrationError if the ID has changed, which means a failover, or on timeout.
+    `history` is the target's replication ID from earlier in the migration. Raises MigrationError if
+    the target has failed over since then, or on timeout.
     """
     goal = target.replication()
     deadline = time.monotonic() + target.address.timeout_seconds
@@ -56,6 +55,7 @@ def await_replicas(target: Server, history: str) -> None:
         now = replication_from(info)
         if now.link is not None or now.id != history:
             raise MigrationError("The target has failed over.")
+        # Wait for disconnected replicas too: one may have been promoted in the target's place.
         is_whole = _is_whole(info)
         if is_whole and all(one.offset >= goal.offset for one in now.replicas):
             return

@@ -1,10 +1,13 @@
 """Merges the data of a migration's source primaries into one replication stream for the target.
 
-    primaries --PSYNC--> feed.py --> merged snapshot, stream buffered on disk <--PSYNC-- target
+A replica can have only one primary, but a source cluster has several. So shardctl sits in between:
 
-The target is a real replica, rather than a primary that receives commands from a client. It
-therefore rejects other writers, and never expires a key while a write that extends the key's TTL
-is still in flight.
+1. It replicates each source primary (feed.py), and buffers their writes in one file.
+2. It merges their snapshots into one RDB file.
+3. It acts as the target's primary, and sends it that snapshot and then the buffered writes.
+
+The writes are not sent as client commands, because a replica is safer. It rejects other writers,
+and never expires a key while a write that extends the TTL is still on its way.
 
 This module needs the compiled extensions.
 """
@@ -47,10 +50,10 @@ SPOOL_BYTES_MAX: Final = 64 << 30
 
 @contextmanager
 def open_relay(topology: Topology, host: str, *, skips_types: bool = False) -> Iterator[Relay]:
-    """Start replicating every source primary, and yield a Relay for the target to replicate from.
+    """Start replicating the source's primaries, and yield a Relay that merges their data.
 
-    The Relay merges the primaries' data into one stream, and listens on a free port of `host`. With
-    `skips_types`, keys of unsupported types are filtered out.
+    The Relay listens on a free port of `host`, for the target to connect as its replica. With
+    `skips_types`, keys of unsupported types are left out.
     """
     with ExitStack() as stack:
         try:
@@ -161,10 +164,10 @@ class Relay(Link):
         return super().finish(sources, target)
 
     def left_out(self, source: Server) -> list[str] | None:
-        """Return the keys of `source` that may have been skipped because their type is unsupported.
+        """Return the keys of `source` that were skipped for having an unsupported type.
 
-        The list has every skipped key, but may also have keys that were copied. Return None if this
-        migration is not set to skip unsupported types.
+        The list may also name keys that were copied, as when a name was reused for another type.
+        Return None if the migration does not skip such types.
         """
         types = next(one for one in self._feeds if one.address == source.address).types
         if types is None:

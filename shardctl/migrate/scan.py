@@ -1,8 +1,9 @@
 """Runs a migration by SCAN, DUMP and RESTORE, for sources that forbid replication.
 
-The first pass copies while the source takes writes, so it misses some of those writes. Once the
-operator has stopped the writers, a second pass compares every key in both directions and repairs
-differences. That pass is repeated if the source's write counters changed while it ran.
+1. Copy all keys while the source still takes writes. This misses some of those writes.
+2. Ask the operator to stop the writers.
+3. Compare every key on both sides, and repair the target where it differs.
+4. Repeat step 3 if the source's stats show that it was written to in the meantime.
 """
 
 from __future__ import annotations
@@ -72,14 +73,13 @@ class ScanMigration:
         )
 
     def _complete(self, completion: Completion, sources: Sequence[Server], target: Server) -> None:
-        """Delete the checkpoint from the target, then run the migration's final steps and checks.
+        """Once all keys match, create the indexes, persist the data, and run the last checks.
 
-        The checkpoint goes first so that it is not persisted with the data. On a MigrationError it
-        is put back, so that the migration can resume.
+        On a MigrationError, the checkpoint is kept if possible, so that a rerun can resume.
         """
         checkpoint = Checkpoint.load(target, self.name) or Checkpoint(self.name)
         counters = [_write_counters(source) for source in sources]
-        Checkpoint.remove(target)
+        Checkpoint.remove(target)  # first, so that it is not persisted with the data
         try:
             recreate_rules(sources, target)
             completion.finish(sources[0], self.search)

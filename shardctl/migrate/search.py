@@ -154,8 +154,8 @@ def recreate_indexes(
 ) -> None:
     """Create the source's search indexes that the target lacks, and wait until all are built.
 
-    Synonyms are copied too. The indexes named in `skipped` are dropped from the target instead.
-    Raises MigrationError if an index cannot be built.
+    Synonyms are copied too. The indexes named in `skipped` are not created, and are dropped if the
+    target has them. Raises MigrationError if an index cannot be built.
     """
     wanted = {name: command for name, command in definitions(source) if name not in skipped}
     target.select(0)

@@ -86,11 +86,11 @@ class Server(Client):
             self._database = database
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Any]:
-        """Send the commands in one pipeline, and return their replies. Raise the first error.
+        """Send the commands in one pipeline, and return their replies.
 
-        A WRONGTYPE error is not raised, but returned among the replies as a ServerError. It is
-        expected, because a client may change a key's type during the migration.
+        Error replies are raised, except WRONGTYPE, which is returned in the list as a ServerError.
         """
+        # A client may change a key's type during the migration.
         return checked(self.call_all(commands), "WRONGTYPE")
 
     def info(self, *sections: str) -> dict[str, str]:

@@ -83,11 +83,10 @@ def _limits(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def is_higher(theirs: str, ours: str) -> bool:
-    """Return whether a limit is higher on the source (`theirs`) than on the target (`ours`).
+    """Return whether the source's value of a limit (`theirs`) is higher than the target's (`ours`).
 
-    Both are values of the same directive. If it has several limits, as client-output-buffer-limit
-    does, one higher limit is enough. 0 means unlimited. A percentage is not compared with a byte
-    count.
+    0 means unlimited. If the value lists several limits, as client-output-buffer-limit does, one
+    higher limit is enough.
     """
 
     def allowed(word: str) -> float:
@@ -101,6 +100,7 @@ def is_higher(theirs: str, ours: str) -> bool:
         allowed(one) > allowed(other)
         for one, other in zip(words, others, strict=False)
         if one.removesuffix("%").isdecimal() and other.removesuffix("%").isdecimal()
+        # A percentage cannot be compared with a byte count.
         if one.endswith("%") == other.endswith("%") or "0" in (one, other)
     )
 

@@ -54,17 +54,15 @@ class Link:
     def left_out(self, source: Server) -> list[str] | None:
         """Return the keys of `source` that may have been skipped for having an unsupported type.
 
-        Every skipped key is listed, but other keys may be too. Return None if the migration does
-        not filter keys, as with direct replication.
+        Direct replication cannot skip keys, so this base class returns None.
         """
         return None
 
 
 def follows(target: Server, source: Server) -> bool:
-    """Return whether `target` is a replica of `source`, or of a `shardctl migrate` relay.
+    """Return whether `target` is configured as a replica of `source`, directly or through shardctl.
 
-    A relay merges several sources into one replication stream. Any relay counts, including one from
-    an earlier run that `target` is still configured to replicate from.
+    Replicating from any run of `shardctl migrate` counts, even an earlier one.
     """
     link = target.replication().link
     return link is not None and (

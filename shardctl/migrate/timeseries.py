@@ -18,10 +18,10 @@ DRIFT_ADVICE: Final = "Have clients pass TIMESTAMP until the cutover, or use --m
 
 
 def may_drift(source: Server) -> bool:
-    """Return whether replication may give time series samples different timestamps.
+    """Return whether replicated time series samples may get other timestamps than on `source`.
 
-    That can happen if the source is not shardis and has run TS.INCRBY or TS.DECRBY. It may
-    replicate those commands without a timestamp, and the target then uses its own clock.
+    Redis may replicate TS.INCRBY and TS.DECRBY without a timestamp, so the target uses its own
+    clock. This is therefore True if `source` has run either command and is not shardis.
     """
     used = {name.lower() for name in source.optional_info("commandstats")}
     increments = used & {"cmdstat_ts.incrby", "cmdstat_ts.decrby"}

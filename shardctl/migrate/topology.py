@@ -84,6 +84,8 @@ def discover(seed: Source, previous: Topology | None = None) -> Topology:
     endpoint = previous.endpoint if previous else seed.address
     known = [*previous.primaries, *previous.standbys] if previous else []
     addresses = {address.node_id: address for address in known}
+    # Ask every node. Only the node itself lists the slots that it is migrating or importing, and a
+    # promoted node knows of its failover before the others do.
     for node in (*primaries, *standbys):
         with _connect(node, cluster, endpoint, addresses.get(node.id)) as source:
             _require_agreement(source, node)
@@ -98,11 +100,10 @@ def discover(seed: Source, previous: Topology | None = None) -> Topology:
 
 
 def _require_agreement(source: Source, expected: Node) -> None:
-    """Raise MigrationError unless the node `source` reports the ID and slots in `expected`.
+    """Raise MigrationError if the cluster node `source` is part of a resharding or failover.
 
-    Also raise if it is migrating or importing a slot. Call this for every node, because the other
-    nodes do not list a node's migrating and importing slots. They also learn of a failover later
-    than the promoted node does.
+    That is, if it is migrating or importing a slot, or reports another ID or other slots than
+    `expected`.
     """
     node = next(one for one in take_cluster(source).nodes if one.myself)
     if node.open_slots:

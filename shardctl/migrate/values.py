@@ -32,9 +32,9 @@ class Decoder:
     def contents(self, payload: str | None, expired_before_ms: int) -> object:
         """Decode a DUMP payload into a canonical form that can be compared with ==. O(size)
 
-        Hash fields that expire before the Unix time `expired_before_ms` are left out. If that
-        empties the hash, return None. A payload that is None or cannot be decoded is returned
-        unchanged.
+        Hash fields that expire before the Unix time `expired_before_ms` are left out. Return None
+        for a missing key or a hash with no fields left. Return `payload` itself if it cannot be
+        decoded.
         """
         if not self._restore(payload):
             return payload

@@ -18,10 +18,10 @@ SAMPLED_ELEMENTS: Final = 10_000
 
 
 def element_batches(server: Server, key: str, names: Sequence[str] | None) -> Iterator[list[str]]:
-    """Yield a vector set's element names in batches small enough for the server's free memory.
+    """Yield a vector set's element names, in batches that fit the server's free memory.
 
-    If `names` is given, yield only those names. Otherwise yield all of the set's names, which needs
-    VRANGE. On a server without VRANGE, yield a random sample instead.
+    Pass `names` to batch only those. Otherwise all elements are listed, or a random sample if the
+    server lacks VRANGE.
     """
     count = server.optional("VCARD", key)
     if not count:

@@ -1,11 +1,11 @@
 """Compares keys on a migration's source and target while the source takes writes.
 
-To keep each command short, a large value is compared only by its length and, where its elements
-are ordered, its first elements.
+1. Read a batch of keys from the source, wait for the target to catch up, and read them there.
+2. Retry the keys that differ, since they may have been written between the two reads.
+3. Compare the few that keep changing once more at the end, while writes are paused.
 
-A key that differs may simply have been written between the two reads. It is compared again after
-the target has caught up. The few that keep changing are compared at the cutover, while writes are
-paused.
+Large values are not read in full, to keep each command short. They are compared by length and, if
+their elements are ordered, by their first elements.
 """
 
 from __future__ import annotations
@@ -88,8 +88,8 @@ class Verifier:
     def sample(self, limit: int, progress: Progress) -> tuple[int, list[BusyKeys]]:
         """Compare about `limit` keys in each database of each source primary, or all keys if 0.
 
-        Return (number of keys compared, each primary's keys that differ). A key may differ only
-        because it is being written to, so `finish` compares those keys again.
+        Return the number of keys compared, and each primary's keys that differ. Those keys may just
+        be changing often, so pass them to `finish` for a final check.
         """
         counts = [source.key_counts() for source in self._sources]
         total = sum(min(count, limit or count) for node in counts for count in node.values())
@@ -117,13 +117,10 @@ class Verifier:
         return compared, busy
 
     def finish(self, busy: Sequence[BusyKeys], left_out: LeftOut) -> int:
-        """Run the final comparison of the sources and the target, while writes are paused.
+        """Compare the `busy` keys that `sample` returned, and each database's key count.
 
-        Recheck the keys in `busy`, which differed earlier, and compare each database's key count.
-        Raises MigrationError on any difference.
-
-        Return the target's key count. Keys that were skipped as unsupported are added to
-        `left_out`.
+        Writes must be paused. Return the target's key count, or raise MigrationError on any
+        difference. Keys that the migration skipped as unsupported are added to `left_out`.
         """
         theirs: Counter[int] = Counter()
         for source, databases in zip(self._sources, busy, strict=True):
@@ -288,11 +285,10 @@ def _read_dumps(server: Server, values: dict[str, Value]) -> None:
 
 
 def _set_digest(value: Value, reply: Any) -> None:
-    """Set `value.digest` to a hash of `reply`, the key's contents as read from a server.
+    """Set `value.digest` to a hash of `reply`, the key's contents from a command such as HGETALL.
 
-    `reply` comes from the command that the READS table lists for the key's type. The digest ignores
-    what may differ between servers: the order of set members and hash fields, the formatting of
-    scores, and the bytes of a HyperLogLog.
+    The hash ignores what may differ between servers: the order of set members and hash fields, the
+    formatting of scores, and the bytes of a HyperLogLog.
     """
     match value.type, reply:
         case "set", list():

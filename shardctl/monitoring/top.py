@@ -25,13 +25,12 @@ Look = tuple[Status | None, list[dict[str, Any]], str]
 
 
 def looks(target: Target, interval_seconds: float) -> Generator[Look, None, None]:
-    """Yield a sample of the server's status at each interval, reconnecting if necessary.
+    """Yield (status, busiest commands, error message) at each interval.
 
-    A connection failure raises only at the start, where it suggests a wrong address. Later ones are
-    yielded as samples with an error message. Error replies always raise, because retrying cannot
-    fix a wrong password.
+    If the connection is lost, yield None as the status, and reconnect for the next sample. A
+    failure of the first connection is raised instead, and so is any error reply.
     """
-    first = Client(target)
+    first = Client(target)  # a failure here suggests a wrong address, so do not retry
     client: Client | None = first
     try:
         earlier: Status | None = take_status(first)
@@ -43,7 +42,7 @@ def looks(target: Target, interval_seconds: float) -> Generator[Look, None, None
                 if client is None:
                     client = Client(target)
                 found = take_status(client)
-            except (OSError, ProtocolError) as error:
+            except (OSError, ProtocolError) as error:  # not ServerError: a retry cannot fix that
                 if client is not None:
                     client.close()
                 client = earlier = None

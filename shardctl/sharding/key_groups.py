@@ -93,13 +93,11 @@ def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
 
 
 def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | None) -> KeyGroups:
-    """Return a copy of `stored` with the key group rule for `prefix` added or removed.
+    """Return the key group rules `stored`, with the rule for `prefix` set to `form`.
 
-    `stored` has the rules for the server's next start, and `active` those in use now.
-
-    `form` says what the new rule hashes: `2` is the key up to its second colon, and `{jobs}` is a
-    fixed hash tag. None removes the rule, or exits with an error if neither `stored` nor `active`
-    has it.
+    `form` says what to hash, such as `2` (up to the second colon) or `{jobs}` (a fixed tag). None
+    removes the rule. In that case, exit with an error unless the rule is in `stored` (the rules for
+    the next start) or in `active` (those in use now).
     """
     if form is None:
         if all(rule.prefix != prefix for rule in active.rules + stored.rules):
@@ -112,15 +110,12 @@ def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | No
 
 
 def _regroup(client: Client, prefix: str, form: str | None) -> dict[str, Any]:
-    """Set the server's key group rule for `prefix`, or remove it if `form` is None.
+    """Change how the running server hashes the keys that start with `prefix`, and wait until done.
 
-    A rule gives an implied hash tag to the keys that start with `prefix`. For example, the `form`
-    `2` hashes a key up to its second colon, and `{jobs}` gives it the tag `jobs`.
-
-    Wait for any earlier change to finish, and then for this one. Return the new SHARDIS KEY-GROUPS
-    status.
+    `form` says what to hash, such as `2` (up to the second colon) or `{jobs}` (a fixed tag). None
+    removes the prefix's rule. Return the new reply to SHARDIS KEY-GROUPS, or exit on failure.
     """
-    _await_regrouping(client)
+    _await_regrouping(client)  # an earlier change may still be running
     client.call("SHARDIS", "REGROUP", prefix, *([] if form is None else [form]))
     status = _await_regrouping(client)
     if status["error"]:

@@ -93,10 +93,10 @@ class Primaries(contextlib.ExitStack):
                 refuse(f"Cannot rebalance: {error}")
 
     def require_database(self, source: int, target: int, database: int) -> None:
-        """Raise ServerError if the target node has no database with the number `database`.
+        """Raise ServerError if the node `target` lacks a `database` that the node `source` uses.
 
-        Without this check, MIGRATE would put the keys in the wrong database. `source` and `target`
-        are indexes into `nodes`; `source` is only for the error message.
+        Both are indexes into `nodes`. Without this check, MIGRATE would put the keys in the wrong
+        database.
         """
         try:
             with selected(self.clients[target], database):
@@ -172,10 +172,10 @@ class Mover:
             self._auth = ["AUTH2", seed.user, seed.password]
 
     def run(self, moves: Sequence[tuple[list[int], int, int]], *, quiet: bool) -> list[Job]:
-        """Migrate slots between primaries. Return one dict per move, with its state and stats.
+        """Carry out `moves` in order, and return a dict with the state and stats of each.
 
-        Each move is (slots, index of the source primary, index of the target primary). The moves
-        run in order. `quiet` hides the progress bars.
+        A move is (slots, source, target), where the last two are indexes into the list of
+        primaries. `quiet` hides the progress bars.
         """
         signals = signal.SIGINT, signal.SIGTERM
         previous = {number: signal.signal(number, self._interrupt) for number in signals}

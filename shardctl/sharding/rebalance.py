@@ -81,10 +81,10 @@ def take_loads(client: Client, by: str) -> list[float]:
 def take_plan(
     client: Client, by: str, weights: Sequence[str] = (), threshold: float = THRESHOLD_PERCENT
 ) -> Plan:
-    """Measure each slot's load by the metric `by`, and plan slot moves that balance the shards.
+    """Measure each slot's load, and plan slot moves that balance the server's shards.
 
-    `weights` are the SHARD=WEIGHT options. The plan has no moves if no shard exceeds its share by
-    more than `threshold` percent, unless a shard with weight 0 has to be emptied.
+    `by` is the metric, such as "keys". `weights` are SHARD=WEIGHT strings, where weight 0 empties a
+    shard. An imbalance of up to `threshold` percent is tolerated.
     """
     from cluster.slot_map import owners_of  # deferred: it imports file I/O code
 
@@ -98,10 +98,10 @@ def take_plan(
 
 
 def _planned_shards(status: Status, weights: Sequence[str]) -> int:
-    """Return the number of shards to spread the slots over.
+    """Return the number of shards to spread the slots over, given the SHARD=WEIGHT options.
 
-    This may exceed the current count: unless that count is fixed, the server starts a new shard
-    when slots are moved to it. `weights` are the SHARD=WEIGHT options, which may name such a shard.
+    Unless the server's shard count is fixed, this may include shards that do not exist yet. The
+    server starts such a shard when slots are moved to it.
     """
     count, shape = len(status.shards), status.shape
     if shape.get("mode", "fixed") == "fixed":
@@ -112,10 +112,10 @@ def _planned_shards(status: Status, weights: Sequence[str]) -> int:
 
 
 def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> None:
-    """Clear the plan's moves if no shard is over `threshold` percent above its target load.
+    """Clear the plan's moves if no shard is more than `threshold` percent above its target load.
 
-    `shares` has the weight of each shard (or cluster node). A weight of 0 means that the shard must
-    be emptied, so a plan that moves slots off such a shard is never cleared.
+    `shares` has the weight of each shard (or cluster node). A plan that moves slots off a shard
+    with weight 0 is always kept.
     """
     drains = any(shares[source] == 0 for _, source, _ in plan.moves)
     if not drains and plan.skew(plan.before) <= 1 + threshold / 100:
@@ -125,11 +125,10 @@ def _apply_threshold(plan: Plan, shares: Sequence[float], threshold: float) -> N
 def take_cluster_plan(
     primaries: Primaries, by: str, weights: Sequence[str], threshold: float
 ) -> Plan:
-    """Plan slot moves that balance a cluster's primaries, as `take_plan` does for shards.
+    """Measure each slot's load, and plan slot moves that balance a cluster's primaries.
 
-    `by` is the metric to balance, such as "keys". `weights` are the NODE=WEIGHT options; weight 0
-    empties a node. Unless a node must be emptied, the plan has no moves if the imbalance is within
-    `threshold` percent.
+    `by` is the metric, such as "keys". `weights` are NODE=WEIGHT strings, where weight 0 empties a
+    node. An imbalance of up to `threshold` percent is tolerated.
     """
     numbered = []
     for text in weights:

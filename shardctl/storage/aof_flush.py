@@ -1,8 +1,11 @@
 """Rebuilds the dataset as it was before the last FLUSHALL or FLUSHDB, using a server's AOFs.
 
-Each shard's AOF is replayed up to where it logged that flush, so no timestamps are needed. An AOF
-may also hold keys of slots that have moved, so each shard keeps only the keys that it owned at the
-time of the flush. The AOF files are not modified.
+1. Find the flush in each shard's AOF, and replay the AOF up to it. This needs no timestamps.
+2. Drop the keys of slots that the shard did not own at that time. An AOF can still have such keys
+   after their slots have moved to another shard.
+3. Merge the shards' data into one RDB file.
+
+The AOF files are not modified.
 """
 
 from __future__ import annotations
@@ -82,10 +85,11 @@ def rebuild_before_flush(directory: Path, target: Path) -> Point:
 def _shards_at_flush(
     root: Path, logs: list[tuple[Path, Manifest]]
 ) -> tuple[dict[int, Shard], Slots]:
-    """Find the last FLUSHALL or FLUSHDB in the shards' AOFs. Raises BackupError.
+    """Find the last FLUSHALL or FLUSHDB in `logs`, each shard's AOF directory and manifest.
 
-    `logs` has each shard's AOF directory and manifest. Return the shards whose AOFs contain the
-    flush, by index, and the slot map of that time. The slot map is empty if the AOF records none.
+    Return {shard index: its files and the flush's position}, and the slot ranges that each shard
+    owned at the time ([] if not recorded). Raises BackupError if the flush cannot be undone from
+    these AOFs.
     """
     shards = {index: one for index, log in enumerate(logs) if (one := _read_shard(*log))}
     if not shards:

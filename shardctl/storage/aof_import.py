@@ -94,9 +94,8 @@ def zero_tail_warnings(sources: Sequence[Path]) -> Iterator[str]:
 def load(files: list[Path], *, is_import: bool = False) -> tuple[Keyspace, Context]:
     """Replay AOF files into a new keyspace, and return it with its command context.
 
-    If `is_import` is true and Redis wrote the AOF's base file, JSON writes are replayed with
-    Redis's path semantics instead of shardis's (see shards/durability/aof_origin.py). Raises
-    BackupError if any command fails.
+    Redis and shardis interpret some JSON paths differently. With `is_import`, Redis's rules apply
+    if Redis wrote the AOF's base file. Raises BackupError if any command fails.
     """
     table, keyspace, lane = NativeTable(full_table()), Keyspace(DATABASES_MAX), NativeLane()
     native.register(lane)
@@ -126,9 +125,8 @@ def convert(
 ) -> None:
     """Replay the AOF `files`, and save the result as the RDB file `target`.
 
-    `edit`, if given, may modify the keyspace before it is saved. With `is_import`, an AOF whose
-    base file Redis wrote is replayed with Redis's rules for JSON paths. Raises BackupError if any
-    command fails.
+    `edit`, if given, may modify the keyspace before it is saved. `is_import` is passed to `load`.
+    Raises BackupError if any command fails.
     """
     keyspace, context = load(files, is_import=is_import)
     if edit is not None:
@@ -140,14 +138,14 @@ def convert(
 
 
 def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int, list[bytes], int]:
-    """Load an AOF's RDB preamble into `keyspace`, and return (offset, definitions, JSON rules).
+    """Load an AOF's RDB preamble into `keyspace`. Return (0, [], 0) if it has none.
 
-    `offset` is where the AOF's commands begin. The definitions are the preamble's function
-    libraries and search indexes. Return (0, [], 0) if there is no preamble.
+    Otherwise return:
 
-    The JSON rules are flags (protocol/json_rules) that say how to interpret JSON paths in the AOF's
-    commands. Paths are interpreted as in Redis if Redis wrote the file and `is_import` is set, and
-    otherwise as in shardis.
+    - the offset at which the AOF's commands begin
+    - the definitions of the preamble's function libraries and search indexes
+    - flags for how those commands interpret JSON paths: as in Redis if Redis wrote the file and
+      `is_import` is set, otherwise as in shardis
     """
     with mapped(path) as data:
         if not has_signature(data):
@@ -163,14 +161,10 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
 
 
 def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: int) -> int:
-    """Replay an AOF file's commands from the offset `start` up to the offset `written`.
+    """Replay the commands in an AOF file between the offsets `start` and `written`.
 
-    `written` is the file's size without any trailing NUL bytes, such as a power failure leaves.
-    `json_rules` are the initial flags for how JSON paths are read (protocol/json_rules). Return the
-    flags in effect at the end.
-
-    Raise BackupError if a command fails, or if the last one is truncated. Truncation is tolerated
-    if NUL bytes follow, because `zero_tail_warnings` reports that case.
+    `json_rules` are flags for how to interpret JSON paths. The AOF can change them, so return the
+    flags in effect at the end. Raises BackupError if a command fails or the file is truncated.
     """
     with mapped(path) as data, memoryview(data)[: max(start, written)] as commands:
         has_zero_tail = len(commands) < len(data)
@@ -181,6 +175,8 @@ def _replay(runner: Runner, path: Path, start: int, written: int, json_rules: in
                 pass
         finally:
             replay.close()
+    # Trailing NUL bytes, as after a power failure, may cut a command short. That is not an error:
+    # `zero_tail_warnings` reports it.
     if replay.truncated and not has_zero_tail:
         raise BackupError(
             f"{path} is truncated at offset {replay.valid}. To drop the incomplete write, back "

@@ -30,9 +30,8 @@ def problems(
 ) -> list[Problem]:
     """Return (is_fatal, message) for each problem that a server would find in its files at startup.
 
-    Check the AOF if `aof` is set, otherwise the snapshot. `names` are the configured file names.
-    Set `is_stopped` if no server is using the files; their contents are then checked too, which
-    reads every byte. Raises PermissionError.
+    Check the AOF if `aof` is set, otherwise the snapshot. If no server is using the files, pass
+    `is_stopped` to also read and check their whole contents. Raises PermissionError.
     """
     try:
         root = log_layout.place_of(directory) if aof else directory

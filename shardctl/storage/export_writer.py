@@ -60,11 +60,9 @@ def write_export(
 ) -> Export:
     """Combine the shards' RDB `files` into one RDB file, which replaces `path` atomically.
 
-    Files too new for the format `wanted` are converted to it. If `wanted` is None, nothing is
-    converted. Hash field TTLs are an error if `wanted` does not support them, unless
-    `drop_field_ttls` is set to discard them.
-
-    Return the new file's size, RDB version and any warnings. Raises MergeError, OSError.
+    If `wanted` is given, convert the data as needed for that Redis or Valkey version. Raise
+    MergeError if that version cannot hold the data. `drop_field_ttls` discards unsupported hash
+    field TTLs instead of failing. Also raises OSError.
     """
     modules_warning = _check_modules(files, wanted)
     written = _write(files, path, wanted, drop_field_ttls=drop_field_ttls)
@@ -86,11 +84,9 @@ def _joined(*warnings: str) -> str:
 
 
 def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
-    """Check that the server that will load an export supports the module types in `files`.
+    """Raise MergeError if the RDB `files` have a module type that the format `wanted` lacks.
 
-    `wanted` describes that server. Raise MergeError if it lacks a type, and otherwise return "". If
-    the server is unknown (None), return a warning that names the module types in the files, or ""
-    if there are none.
+    If `wanted` is None, return a warning that names any module types found. Otherwise return "".
     """
     if wanted is not None and set(MODULES) <= set(wanted.modules):
         return ""
@@ -199,11 +195,10 @@ class _Converter:
                 self._write(label + value[:1] + _string(key) + value[1:])
 
     def _timed_hash(self, view: HashView, database: int) -> bytes:
-        """Encode a hash with field TTLs as an RDB type byte and value for the target server.
+        """Encode a hash with field TTLs as an RDB type byte and value.
 
-        Return b"" if all its fields have expired. If the target does not support field TTLs, raise
-        MergeError; with --drop-field-ttls, write the fields without their TTLs instead. `database`
-        is used only in the error message.
+        Return b"" if all its fields have expired. If the output format has no field TTLs, raise
+        MergeError, unless --drop-field-ttls was given.
         """
         fields = []
         for name, value in view.items():

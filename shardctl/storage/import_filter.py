@@ -49,9 +49,7 @@ def without_unsupported(source: Path, directory: Path, left_out: LeftOut) -> Pat
 def _copy(path: Path, commands_end: int, target: Path, types: TypeFilter) -> None:
     """Copy the RDB or AOF file `path` to `target`, without keys of unsupported types.
 
-    `commands_end` is the offset at which an AOF's commands end, or 0 for an RDB file. A truncated
-    last command or trailing zero bytes are copied unchanged, so that the import handles them as
-    usual.
+    `commands_end` is the offset at which an AOF's commands end, or 0 for an RDB file.
     """
     scanner = Scanner(bulk_bytes_max=ARGUMENT_BYTES_MAX)
     with mapped(path) as data, target.open("wb") as output:
@@ -64,4 +62,5 @@ def _copy(path: Path, commands_end: int, target: Path, types: TypeFilter) -> Non
                         output.writelines(map(encode, types.translate(words)))
         except (RdbError, ProtocolError) as error:
             raise BackupError(f"{path} cannot be loaded: {str(error).splitlines()[-1]}") from None
+        # Copy any truncated command or trailing NUL bytes as they are, for the import to handle.
         output.write(data[max(start, commands_end) - scanner.pending :])

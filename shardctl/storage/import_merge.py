@@ -66,10 +66,9 @@ def _report_keys(
     scratch: Path,
     report: Callable[[str], None],
 ) -> None:
-    """Report which of `files` contain each duplicate key. `keys` has (database, name) pairs.
+    """Report which of `files` contain each of the duplicate `keys`, given as (database, name).
 
-    This reads the files again, so that a merge need not remember the origin of every key. An AOF is
-    first converted to an RDB file at the path `scratch`.
+    `scratch` is a path for a temporary file.
     """
     holders: dict[tuple[int, bytes], list[str]] = {one: [] for one in keys}
 
@@ -78,6 +77,7 @@ def _report_keys(
             if wanted == database and keyspace.exists(database, key):
                 names.append(str(file))
 
+    # Read the files again, so that the merge need not remember the origin of every key.
     for file in files:
         check_rdb(_as_rdb(file, scratch), file, partial(find, file))
     for (database, key), names in holders.items():

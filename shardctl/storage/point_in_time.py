@@ -57,23 +57,24 @@ def await_archive(
 def recent_archive(source: Path | str, second: int | None) -> Archive:
     """Open the continuous backup at `source`, waiting briefly for recent writes to be uploaded.
 
-    Wait until the backup covers the Unix time `second`. None means the time of this call. Do not
-    wait if the backup ends more than LAG_SECONDS_MAX in the past.
+    Wait up to LAG_SECONDS_MAX for the backup to reach the Unix time `second`, or the present if
+    that is None.
     """
     now = time.time()
     wanted = now if second is None else min(now, second - 1)
 
     def is_ready(archive: Archive) -> bool:
+        # Do not wait for a backup that is more than LAG_SECONDS_MAX behind.
         return not now - LAG_SECONDS_MAX < archive.latest.time_ms / 1000 <= wanted
 
     return await_archive(source, is_ready, LAG_SECONDS_MAX)
 
 
 def mention_earlier_history(archive: Archive) -> None:
-    """Warn if the backup also holds an earlier, unrelated replication stream.
+    """Print a note if the backup also has older data that its latest state does not build on.
 
-    That may mean that the server restarted without its data, so the latest state may not be the one
-    wanted. The warning gives the --at time that restores the earlier data.
+    This happens if the server restarted empty, for example. The note gives the --at time that
+    restores the older data.
     """
     if unrelated := [one for one in archive.ended() if not archive.catalog.is_abandoned(one)]:
         when = format_time(unrelated[-1].second)
@@ -87,14 +88,14 @@ def mention_earlier_history(archive: Archive) -> None:
 class Dataset:
     """A backup's dataset at one point in time, loaded into memory.
 
-    If `source` is a continuous backup (`Archive`), `second` selects the point in time. It is a Unix
-    time, an exact replication position (`Mark`), or None for the latest data. With `before_flush`,
-    loading stops just before the last FLUSHALL or FLUSHDB that precedes that point.
+    `source` is one of:
 
-    Otherwise, `source` is the path or URL of AOF files, and `second` must be None. Loading then
-    always stops just before the last flush.
+    - A continuous backup. `second` is then a Unix time, a replication position, or None for the
+      latest data. `before_flush` goes back from there to just before the last FLUSHALL or FLUSHDB.
+    - The path or URL of AOF files. These are always loaded up to just before their last flush, and
+      `second` must be None.
 
-    The constructor writes an AOF under `directory`. Raises ArchiveError, BackupError, OSError.
+    The data is also written as an AOF under `directory`. Raises ArchiveError, BackupError, OSError.
     """
 
     def __init__(

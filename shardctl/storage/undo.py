@@ -247,8 +247,8 @@ def _restore(
 def _finish_interrupted(client: Client, request: str) -> bool:
     """Delete the temporary keys that interrupted runs of `shardctl undo` left on the server.
 
-    `request` describes the current undo: the point in time to restore, and the options. Return True
-    if an interrupted run has already restored the keys for this same request. If that run restored
+    `request` identifies the current undo by its point in time and options. Return True if an
+    interrupted run has already restored the keys for the same request. If that run could restore
     only some of them, exit with an error.
     """
     from shardctl.undo import staging
@@ -294,13 +294,10 @@ def _report(result: Result, as_json: bool) -> None:
 
 
 def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) -> Archive:
-    """Wait until the continuous backup at `source` is recent enough, and return it.
+    """Wait for the continuous backup at `source` to reach the Unix time `second`, and return it.
 
-    The backup must reach the Unix time `second`. If `second` is None, it must reach `now`, the
-    server's current replication position. An older backup could lack the latest FLUSHALL or
-    FLUSHDB, so `undo` would revert an earlier flush by mistake.
-
-    Exit with an error after `wait` seconds. If `wait` is 0, return the backup without checking it.
+    If `second` is None, wait for `now`, the server's current replication position. Exit with an
+    error after `wait` seconds. A `wait` of 0 accepts the backup as it is.
     """
     from shardctl.storage.point_in_time import await_archive
 
@@ -308,6 +305,7 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
         last = archive.latest
         if second is not None:
             return last.second >= second or second > now.second
+        # A backup that lags could lack the latest flush, and an earlier one would be undone.
         return archive.catalog.includes(last, now) and archive.catalog.covers(last)
 
     archive = await_archive(source, is_ready, wait)

@@ -30,11 +30,10 @@ from shards.modules.search.schema.serialized import expanded
 
 
 def check_rdb(path: Path, shown: Path, visit: Callable[[Keyspace, int], None] | None = None) -> int:
-    """Raise BackupError unless the server can load the RDB file at `path`.
+    """Check that the server can load the RDB file `path`, and return where its RDB data ends.
 
-    Error messages name the file as `shown`. Keys are loaded in batches, and `visit(keyspace,
-    database)` is called for each batch. Return the offset at which the RDB data ends. Also raises
-    OSError.
+    Keys are loaded in batches, and `visit(keyspace, database)` is called for each batch. Raises
+    OSError, or BackupError with `shown` as the file's name.
     """
     if not is_rdb(path):
         raise BackupError(f"{shown} is not an RDB file")

@@ -67,10 +67,10 @@ def mark_after(archive: Archive, id: str) -> Mark:
 
 
 def _scan(archive: Archive, base: Snapshot, end: Mark) -> Iterator[tuple[int, int | None]]:
-    """Yield (offset, database) for each FLUSHALL or FLUSHDB between `base` and `end`.
+    """Yield (offset, database) for each flush between the snapshot `base` and the position `end`.
 
-    The offset is the replication offset just after the flush, or after its EXEC if it is inside
-    MULTI. The database is None for FLUSHALL, and for a transaction that flushes several databases.
+    `offset` is the replication offset just after the flush, or after its transaction. `database` is
+    None for FLUSHALL, and for a transaction that flushes several databases.
     """
     stream = archive.stream(base, end)
     try:

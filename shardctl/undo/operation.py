@@ -54,11 +54,10 @@ class Operation:
     """
 
     def __init__(self, targets: list[tuple[Values, int]], reserved: list[int], policy: Policy):
-        """Prepare to restore each of the backup's databases into a database on the server.
+        """Prepare to restore `targets`, pairs of (backup database, database number on the server).
 
-        `targets` has (backup database, server database number) pairs. The restore may use the
-        server's empty databases as temporary space. It never uses those listed in `reserved`, which
-        the application may need.
+        The server's empty databases may be used as temporary space, except those in `reserved`,
+        which the application may need.
         """
         self._targets, self._policy = targets, policy
         self._reserved = [*reserved, *(target for _, target in targets)]

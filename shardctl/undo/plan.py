@@ -1,7 +1,6 @@
 """Compares a backup with the server, and decides which keys `shardctl undo` must write.
 
-Planning only reads from the server, with one exception. For --renumber, `read_counters` may
-increment counter keys such as `jobs:id`, to reserve new IDs for the restored keys.
+Nothing here writes to the server, except `read_counters` when called with `advance`.
 """
 
 from __future__ import annotations
@@ -94,14 +93,11 @@ def scan(client: Client) -> Iterator[list[bytes]]:
 def read_counters(
     client: Client, values: Values, target: int, policy: Policy, *, advance: bool
 ) -> list[Renumbering]:
-    """Plan new IDs for restored keys, such as `jobs:7`, whose IDs the server has reused.
+    """Return a `Renumbering` for each ID counter, such as `jobs:id`, that --renumber names.
 
-    The IDs come from counter keys such as `jobs:id`, listed in `policy.counters` (--renumber). Each
-    counter is read from the backup (`values`) and from the server's database number `target`.
-    Return a `Renumbering`, which maps old IDs to new ones, for each counter that the backup has.
-
-    With `advance`, also increase the server's counters to reserve the new IDs. Doing that twice is
-    harmless: it only leaves some IDs unused.
+    Each counter is read from the backup (`values`) and from the server's database `target`.
+    Counters that the backup lacks are skipped. With `advance`, also increase the server's counters
+    to reserve new IDs for the restored keys.
     """
     client.call("SELECT", str(target))
     found = []
@@ -111,18 +107,17 @@ def read_counters(
         issued = client.call("GET", counter) or "0"
         if not COUNT.fullmatch(bytes_of(issued)):
             raise UndoError(f"{text_of(counter)!r} is not a counter on the server")
-        if advance:
+        if advance:  # doing this twice is harmless: it only leaves some IDs unused
             issued = client.call("INCRBY", counter, str(count)) - count
         found.append(Renumbering(values, counter, int(issued)))
     return found
 
 
 def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
-    """Compare one database of the backup with the server's, to decide which keys to restore.
+    """Compare a database in the backup with one on the server, and decide which keys to restore.
 
-    `transfer` names the two databases, and receives the result. Call this only once per transfer.
-    `policy` selects the keys, and says how to resolve conflicts. O(keys in the backup, plus the
-    size of the values that exist on both sides)
+    `transfer` names the two databases, and receives the result. It must not have been compared
+    before. O(keys in the backup + size of the values that exist on both sides)
     """
     values = transfer.values
     client.call("SELECT", str(transfer.target))
@@ -189,8 +184,8 @@ def _existing(
 ) -> Iterator[tuple[bytes, int, bool]]:
     """Yield (key, size on the server, is_equal) for each of `keys` that exists on the server.
 
-    `is_equal` is True if the value is known to match the backup's. It is False for a value that is
-    too large to compare.
+    `is_equal` says whether the value matches the backup's. A value too large to compare counts as
+    different.
     """
     values = transfer.values
     for batch in batched(keys):

@@ -1,8 +1,10 @@
 """Gives restored keys new IDs if the application has reused their old IDs since a flush.
 
-A flush resets a counter such as `jobs:id`, so the application issues the same IDs again. If ID 7
-was reused, the restored keys `jobs:7` and `jobs:7:*` are renamed. In a list, set or sorted set
-under `jobs:` whose members are mostly IDs, the members are renumbered too.
+For example, an application numbers its jobs with the counter `jobs:id`. A flush resets the counter,
+so a new job gets ID 7 again. The old `jobs:7` and `jobs:7:*` are then restored under an unused ID.
+
+References to the old ID are updated too, in each list, set or sorted set under `jobs:` whose
+members are mostly IDs.
 """
 
 from __future__ import annotations
@@ -38,18 +40,16 @@ def prefix_of(counter: bytes) -> bytes:
 
 
 class Renumbering:
-    """Gives new IDs to restored keys, such as `jobs:7`, whose IDs the server has issued again.
+    """Maps the IDs in a backup's keys, such as the 7 in `jobs:7`, to IDs that are still unused.
 
-    `counter` is the key that generates the IDs, such as `jobs:id`. The argument `issued` is the
-    counter's value on the server, and `self.count` is its value in the backup.
-
-    For example, with `issued` = 3 and `self.count` = 10, IDs 1 to 3 were issued twice. The restored
-    keys with those IDs get 11 to 13 instead. The caller must increase the server's counter by
-    `self.count` to reserve the new IDs.
+    `counter` is the key that generates the IDs, such as `jobs:id`, and `issued` is its value on the
+    server. For example, if that is 3 and the backup's value is 10, IDs 1 to 3 were issued twice.
+    They become 11 to 13. To reserve them, the caller must add `self.count` to the server's counter.
     """
 
     def __init__(self, values: Values, counter: bytes, issued: int) -> None:
-        self.counter, self.count = counter, counter_value(values, counter) or 0
+        self.counter, self.count = counter, counter_value(values, counter) or 0  # as in the backup
+        # IDs from 1 to `last` are increased by `offset`.
         self.last, self.offset = min(issued, self.count), max(issued, self.count)
         self._values, self._prefix = values, prefix_of(counter)
         prefix, separator = re.escape(self._prefix), re.escape(self._prefix[-1:])
@@ -70,10 +70,9 @@ class Renumbering:
         return b"%b%d%b" % (found[1], int(found[2]) + self.offset, found[3] or b"")
 
     def commands(self, key: bytes, name: bytes) -> Iterator[Command]:
-        """Yield the commands that restore the backup's list, set or sorted set `key` as `name`.
+        """Yield the commands that restore the collection `key` as `name`, updating the IDs in it.
 
-        Members that are IDs are updated to match the keys that got new IDs. For example, if
-        `jobs:7` is restored as `jobs:12`, the member 7 becomes 12.
+        For example, if `jobs:7` is restored as `jobs:12`, the member 7 becomes 12.
         """
         for command in map(list, self._values.pieces(key, name)):
             if members := MEMBERS.get(command[0]):
