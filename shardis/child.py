@@ -1,7 +1,8 @@
-"""Runs the server process for `shardis.Server`, and exits when the program that started it does.
+"""The main module of the server process that `shardis.Server` starts.
 
-Stdin is a pipe whose write end only that program holds, so it closes when the program exits, even
-on kill -9. The kernel then sends SIGTERM to this process, so no thread or timer has to watch it.
+It runs the server, and makes sure that the server does not outlive the program that started it.
+Stdin is a pipe from that program, so it closes when the program exits, even on kill -9. The kernel
+is set up to send this process SIGTERM at that moment, so no thread or timer has to watch the pipe.
 """
 
 from __future__ import annotations

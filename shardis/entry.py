@@ -1,12 +1,9 @@
-"""Entry points of the installed commands. Each puts the server's packages on sys.path first.
+"""Entry points of the installed commands: shardis-server, shardis-sentinel and shardctl.
 
-Package names such as `router` and `protocol` could clash with other projects, so they are installed
-in a subfolder of this package. Only our processes put that folder on their path, at the front, and
-their children inherit it. In the source tree, the packages are siblings of this one.
-
-The alternatives are worse. Nesting the packages in the repository would lengthen every import.
-Remapping them with `package_dir` breaks Cython's cimport lookup. Compiled modules embed their
-names, so the wheel cannot rewrite imports either.
+The server's packages have generic names, such as `router` and `protocol`, which could clash with
+other projects. They are therefore installed in a private subfolder of this package. Each entry
+point puts that folder at the front of sys.path before it imports them, and child processes inherit
+the path.
 """
 
 from __future__ import annotations
@@ -17,6 +14,9 @@ import sys
 from pathlib import Path
 from typing import Final
 
+# The alternatives to a private folder are worse. Nesting the packages in the repository would
+# lengthen every import. Remapping them with `package_dir` breaks Cython's cimport lookup. Compiled
+# modules embed their names, so the wheel cannot rewrite imports either.
 FOLDER: Final = "_server"
 """The subfolder into which setup.py installs the server's packages."""
 
@@ -24,6 +24,7 @@ FOLDER: Final = "_server"
 def modules_folder() -> Path:
     """Return the folder that contains the server's packages."""
     here = Path(__file__).parent
+    # In the source tree, the packages are siblings of this one.
     return here / FOLDER if (here / FOLDER).is_dir() else here.parent
 
 
@@ -33,14 +34,14 @@ def find_modules() -> None:
 
 
 def exit_on_sigterm(code: int) -> None:
-    """Unblock SIGTERM and, if this process is PID 1, make that signal exit with `code`.
+    """Make SIGTERM end the process until the program installs its own handler.
 
-    PID 1 ignores signals that have no handler, so it needs a temporary handler until the program
-    installs its own. SIGTERM needs unblocking because the Docker image's scripts block it, so that
-    it is not lost while Python starts.
+    `code` is the exit code if this process is PID 1, as in a container. Any other process gets the
+    signal's default action.
     """
-    if os.getpid() == 1:
+    if os.getpid() == 1:  # PID 1 ignores signals that have no handler
         signal.signal(signal.SIGTERM, lambda *_: os._exit(code))
+    # The Docker image's scripts have blocked SIGTERM, so that it is not lost while Python starts.
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
 

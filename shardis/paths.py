@@ -18,11 +18,10 @@ INCLUDE_LINE: Final = re.compile(
 
 
 def resolve_paths(directives: Mapping[str, str]) -> dict[str, str]:
-    """Return `directives` with their paths adjusted for a server in another working directory.
+    """Return a copy of the config `directives` that works from any working directory.
 
-    Relative paths keep the meaning they would have for a redis-server started in the current
-    directory. `dir` is relative to that directory, and other paths are relative to `dir` if it is
-    set.
+    If `dir` is set, it is made absolute, and other paths stay relative to it, as in Redis.
+    Otherwise paths such as `logfile` are made absolute, based on the current directory.
     """
     if "dir" in directives or _sets_dir(directives.get("include", ""), set()):
         return {**directives, "dir": str(Path(directives.get("dir", ".")).absolute())}

@@ -43,13 +43,16 @@ class Server:
 
         Server(shards=2, maxmemory="100mb", maxmemory_policy="allkeys-lru")
 
-    By default it listens on a free port on 127.0.0.1. Unless `dir` is given, it uses a temporary
-    directory, which is removed when it stops. Persistence is off unless `save` or `appendonly` is
-    set. The server exits when this program does, even after a crash. Ctrl-C interrupts only the
-    program. A directive set to None keeps its default.
+    A directive that is omitted or None keeps its default. By default, the server:
 
-    A relative `dir` is resolved against the current directory. As in Redis, other relative paths
-    are resolved against `dir`, or against the current directory if `dir` is not given.
+    - listens on a free port on 127.0.0.1;
+    - saves nothing (set `save` or `appendonly` to change that);
+    - uses a temporary `dir`, which is removed when it stops.
+
+    Relative paths start from the current directory. If `dir` is given, the other paths start from
+    there instead, as in Redis.
+
+    The server exits when this program does, even after a crash. Ctrl-C interrupts only the program.
     """
 
     def __init__(self, **directives: Directive) -> None:
@@ -126,8 +129,8 @@ class Server:
     def stop(self, timeout: float = STOP_SECONDS) -> None:
         """Stop the server with SIGTERM, if it is running, and remove its temporary directory.
 
-        The server is killed if it has not exited after `timeout` seconds. If `dir` was given, that
-        raises ServerError, because the data may not have been saved.
+        After `timeout` seconds, the server is killed, and may not have saved its data. That raises
+        ServerError if the server was created with a `dir`.
         """
         try:
             if self._process is not None:

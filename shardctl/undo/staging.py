@@ -1,16 +1,17 @@
-"""Uses spare databases to stage the keys that `shardctl undo` restores, then commits them.
+"""Lets `shardctl undo` restore keys from a backup so that they all appear at once.
 
-The commit is a Lua script that moves the keys into their real databases. Each staging database
-holds a marker key, a hash with these fields:
+The undo first writes ("stages") the keys to empty databases on the server. It then commits, by
+running a Lua script that moves them to their real databases.
+
+An application may start using such a staging database at any time, and the undo must never move or
+delete the application's keys. So each staging database has a marker key (MARKER), a hash that
+records what the undo is doing there:
 
     owner   the undo's client name. Once that client disconnects, another undo may clear the keys.
     token   a copy of `owner`. Deleting this field makes a commit that is still in flight fail.
+    keys:N  until the commit: digests of the staged key names, in chunks numbered from 0
     done    after the commit: identifies the undo request that was committed
     left    after the commit: how many keys of the backup were not restored
-    keys:N  until the commit: digests of the staged key names, in chunks numbered from 0
-
-An application may write its own keys to a staging database at any time. The undo never moves or
-deletes those keys.
 """
 
 from __future__ import annotations
@@ -106,10 +107,9 @@ def _split_fingerprints(chunk: bytes) -> Iterator[bytes]:
 
 
 def read_fingerprints(client: Client, database: int) -> set[bytes]:
-    """Return the fingerprints of the keys that an interrupted undo left in `database`.
+    """Return the name digests of the temporary keys that an undo wrote to `database`.
 
-    An undo first writes the restored keys to a spare database. It also stores a fingerprint (a
-    digest of the name) of each key there, to tell its own keys from an application's.
+    Pass them to `clear` to delete those keys without touching an application's.
     """
     client.call("SELECT", str(database))
     chunks = (client.call("HGET", MARKER, f"keys:{at}") for at in itertools.count())
@@ -118,10 +118,10 @@ def read_fingerprints(client: Client, database: int) -> set[bytes]:
 
 
 def staged_keys(values: Values) -> list[bytes]:
-    """Return the temporary keys of any `shardctl undo` that was running when a backup was made.
+    """Return the temporary keys of `shardctl undo` in `values`, one database of a backup.
 
-    `values` is one database of that backup. A running undo records its temporary keys in the hash
-    named by MARKER, which is returned too. Return [] if that hash does not exist.
+    A backup has such keys if it was taken during an undo. The result includes the key MARKER, in
+    which the undo lists the others.
     """
     marker, staged = MARKER.encode(), set[bytes]()
     if values.type(marker) != b"hash":
@@ -141,10 +141,9 @@ def _in_use(database: int) -> UndoError:
 
 
 def leftovers(client: Client) -> dict[int, dict[str, str]]:
-    """Find the databases in which interrupted runs of `shardctl undo` have left temporary keys.
+    """Find the databases in which interrupted undos have left temporary keys.
 
-    Return {database number: fields of the MARKER hash in that database}. The fields are "owner"
-    and, if the undo committed, "done" and "left"; the module docstring describes them. Raises
+    Map each database's number to the undo's status, in the form that `revoke` returns. Raises
     UndoError if another undo is still running.
     """
     markers = {one: _marker(client, one) for one in take_keyspace(client).keys() - {0}}
@@ -160,25 +159,21 @@ def leftovers(client: Client) -> dict[int, dict[str, str]]:
 
 
 def revoke(client: Client, database: int) -> dict[str, str]:
-    """Stop an undo from committing the temporary keys that it has restored into `database`.
+    """Stop the undo that has temporary keys in `database` from committing them.
 
-    This deletes the `token` field of the hash MARKER in that database, so even a commit that is in
-    flight fails.
-
-    Return the hash's `owner` field (the undo's client name), if any, in a dict. If the commit had
-    already run, the dict also has `done` (which request was committed) and `left` (how many keys
-    were not restored).
+    Return that undo's status, or {} if there is no such undo. "owner" is its client name. If it has
+    already committed, "done" identifies its request, and "left" is the number of keys that it did
+    not restore.
     """
     client.call("SELECT", str(database))
-    client.call("HDEL", MARKER, "token")
+    client.call("HDEL", MARKER, "token")  # even a commit that is in flight now fails
     return _marker(client, database)
 
 
 def clear(client: Client, database: int, staged: set[bytes]) -> None:
-    """Delete the temporary keys that an undo has written to the staging `database`.
+    """Delete an undo's temporary keys from `database`, and then its MARKER key.
 
-    `staged` holds hashes of the key names (see `fingerprint`). The MARKER key, which records which
-    undo is using the database, is deleted last. Other keys are left alone.
+    `staged` has the `fingerprint` of each temporary key's name. Other keys are left alone.
     """
     client.call("SELECT", str(database))
     for names in scan(client):
@@ -198,10 +193,11 @@ def fits_one_commit(transfers: list[Transfer], policy: Policy) -> bool:
 
 
 class Staging:
-    """Stages the keys to restore in unused databases, then moves them to their target databases.
+    """Manages the spare databases that hold restored keys until an undo commits them.
 
-    `pairs` is a list of (staging database, Transfer). A Transfer lists the keys for one target
-    database. Every method may raise OSError, ServerError or UndoError.
+    Each of `pairs` is a spare database's number and the keys that go through it. Call `claim`,
+    write the keys, and then call `commit` and `release`. After a failure, call `abandon`. Every
+    method may raise OSError, ServerError or UndoError.
     """
 
     def __init__(self, client: Client, pairs: list[tuple[int, Transfer]], policy: Policy) -> None:
@@ -227,35 +223,32 @@ class Staging:
                 self._client.call("HSET", MARKER, f"keys:{at}", b"".join(chunk))
 
     def yield_to_application(self, database: int, names: list[bytes]) -> NoReturn:
-        """Raise UndoError because an application has written the keys `names` to `database`.
+        """Abort the undo because an application has started using the spare `database`.
 
-        `database` is a spare one, where `shardctl undo` stages the keys that it restores. The keys
-        in `names` now belong to the application, so the cleanup will not delete them.
+        `names` are keys that the application wrote there, which the cleanup must not delete. Always
+        raises UndoError.
         """
         self._staged[database].difference_update(map(fingerprint, names))
         raise _in_use(database)
 
     def check(self) -> None:
-        """Raise UndoError if the keys staged by this undo have been deleted, as by another flush.
+        """Raise UndoError if this undo's temporary keys have been deleted, as by FLUSHALL.
 
-        An undo keeps the keys that it restores in spare databases until it commits. The connection
-        must have one of those databases selected.
+        The connection must have selected a database that this undo has claimed.
         """
         if self._client.call("HGET", MARKER, "token") != self._token:
             raise UndoError(f"{DELETED}, perhaps by another flush")
 
     def commit(self, request: str, left: int) -> Iterator[Committed]:
-        """Move the staged keys into their target databases, and yield the result of each step.
+        """Move the staged keys to their real databases, and yield the result of each step.
 
-        All keys move in one atomic step, unless that would block the server for too long. In that
-        case, they move in batches. Sets, sorted sets, streams and lists then go last, because they
-        may be queues that refer to other keys. These last keys still move in one atomic step if
-        possible.
+        All keys move in one atomic step, or in batches if that would block the server for too long.
 
-        `request` identifies the undo, and `left` counts the backup's keys that have been skipped so
-        far. The atomic step saves both in the MARKER hash, so that a later run can see that the
-        commit happened.
+        `request` identifies this undo, and `left` is the number of keys that it has skipped so far.
+        Both are saved on the server, so that a rerun can tell that the commit has happened.
         """
+        # If batches are needed, sets, sorted sets, streams and lists go last, because they may be
+        # queues that refer to other keys. The second pass tries to move those in one atomic step.
         for is_queue in (False, True):
             sizes = [self._checked_size(database) for database, _ in self._pairs]
             self._is_committing = True
@@ -295,14 +288,15 @@ class Staging:
         return size
 
     def invalidate_caches(self) -> Iterator[None]:
-        """Send client-side caching invalidations for the restored keys, yielding after each batch.
+        """Invalidate the restored keys in client-side caches, yielding after each batch.
 
-        Clients may have cached the keys as missing, and the SWAPDB that restores them sends no
-        invalidations. So each key is created and deleted again in a staging database. That is
-        enough, because tracking goes by key name, whatever the database.
+        Clients may have cached these keys as missing. A large commit uses SWAPDB, which does not
+        notify them.
         """
         client = self._client
         if parse_info(client.call("INFO", "clients"))["tracking_clients"] != "0":
+            # Create and delete each key in a staging database. That is enough, because tracking
+            # goes by key name, whatever the database.
             client.call("SELECT", str(self._claimed[0]))
             for one in (one for _, one in self._pairs if len(one.keys) > SWAP_ABOVE_KEYS):
                 for names in batched(map(one.name, one.keys)):
@@ -315,10 +309,9 @@ class Staging:
                 clear(self._client, database, self._staged[database])
 
     def abandon(self) -> None:
-        """After a failed undo, delete its temporary copies of keys, using a new connection.
+        """Delete this undo's temporary keys after a failure, using a new connection.
 
-        The undo may in fact have committed, by moving the keys into their real databases. Its
-        marker key is then kept, so that the next undo can see that the commit happened.
+        If the commit turns out to have succeeded, keep the record of that for the next run to find.
         """
         with Client(self._client.target, exact=True) as client:
             for database in self._claimed:

@@ -42,11 +42,10 @@ class Writer:
         keys: Iterable[tuple[bytes, int, Iterable[Command]]],
         check: Callable[[], None] = lambda: None,
     ) -> dict[bytes, ServerError]:
-        """Write `keys` to `database`, and return the error for each key that the server rejected.
+        """Write `keys` to `database`, and return the error for each key that was rejected.
 
-        Each key is a tuple: its name, the bytes of server memory that it needs, and the commands
-        that write it. The commands are sent in batches. `check` is called before each batch, and
-        may raise to stop the writing.
+        Each item of `keys` is (name, bytes of server memory needed, commands that create the key).
+        `check` is called before each batch of commands, and may raise to stop the writing.
         """
         rejected: dict[bytes, ServerError] = {}
         names: list[bytes] = []
@@ -95,11 +94,11 @@ class Writer:
     def await_replicas(self, client: Client | None = None) -> None:
         """Wait for the replicas to catch up, since the server disconnects any that lag too far.
 
-        `client` is the connection that made the writes, if it is not `self.client`. A replica that
-        has stalled is not waited for again.
+        Pass `client` if the writes were made on a connection other than `self.client`.
         """
         if self._replicas:
             wait = "WAIT", str(self._replicas), str(REPLICA_WAIT_MS)
+            # Expect only as many replicas as have answered, so that a stalled one delays us once.
             self._replicas = (client or self.client).call_patiently(*wait)
 
     def _send_large(self, database: int, command: Command) -> object:

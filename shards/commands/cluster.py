@@ -66,15 +66,15 @@ def get_keys_in_slot(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.HOME", arity=2, flags=F.READONLY | F.INTERNAL, keys=Keys(1, flags="RO"))
 def home(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply 1 if this shard serves the key, or 0 if a slot migration's target shard does. O(1)
+    """Reply 1 if this shard should serve the key, or 0 if it has migrated away. O(1)
 
-    The target serves a key that is absent here while its slot is migrating away. The caller has
-    locked the key, so the answer stays valid. Only keys of database 0 migrate.
+    As with Redis's ASK redirection, a key counts as migrated if it is missing here and its slot is
+    moving to another shard. The caller must have locked the key, so that the answer stays valid.
     """
     slots = ctx.own_slots
     has_gone = (
         slots is not None
-        and ctx.database == 0
+        and ctx.database == 0  # only keys of database 0 migrate
         and slots[key_slot(args[1])] == GIVES
         and ctx.type(args[1], counted=False) is None
     )

@@ -1,8 +1,8 @@
 """Implements DUMP, RESTORE and MIGRATE, which serialize values in the RDB format.
 
-The MIGRATE handler here serves only scripts. A client's MIGRATE runs in the process that holds the
-connection, so that shards keep serving while it waits for the target
-(router/worker/commands/migration.py, shards/port/migration.py).
+The MIGRATE handler here blocks the shard, so only scripts use it. A MIGRATE sent directly by a
+client is handled by router/worker/commands/migration.py or shards/port/migration.py, which do not
+block.
 """
 
 from __future__ import annotations
@@ -78,10 +78,12 @@ def dump_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     keys=Keys(1, flags="RO access"),
 )
 def dump_to_send_(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a key's expiry time and DUMP payload for MIGRATE, or null if it is missing. O(N)
+    """Serialize a key for MIGRATE. O(N)
 
-    Arguments: the key, and 1 if the payload must be readable by Redis 7.0. The reply is one string
-    that starts with the expiry time in Unix ms (8 bytes, 0 for no TTL).
+        SHARDIS.DUMP key compatible
+
+    Reply with one string: the expiry time in Unix ms (8 bytes, 0 for none), then the DUMP payload.
+    Reply null if the key is missing. If `compatible` is 1, Redis 7.0 can read the payload.
     """
     reply.bulk_or_null(dump_to_send(ctx, args[1], args[2] == b"1"))
 
@@ -94,10 +96,10 @@ def dump_to_send_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     verbatim=True,
 )
 def assemble(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Join the elements of a list into an RDB-encoded module value, which replaces the list. O(N)
+    """Replace a list with the module value whose RDB encoding it holds in chunks. O(N)
 
-    A shard that receives a large module value logs it to the AOF as list elements followed by this
-    command, so that no single AOF record stalls the shard.
+    This command appears in the AOF. Logging a large module value at once would stall the shard, so
+    its chunks are logged as list elements, and this command joins them on replay.
     """
     pieces = ListView.open(ctx, args[1], write=True).range(0, -1)
     value = restore(ctx, args[1], b"".join([MODULE_VALUE, *pieces, UNCHECKED_FOOTER]))

@@ -164,10 +164,10 @@ def copy_options(args: list[bytes], databases: int, current: int) -> CopyOptions
 
 
 def copy_for_redis(ctx: Context, request: bytes) -> tuple[list[bytes], int] | None:
-    """Return (RESTORE command, target database) to replicate in place of a cross-shard COPY.
+    """Return a RESTORE to replicate instead of `request`, a COPY (in RESP) that has just run.
 
-    A Redis replica cannot COPY some module types, so it gets a RESTORE for those. Return None if
-    the COPY itself can be replicated. `request` is the COPY command in RESP.
+    A Redis replica cannot COPY some module types. For those, return (RESTORE command, database to
+    run it in). For all other types, return None.
     """
     args = decode(request)
     database = copy_options(args, ctx.databases, ctx.database).database

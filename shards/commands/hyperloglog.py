@@ -53,9 +53,7 @@ def pfadd() -> None:
 def pfcount() -> None:
     """Estimate the cardinality of the union of HyperLogLogs. O(N) for N keys.
 
-    With one key, the estimate is cached in the value, so counting modifies the key. A replica
-    caches the estimate only when its primary does. Otherwise the two would hold different data at
-    the same replication offset.
+    With one key, the estimate is cached in the value, so counting may modify the key.
     """
 
 

@@ -1,17 +1,22 @@
-"""Implements internal SHARDIS.* commands, which workers send to shards for cross-shard requests.
+"""Implements the SHARDIS.* commands from which cross-shard requests are built.
 
-Workers are the processes that hold client connections. A client that sends one of these commands
-gets "unknown command". The main ones are:
+When a client's request has keys on several shards, the worker process that serves the client
+carries it out by sending these commands to the shards. They are not available to clients.
 
-    LOCK, COMMIT, RELEASE       begin, commit and end a transaction
-    COPIES, PROBE               lock keys for a batch of commands, and copy or describe them
-    SPECULATE                   dry-run such a batch: compute its replies and writes, then roll back
-    PUT, POP, MEET, SILENT      apply the writes that the dry run computed
-    LEND, PIECE, BORROW         copy a value to another shard
-    WITH, INTO, STORE           run a command on such a copy, or store the copy in a key
-    DIGEST, HTSTATS, POPULATE   run this shard's part of a DEBUG subcommand
+The request runs as a transaction: LOCK locks its keys, COMMIT runs its writes, and RELEASE unlocks
+the keys. If one shard needs another's values, they are copied in one of two ways.
 
-The shard's executor does the work of LOCK, COMMIT and RELEASE itself.
+For a single command, such as a RENAME:
+
+1. LEND and PIECE read a value from its shard.
+2. BORROW delivers it to the other shard as a temporary copy.
+3. STORE saves the copy in a key, or WITH or INTO runs a command on it.
+
+For a batch of commands with small values:
+
+1. COPIES reads the values from their shards. PROBE only describes them.
+2. SPECULATE runs the batch on one shard, reports its replies and writes, and rolls it back.
+3. PUT, POP, MEET and SILENT apply those writes on the shards that own the keys.
 """
 
 from __future__ import annotations
@@ -60,26 +65,29 @@ GIVEN_BYTES_MAX = 192 << 10
 
 @command("SHARDIS.LOCK", arity=-3, flags=READS)
 def lock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Lock keys for a transaction, and reply with the shard's time (see protocol/timestamps).
+    """Lock keys for a transaction until SHARDIS.RELEASE, and reply with the shard's time.
 
-    Syntax: SHARDIS.LOCK try|wait keys|reads|alone [key w|r ...]
+        SHARDIS.LOCK try|wait keys|reads|alone [key w|r ...]
 
-    `w` locks a key exclusively, and `r` takes a shared lock. The mode `keys` locks nothing else,
-    `reads` also locks the whole shard against writes, and `alone` locks the whole shard
-    exclusively. On a conflict, `wait` waits for the locks. `try` fails at once: this command and
-    those sent along with it all get the reply -REFUSED.
+        try     on a conflict, this command and those sent with it fail with -REFUSED
+        wait    on a conflict, wait for the locks
+        keys    lock only the listed keys
+        reads   also lock the whole shard against writes
+        alone   also lock the whole shard exclusively
+        w, r    take an exclusive (w) or shared (r) lock on the key
 
-    The shard's executor takes the locks before it calls this handler. SHARDIS.RELEASE frees them.
+    protocol/timestamps defines the format of the time.
     """
+    # The shard's executor has taken the locks before calling this handler.
     reply.integer(timestamp_of(ctx.keyspace.now_ms, ctx.now_ms))
 
 
 @command("SHARDIS.LEND", arity=2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def lend(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a key's serialized value, to be copied to another shard. O(bytes returned)
+    """Reply with a key's serialized value, for copying to another shard. O(bytes returned)
 
-    The reply is "" if the key is missing. If the value is large, the reply is an integer, its
-    memory usage, and the caller fetches the value in chunks with SHARDIS.PIECE.
+    Reply "" if the key is missing. For a large value, reply only with its memory usage, as an
+    integer. The caller then fetches the value in chunks with SHARDIS.PIECE.
     """
     parcel = lent(ctx, args[1])
     if isinstance(parcel, bytes):
@@ -105,10 +113,11 @@ def piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.BORROW", arity=3, flags=READS)
 def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Receive one chunk of a key that is being copied from another shard. O(N) for N bytes.
+    """Receive the next chunk of a serialized value from another shard. O(bytes)
 
-    Arguments: the key, and the next chunk of its serialized value. The copy is temporary, and
-    belongs to the current transaction.
+        SHARDIS.BORROW key chunk
+
+    The chunks form a temporary copy of the key, which only the current transaction can use.
     """
     ctx.transaction.borrow(ctx, args[1], args[2])
     reply.ok()
@@ -116,11 +125,12 @@ def borrow(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PRELOG", arity=2, flags=READS)
 def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Make this shard write an incoming key to the AOF chunk by chunk, as it arrives. O(1)
+    """Arrange for a value from another shard to be written to the AOF as it arrives. O(1)
 
-    The argument is the key's name. Another shard's value then arrives in SHARDIS.BORROW commands,
-    and SHARDIS.STORE finally stores it. Logging the chunks early avoids one large AOF write at the
-    end. Does nothing if the AOF is off.
+        SHARDIS.PRELOG key
+
+    Send this before the value's chunks (SHARDIS.BORROW). Each chunk is then logged on arrival,
+    which avoids one large AOF write when the value is stored. Does nothing if the AOF is off.
     """
     if ctx.settings.aof_file is not None:
         ctx.transaction.borrowed[args[1]] = StagedParcel(ctx)
@@ -129,11 +139,11 @@ def prelog(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RESERVE", arity=3, flags=READS)
 def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reserve AOF disk space before storing a value that is copied from another shard. O(1)
+    """Reserve AOF disk space for a value that another shard has sent, before storing it. O(1)
 
-    Arguments: the key, and the value's size in bytes. The value arrives in chunks (SHARDIS.BORROW),
-    and is then stored by SHARDIS.STORE. If the space cannot be reserved, discard the chunks
-    received so far, and reply with an error.
+        SHARDIS.RESERVE key bytes
+
+    If that fails, discard the received value, and reply with an error.
     """
     parcel = ctx.transaction.borrowed.get(args[1])
     size = 0 if isinstance(parcel, StagedParcel) and parcel.is_staged(ctx) else int(args[2])
@@ -145,10 +155,10 @@ def reserve(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.KEEP", arity=-2, flags=READS)
 def keep(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Buffer copies of other shards' keys, for a later command in this transaction. O(bytes)
+    """Hold copies of other shards' keys for the transaction's next SHARDIS.WITH. O(bytes)
 
-    Each argument holds several keys, serialized by SHARDIS.GIVE on another shard. The next
-    SHARDIS.WITH, which runs a command on such copies, uses them and empties the buffer.
+    SHARDIS.WITH runs a command on such copies, and this lets the caller send some of them ahead.
+    Each argument is a string of keys that SHARDIS.GIVE has serialized.
     """
     ctx.transaction.given.extend(args[1:])
     reply.ok()
@@ -204,18 +214,18 @@ def log_value(ctx: Context, key: bytes, database: int) -> None:
 def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a command with temporary, read-only copies of other shards' keys.
 
-    Arguments: a count N, N strings, then the command. Each string holds several keys, serialized by
-    SHARDIS.GIVE on another shard. These keys, and any sent earlier with SHARDIS.BORROW, are put
-    into this shard's keyspace while the command runs, so handlers need no special case.
+        SHARDIS.WITH count [copies ...] command [arg ...]
 
-    If the command turns out to need other remote keys, the reply is [[key, ...]], and the caller
-    must retry with those keys too. Otherwise the reply is an array of:
+    Each of the `count` strings `copies` holds keys serialized by SHARDIS.GIVE. Keys sent earlier
+    with SHARDIS.KEEP or SHARDIS.BORROW are available too. The reply is an array:
 
-    1. The command's raw reply.
-    2. The name and new LRU or LFU value of each SHARDIS.BORROW key that was accessed.
+    1. The command's reply, as raw RESP.
+    2. The name and new LRU or LFU value of each accessed key from SHARDIS.BORROW.
     3. The number of keyspace misses.
-    4. For each of the N strings, the keys in it that were accessed. They are packed as an argument
-       for SHARDIS.USED, which updates the LRU or LFU values of the original keys.
+    4. The same as item 2 for each string of copies, packed for SHARDIS.USED (one element each).
+
+    If the command needs keys that were not sent, the reply is [[key, ...]] instead, and the caller
+    must retry with them.
     """
     at = 2 + int(args[1])
     given = ctx.transaction.given + args[2:at]
@@ -225,13 +235,13 @@ def with_keys(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.INTO", arity=-3, flags=READS)
 def into(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a command whose destination key is on another shard, and reply with the new value.
+    """Run a command such as SUNIONSTORE whose destination key is on another shard.
 
-    The arguments are the destination key, then the command. The command writes to a temporary key,
-    so this shard's data is unchanged.
+        SHARDIS.INTO destination command [arg ...]
 
-    The reply has two elements: the key's new value, serialized as by SHARDIS.LEND, and the
-    command's result. The result is an array in the format that `with_keys` describes.
+    The destination exists here only while the command runs. The reply has two elements: the
+    destination's new value as SHARDIS.LEND would return it, and the command's outcome as
+    SHARDIS.WITH would.
     """
     changes = ctx.keyspace.changes
     ctx.transaction.borrowed.setdefault(args[1], Parcel())
@@ -247,12 +257,11 @@ def run_lent(
     reply: Reply,
     before_cleanup: Callable[[], None] = lambda: None,
 ) -> None:
-    """Run `command` with temporary copies of other shards' keys. O(keys)
+    """Run `command` with copies of other shards' keys, and reply as SHARDIS.WITH does. O(keys)
 
-    `given` holds keys serialized by SHARDIS.GIVE. Keys received earlier through SHARDIS.BORROW are
-    used too. `before_cleanup` is called after the command, before the copies are deleted.
-
-    For the format of the reply, see the function `with_keys` in this module.
+    The copies are those serialized in `given`, and those that the transaction has received through
+    SHARDIS.BORROW. They are deleted afterwards. `before_cleanup` is called after the command, while
+    they still exist.
     """
     lent = ctx.transaction.borrowed
     inner = Reply(reply.resp)
@@ -261,6 +270,7 @@ def run_lent(
     aside = set_aside(ctx, lent)
     used_elsewhere: list[bytes] = []
     try:
+        # Put the copies into the keyspace, so that command handlers need no special case.
         small = [key for parcels in given for key in unpack_small(ctx, parcels, [], aside)]
         ctx.runner.lend([*lent, *small])
         for key, parcel in lent.items():
@@ -295,30 +305,32 @@ def run_lent(
 
 @command("SHARDIS.COPIES", arity=-5, flags=WRITES, keys=Keys(4, -1, flags="RW ACCESS"))
 def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with copies of the given keys, for another shard to run commands on. O(N)
+    """Reply with copies of keys, so that another shard can run a batch of commands on them. O(N)
 
-    That shard runs a batch of cross-shard commands on the copies (SHARDIS.SPECULATE). The reply has
-    one byte of flags per key (protocol/probes), followed by the copies. Large keys are flagged and
-    not copied. The arguments are:
+        SHARDIS.COPIES budget unread groups key [key ...]
 
-    1. A limit in bytes. Copying stops once that much has been copied.
-    2. A number K, meaning that the commands do not read the values of the first K keys.
-    3. "", or a group number (one byte) for each key. Keys in the same group are only used
-       together, as in a PFCOUNT, so this shard may combine them and send a single copy.
-    4. The keys.
+        budget  stop copying once this many bytes have been copied
+        unread  how many of the first keys have values that the commands never read
+        groups  "", or a one-byte group number per key. The keys of a group are only used together,
+                as in one PFCOUNT, so they may be merged into a single copy.
+
+    The reply is one string: a byte of flags for each key (see protocol/probes), then the copies. A
+    large key is only flagged, and not copied.
     """
     reply.bulk(ctx.scripts.lock_queries.copy(args[4:], int(args[1]), int(args[2]), args[3]))
 
 
 @command("SHARDIS.GIVE", arity=-3, flags=WRITES, keys=Keys(2, count_at=1, flags="RW ACCESS"))
 def give(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with copies of the keys that a SORT's BY and GET patterns refer to. O(N)
+    """Reply with copies of the keys that a cross-shard SORT needs for BY and GET. O(N)
 
-    Arguments: the number of keys, the keys, and the hash fields that the patterns name.
+        SHARDIS.GIVE numkeys key [key ...] [field ...]
 
-    The reply is an array. Its first element packs all the copies into one string. The names of any
-    keys too large to copy follow. If copying stops early at GIVEN_BYTES_MAX, a final integer says
-    how many keys were not processed.
+    The fields are the hash fields that the SORT's patterns name. The reply is an array:
+
+    1. All the copies, serialized into one string.
+    2. The names of any keys that are too large to copy (one element each).
+    3. Only if copying stopped at GIVEN_BYTES_MAX: the number of keys that remain.
     """
     end = 2 + int(args[1])
     keys = args[2:end]
@@ -343,42 +355,46 @@ def probe(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.PUT", arity=-4, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 @native_only
 def put() -> None:
-    """Set a key to a value that a cross-shard command has computed in a trial run. O(N)
+    """Set a key to a serialized value that a cross-shard command has computed. O(N)
 
-    The trial run was rolled back, so this command makes the actual write.
+        SHARDIS.PUT key value changes [OVERWRITE]
 
-    Arguments: the key, the serialized value (empty to delete the key), the amount to add to the
-    dirty counter, and optionally OVERWRITE. OVERWRITE updates an existing key rather than creating
-    a new one. As in Redis, such an update does not wake blocked clients.
+    An empty `value` deletes the key. `changes` is added to the dirty counter. Without OVERWRITE,
+    the old key is deleted first, so that the key counts as new and wakes blocked clients.
     """
 
 
 @command("SHARDIS.BACKDATE", arity=-3, flags=WRITES, keys=Keys(2, -1, flags="RW ACCESS"))
 def backdate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Backdate a running transaction's newly acquired key locks to its start. O(keys)
+    """Let a transaction treat keys that it locked late as locked from its start. O(keys)
 
-    Arguments: the transaction's sequence number, which orders requests across all shards, then the
-    keys. Reply 1 on success. Reply 0 if a request with a higher number has already used one of the
-    keys; the transaction must then restart.
+        SHARDIS.BACKDATE position key [key ...]
+
+    `position` is the transaction's sequence number in the server-wide order of requests. Reply 1 on
+    success. Reply 0 if a later request has already used one of the keys, in which case the
+    transaction must restart.
     """
     reply.integer(ctx.scripts.lock_queries.backdate(int(args[1]), args[2:]))
 
 
 @command("SHARDIS.ORDER", arity=-2, flags=READS)
 def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Report which requests come just after and just before this transaction on this shard.
+    """Report which requests come just before and after this transaction on this shard.
 
-    A worker uses this to check that a blocking command runs in the same order on all shards. The
-    arguments are the shard count, then the keys. Every request has a position: its sequence number
-    in the order that all shards share. The reply has three numbers, each 0 if there is none:
+        SHARDIS.ORDER shard-count [key ...]
 
-    1. The position of the first request that is waiting for this transaction's locks.
-    2. The position of the last request that used any of the keys.
-    3. The timestamp of the first waiting request (Unix time in ms).
+    The caller uses this to check that a blocking command runs in the same order on all shards.
+    Requests are identified by their server-wide sequence numbers. The reply has three integers,
+    each 0 if there is no such request:
 
-    Single-shard requests count for item 1 only when this transaction is serving a woken client,
-    such as one that was blocked in BLPOP. O(keys + waiting requests)
+    1. The number of the first request that is waiting for this transaction's locks.
+    2. The number of the last request that used any of the keys.
+    3. The time of the first waiting request, in Unix ms.
+
+    O(keys + waiting requests)
     """
+    # A waiting single-shard request is reported only if this transaction is serving a woken client,
+    # such as one that was blocked in BLPOP.
     reply.array(3)
     for position in ctx.scripts.lock_queries.order(int(args[1]), args[2:]):
         reply.integer(position)
@@ -386,20 +402,20 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SPECULATE", arity=-6, flags=READS)
 def speculate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Dry-run a batch of cross-shard commands, using copies of the other shards' keys.
+    """Dry-run a batch of cross-shard commands on copies of the other shards' keys.
 
-    The batch is rolled back. The reply has the commands' replies and writes, or says why they could
-    not run. See protocol/probes for the constants used below and in the reply. Arguments:
+    Reply with the commands' replies and writes, or with the reason why they could not run. The
+    writes are rolled back. protocol/probes defines the constants in the request and the reply.
 
-    1. The commands' binary headers (CommandHeader structs).
-    2. The commands in RESP.
-    3. One byte per command that gives its role, such as being part of an EXEC. These bytes may be
-       followed by the clients' IDs and tracking flags (see SHARDIS.BEHALF).
-    4. 1 if the batch may still lock keys that its commands did not declare, otherwise 0.
-    5. The flags that SHARDIS.PROBE or SHARDIS.COPIES reported, one byte per flagged key. For
-       example, LARGE means that the key is too large to copy.
-    6. The names of the flagged keys, in the same order.
-    7. The copies of other shards' keys.
+        SHARDIS.SPECULATE headers commands roles explores flags [key ...] [copies ...]
+
+        headers   a CommandHeader struct for each command
+        commands  the commands in RESP
+        roles     a byte for each command, which says, for example, that it is part of an EXEC.
+                  The clients' IDs and CLIENT TRACKING flags may follow.
+        explores  1 if the batch may still lock keys that its commands did not declare, otherwise 0
+        flags     a byte for each `key`, which says, for example, that it was too large to copy
+        copies    the other shards' keys, serialized by SHARDIS.COPIES
     """
     headers, raw, roles, explores, flags = args[1:6]
     flagged = dict(zip(args[6:], flags, strict=False))
@@ -418,10 +434,10 @@ def noop(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SILENT", arity=-2, flags=WRITES)
 def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the command in the arguments, and return its keyspace events instead of publishing them.
+    """Run the command `args[1:]`, and return its keyspace events instead of publishing them.
 
-    The reply is a flat array: the command's raw reply, then the database, key and name of each
-    event. SHARDIS.ANNOUNCE can publish the events later.
+    The reply is [the command's raw reply, database, key, event, database, key, event, ...].
+    SHARDIS.ANNOUNCE can publish the events later.
     """
     inner = Reply(reply.resp)
     events = ctx.keyspace_events.capture(ctx.runner.run_arguments, args[1:], inner)
@@ -430,10 +446,9 @@ def silent(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SCRIPTED", arity=-2, flags=WRITES)
 def scripted(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run the SORT in `args[1:]` on behalf of a script that is running in a worker.
+    """Run the SORT command `args[1:]` for a script that is running in another process.
 
-    SORT must know that a script called it: as in Redis, it then sorts the members of a set even
-    with BY nosort.
+    As in Redis, a script's SORT orders the members of a set even with BY nosort.
     """
     ctx.scripts.is_hosted = True
     try:
@@ -455,11 +470,12 @@ def announce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.USED", arity=-2, flags=READS)
 def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set the LRU clocks or LFU counters of keys. O(keys)
+    """Set the LRU clocks or LFU counters of keys whose copies another shard has read. O(keys)
 
-    When a command uses a temporary copy of a key on another shard, this records the access on the
-    original. The first argument is a binary list of (key, clock or counter) pairs, and may be
-    empty. More pairs may follow, as two arguments each.
+        SHARDIS.USED packed [key value ...]
+
+    Each `value` is the key's new clock or counter. `packed` has more such pairs in binary form, as
+    SHARDIS.WITH returns them, and may be empty.
     """
     set_usages(ctx, args[1])
     for at in range(2, len(args), 2):
@@ -469,14 +485,13 @@ def used(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.STORE", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store a value from another shard in the destination key of RENAME, COPY etc. O(N)
+    """Store a value from another shard in the destination key of a RENAME, COPY etc. O(N)
 
-    Arguments: the destination key, the keyspace event to publish, and optionally RENAME's source
-    key. SHARDIS.BORROW must already have sent the value to this shard, under the destination key's
-    name.
+        SHARDIS.STORE key event [source]
 
-    The source key's `rename_from` event is also published here, because it must come between the
-    destination key's events.
+    The value must already have been sent with SHARDIS.BORROW, under the name `key`. `event` is the
+    keyspace event to publish. If RENAME's `source` key is given, its `rename_from` event is
+    published too.
     """
     if args[2] in (b"rename_to", b"restore", b"copy_to"):
         ctx.clear(args[1])  # delete first: only a new key wakes blocked clients
@@ -490,6 +505,7 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
             log_value(ctx, args[1], ctx.database)
     else:
         log_value(ctx, args[1], ctx.database)
+    # The source's event is published here because it must come between the destination's events.
     for source in args[3:]:
         ctx.keyspace_events.announce(ctx.database, source, b"rename_from")
     ctx.changed(args[1], args[2])
@@ -500,21 +516,20 @@ def store(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def drop(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a key whose value has moved to another shard, such as a RENAME's source.
 
-    Arguments: the key, and the keyspace event to publish. The dirty counter is not incremented,
-    because the destination shard counts the change. O(1), or O(N) for a collection of N elements.
+    Arguments: the key, and the keyspace event to publish. O(1), or O(N) for a collection of N
+    elements.
     """
     if ctx.delete(args[1]):
         ctx.propagate([b"DEL", args[1]])
-        ctx.notify(args[1], args[2])
+        ctx.notify(args[1], args[2])  # not `changed`: the destination's shard counts the change
     reply.ok()
 
 
 @command("SHARDIS.AUDIENCE", arity=2, flags=READS)
 def audience(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set whether the following writes go to the AOF, the replicas, both or neither. O(1)
+    """Apply a script's redis.set_repl call to the following writes on this shard. O(1)
 
-    This applies the redis.set_repl call of a script that runs in a worker. The argument is a bit
-    mask of TO_AOF and TO_REPLICAS.
+    The argument says where those writes are propagated. It is a bit mask of TO_AOF and TO_REPLICAS.
     """
     ctx.effects.set_audience(int(args[1]))
     reply.ok()
@@ -543,29 +558,29 @@ def export_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.POP", arity=3, flags=WRITES, keys=Keys(1, flags="RW ACCESS DELETE"))
 @native_only
 def pop() -> None:
-    """Pop the source element of a list move, such as LMOVE, whose target is on another shard. O(1)
+    """Remove the element that a cross-shard list move, such as LMOVE, takes from its source. O(1)
 
-    Arguments: the key, and LEFT or RIGHT. The dirty counter is not incremented, because the
-    target's shard counts the change.
+    Arguments: the key, and LEFT or RIGHT.
     """
+    # The dirty counter is not incremented, because the target's shard counts the change.
 
 
 @command("SHARDIS.PART", arity=-3, flags=WRITES)
 @native_only
 def part_of_command() -> None:
-    """Run this shard's part of a cross-shard command. O(the write)
+    """Run this shard's write for a cross-shard command that must be replicated whole. O(the write)
 
-    Arguments:
-    1. The command's sequence number in its transaction.
-    2. The original command in RESP. Only one shard gets it, and the others get "".
-    3. The write to run on this shard, if any.
+        SHARDIS.PART sequence original [command arg ...]
 
-    The AOF gets this shard's write, but replicas must get the original command. So the shard puts a
-    marker in its replication stream (protocol/marks.pxd). When the shards' streams are merged, the
-    markers are replaced by the original command.
+        sequence  the cross-shard command's number within its transaction
+        original  the cross-shard command in RESP on one of the shards, and "" on the others
+        command   the write to run on this shard, if any
 
-    The shard that gets the original command also decides whether to replicate it. If that shard's
-    write changes nothing, the command is not replicated.
+    The write goes only to the AOF. The shard's replication stream gets a placeholder instead
+    (protocol/marks.pxd). When the shards' streams are merged, one copy of `original` replaces all
+    the placeholders.
+
+    Nothing is replicated unless the write changes data on the shard that got `original`.
     """
 
 
@@ -594,10 +609,12 @@ def note_read(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.LASTID", arity=-2, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with a stream's last ID, which `$` stands for in XREAD, or 0-0 for a missing key. O(1)
+    """Reply with a stream's last ID, to resolve XREAD's `$`. O(1)
 
-    Arguments: the key, and optionally a consumer group. With a group, a missing stream or group is
-    an error.
+        SHARDIS.LASTID key [group]
+
+    Without `group`, a missing stream gives 0-0. With it, reply with an error unless both the stream
+    and that consumer group exist.
     """
     stream = StreamView.open(ctx, args[1])
     if len(args) > 2 and (stream is None or not stream.has_group(args[2])):
@@ -607,10 +624,13 @@ def last_id(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.SCRIPT", arity=-3, flags=READS)
 def script(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with the flags and source of a cached script, or of a function's library. O(source)
+    """Reply with [flags, source] of a cached script or a function, or [] if it is unknown.
 
-    Arguments: EVALSHA and a digest, or FCALL and a function name; then optionally FLAGS, which
-    leaves the source empty. The reply is an empty array if the script or function is unknown.
+        SHARDIS.SCRIPT EVALSHA sha1 [FLAGS]
+        SHARDIS.SCRIPT FCALL function [FLAGS]
+
+    A function's source is that of its whole library. With FLAGS, the source is left empty.
+    O(source)
     """
     _, how, name, *only_flags = args
     flags = ctx.scripts.flags_of(how, name)
@@ -681,11 +701,12 @@ def hash_tables(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.POPULATE", arity=5, flags=WRITES)
 def populate(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Create the keys of a DEBUG POPULATE that belong to this shard.
+    """Create the keys of a DEBUG POPULATE that belong to this shard, unless they exist.
 
-    Arguments: the count, the prefix, the value size (0 for no padding), and a mask of this shard's
-    slots ("" for all slots). As in Redis, existing keys are kept, and nothing counts as a change,
-    so nothing is saved or propagated.
+        SHARDIS.POPULATE count prefix size slots
+
+    Values are padded or cut to `size` bytes, unless that is 0. `slots` has one byte per slot,
+    nonzero if this shard owns it, or is "" if it owns them all.
     """
     prefix, size, slots = args[2], int(args[3]), args[4]
     for number in range(int(args[1])):
@@ -693,5 +714,7 @@ def populate(ctx: Context, args: list[bytes], reply: Reply) -> None:
         if (slots and not slots[key_slot(key)]) or ctx.exists(key):
             continue
         value = b"value:%d" % number
+        # As in Redis, this does not count as a change, so it is not propagated and triggers no
+        # save.
         ctx.set_string(key, value[:size].ljust(size, b"\0") if size else value, encode=False)
     reply.ok()

@@ -1,7 +1,8 @@
-"""Helpers that propagate a command's effect when replicas cannot run the command itself.
+"""Helpers that send replicas a command's effect when they cannot run the command itself.
 
-For example, a FLUSHALL that a cluster client sends to one shard's own port flushes only that shard.
-A replica would apply it to the whole dataset, so it gets UNLINKs of that shard's keys instead.
+For example, in cluster mode a client can connect directly to one shard, and its FLUSHALL then
+flushes only that shard. On a replica, FLUSHALL would delete every shard's keys, so the replica gets
+UNLINKs instead.
 """
 
 from __future__ import annotations
@@ -35,10 +36,10 @@ def propagate_deletion(ctx: Context, key: bytes, *, lazy: bool) -> None:
 
 
 def restore_for_copy(ctx: Context, target: bytes, database: int) -> list[bytes] | None:
-    """Return a RESTORE of `target` to replicate instead of the COPY that has just created it.
+    """Return a RESTORE to replicate instead of the COPY that has just created `target`.
 
-    This is needed for module types that a Redis replica cannot COPY. Return None if the COPY itself
-    can be sent. O(N) for a RESTORE, otherwise O(1).
+    A Redis replica cannot COPY some module types. For all other types, return None in O(1).
+    Building the RESTORE is O(N).
     """
     if ctx.effects.replicates and ctx.type(target, database, counted=False) in NOT_COPIED_BY_REDIS:
         return as_restore(ctx, target, database)
@@ -54,10 +55,10 @@ def propagate_copy(ctx: Context, args: list[bytes], database: int) -> None:
 
 
 def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -> None:
-    """Propagate a FLUSHDB or FLUSHALL. Call this before the keys are deleted.
+    """Propagate a FLUSHDB or FLUSHALL of `databases`. Call this before deleting the keys.
 
-    If the flush affects only this shard (it came through the shard's own port), replicas get
-    UNLINKs of this shard's keys instead, which is O(keys). Otherwise O(1).
+    A cluster client can flush a single shard. Replicas then get UNLINKs of that shard's keys
+    instead of the command, which is O(keys). Otherwise O(1).
     """
     if not ctx.effects.replicates or ctx.transaction is not None or ctx.own_slots is None:
         ctx.propagate(args)
@@ -75,13 +76,11 @@ def propagate_flush(ctx: Context, args: list[bytes], databases: Iterable[int]) -
 
 
 def propagate_libraries(ctx: Context) -> None:
-    """Replicate a FUNCTION write, such as FUNCTION LOAD, as a FUNCTION RESTORE of all libraries.
+    """Replicate a cluster client's FUNCTION write, such as LOAD, in a form that can be repeated.
 
-    A cluster client sends such a write to every shard's own port, so replicas get it once per
-    shard. Repeating the original command could fail, but repeating FUNCTION RESTORE FLUSH is safe.
-    The AOF still gets the original command.
-
-    Does nothing if the write came through the main port, or if the shard is not replicating.
+    Such a client sends the write to each shard directly, so replicas get it once per shard, and a
+    second FUNCTION LOAD could fail. They get a FUNCTION RESTORE FLUSH of all libraries instead.
+    Does nothing for other clients, or if replication is off.
     """
     if ctx.effects.replicates and ctx.transaction is None and ctx.cluster:
         with ctx.effects.only(TO_AOF):

@@ -53,11 +53,10 @@ def pfunion() -> None:
 @command("SHARDIS.PFSUMMARY", arity=-2, flags=READS, keys=SOURCES)
 @native_only
 def pfsummary() -> None:
-    """Merge this shard's HyperLogLogs for a cross-shard PFCOUNT. O(keys)
+    """Merge the HyperLogLogs at the given keys, as this shard's part of a PFCOUNT. O(keys)
 
-    The arguments are keys. Reply with [number of keys, packed registers of their union]. If a key
-    is invalid, reply with [number of keys before it, its error]. See `Summary` in
-    protocol/strategies.
+    Reply with [number of keys, packed registers of their union]. If a key is invalid, reply with
+    [number of keys before it, its error].
     """
 
 
@@ -65,14 +64,14 @@ def pfsummary() -> None:
 def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Compute this shard's partial results for a cross-shard command such as SUNION.
 
-    For example, the shard unites its own sets, so that it has to send only their union.
+        SHARDIS.REDUCE scratch source argc command [arg ...] [source argc command [arg ...] ...]
 
-    The arguments are a scratch key, then one or more steps. A step is a source key, an argument
-    count, and a command that writes to the scratch key, such as SUNIONSTORE. Consecutive steps with
-    the same source key build one result, which the cross-shard command reads in place of that key.
+    Each command has `argc` words, and writes to the key `scratch`. Consecutive commands with the
+    same `source` build one result, which the cross-shard command will read in place of that key.
+    For example, `tmp a 4 SUNIONSTORE tmp a b` computes the union of a and b, to stand in for a.
 
-    The reply has one item per result, serialized as by SHARDIS.LEND. The caller must wrap this
-    command in SHARDIS.INTO, so that the writes to the scratch key are temporary.
+    Reply with an array of the results, each as SHARDIS.LEND would return it. Wrap this command in
+    SHARDIS.INTO, which makes `scratch` a temporary key.
     """
     scratch, at = args[1], 2
     results: list[bytes | int] = []
@@ -102,11 +101,10 @@ def reduce(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNMISS", arity=2, flags=READS)
 def unmiss(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Subtract a count, the command's only argument, from the keyspace_misses stat. O(1)
+    """Subtract `args[1]` from the keyspace_misses stat. O(1)
 
-    In a cross-shard command such as SINTER, a shard may send a partial result in place of a source
-    key. If that result is empty, the command sees a missing key and counts a miss. This undoes such
-    misses, because the source key does exist.
+    A cross-shard command such as SINTER may read a shard's partial result in place of a key. An
+    empty result counts as a miss although the key exists, and this corrects the count.
     """
     hits, misses = ctx.keyspace.lookups
     ctx.keyspace.lookups = hits, max(misses - int(args[1]), 0)

@@ -32,11 +32,12 @@ def reply_outcome(reply: Reply, exported: bytes, *lists: list[bytes]) -> None:
 
 @command("SHARDIS.APPLY", arity=-2, flags=WRITES)
 def apply(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """On a replica, run this shard's share of a batch of commands from the primary. O(N)
+    """On a replica, run this shard's share of a batch of the primary's commands. O(N)
 
-    Arguments: the encoded commands, and optionally the word ORDERED. With that word, keyspace
-    events and pub/sub messages are returned in the reply instead of being published. The reply's
-    format is described in replication/replica/parts.
+        SHARDIS.APPLY batch [ORDERED]
+
+    With ORDERED, keyspace events and pub/sub messages are returned instead of published.
+    replication/replica/parts describes the reply.
     """
     reply_outcome(reply, *ctx.replica.apply(args[1], is_ordered=len(args) > 2))
 
@@ -54,24 +55,26 @@ def add_piece(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.APPLYPIECES", arity=-2, flags=WRITES)
 def apply_pieces(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """On a replica, run a batch of the primary's commands that arrived in chunks. O(N)
+    """On a replica, run a batch of the primary's commands that was sent in chunks. O(N)
 
-    The chunks were sent earlier with SHARDIS.ADDPIECE. Otherwise this works like SHARDIS.APPLY.
-    Arguments: the total length in bytes, and optionally ORDERED. With ORDERED, keyspace events and
-    pub/sub messages are returned instead of published.
+        SHARDIS.APPLYPIECES total-bytes [ORDERED]
+
+    Send the chunks first, with SHARDIS.ADDPIECE. ORDERED and the reply are as in SHARDIS.APPLY.
     """
     reply_outcome(reply, *ctx.replica.apply_pieces(int(args[1]), is_ordered=len(args) > 2))
 
 
 @command("SHARDIS.STAGE", arity=3, flags=READS)
 def stage(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Load a chunk of a full sync's RDB data into staging databases, which clients can't see. O(N)
+    """Load a chunk of a full sync's data into databases that clients cannot see yet. O(N)
 
-    The data arrives as a series of small RDB files, each split into chunks. The arguments are a
-    chunk and a flag, which is 1 for a file's last chunk. A file is buffered until it is complete.
+        SHARDIS.STAGE chunk is-last
 
-    The reply is 1 if loading has paused inside a large value, otherwise 0. To resume loading, send
-    an empty chunk with the flag set to 1.
+    The data arrives as a series of small RDB files. A file is loaded once its last chunk has
+    arrived, which has `is-last` set to 1.
+
+    The reply is normally 0. It is 1 if loading has paused in the middle of a large value. To
+    resume, send an empty chunk with `is-last` set to 1.
     """
     reply.integer(ctx.replica.stage(args[1], is_last=args[2] == b"1"))
 
@@ -101,15 +104,13 @@ def pack_small_key(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.PACKREFERRED", arity=-3, flags=READS, keys=Keys(1, flags="RO ACCESS"))
 def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Serialize a key that another shard needs for the BY or GET of a replicated SORT.
+    """On a replica, serialize a key that a SORT on another shard reads through BY or GET.
 
-    The result is passed to SHARDIS.USING, which runs the SORT. If the key is large, only the parts
-    that the patterns can read are included, such as the hash fields that they name. O(bytes
-    returned)
+        SHARDIS.PACKREFERRED key scratch [pattern ...]
 
-    The arguments are the key, a scratch key name, and the patterns. A trimmed hash is built
-    temporarily under the scratch name. That name must hash to another shard, so that it cannot
-    clash with a real key here.
+    Of a large key, only what the SORT's patterns can read is included, such as the hash fields that
+    they name. `scratch` is a name for a temporary key. It must hash to another shard, so that it
+    cannot clash with a real key here. O(bytes returned)
     """
     _, key, scratch, *patterns = args
     if not ctx.replica.operands.is_large(key):
@@ -131,18 +132,19 @@ def pack_referred(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.USING", arity=-4, flags=WRITES)
 def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Run a replicated command with temporary copies of other shards' keys. O(N)
+    """On a replica, run a command with temporary copies of other shards' keys. O(N)
 
-        SHARDIS.USING destination argc <command of argc words> <key names> <serialized values>
+        SHARDIS.USING destination argc command [arg ...] [key ...] [value ...]
 
-    The names and values are those of the copied keys. If the command writes to another shard's key,
-    `destination` is that key's position in the command. Otherwise it is 0.
+    The command has `argc` words. Each `key` has a serialized `value`. `destination` is 0, unless
+    the command writes to another shard's key: then it is that key's index in the command.
 
-    The reply is normally the command's own, with two exceptions:
+    The reply is one of:
 
-    - If the command needs more keys, the reply is an array of their names.
-    - If it succeeds and `destination` is not 0, the reply is the serialized result. The caller
-      stores it in the destination's shard with SHARDIS.RESULT.
+    - an array of key names, if the command needs copies of those keys too;
+    - the destination's new value, to be stored with SHARDIS.RESULT, if `destination` is not 0 and
+      the command succeeds;
+    - otherwise, the command's own reply.
     """
     ctx.replica.operands.run(args, reply)
 
@@ -151,9 +153,10 @@ def using(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def store_result(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """On a replica, store the result of a cross-shard command such as SUNIONSTORE. O(N)
 
-    Another shard has computed the result with SHARDIS.USING. The arguments are the destination key
-    and that shard's reply. The reply has the form "keyspace-event change-count serialized-value".
-    An empty value deletes the key.
+        SHARDIS.RESULT key result
+
+    `result` is the reply to SHARDIS.USING from the shard that ran the command. It has the form
+    "keyspace-event change-count serialized-value". An empty value deletes the key.
     """
     event, changes, parcel = args[2].split(b" ", 2)
     if parcel:
@@ -198,10 +201,12 @@ def rename_from(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.RENAMETO", arity=-3, flags=WRITES, keys=Keys(1, flags="OW UPDATE"))
 def rename_to(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Finish a cross-shard RENAME, by storing the moved value under the target key. O(N)
+    """On a replica, store the value of a cross-shard RENAME under its new name. O(N)
 
-    Arguments: `target [source] value`. `value` is what SHARDIS.RENAMEFROM returned on the source
-    key's shard. If `source` is given, this shard also publishes that key's `rename_from` event.
+        SHARDIS.RENAMETO target [source] value
+
+    `value` is the reply to SHARDIS.RENAMEFROM. If `source` is given, also publish that key's
+    `rename_from` event.
     """
     _, target, *sources, parcel = args
     ctx.clear(target)

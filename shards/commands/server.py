@@ -213,10 +213,10 @@ def log_listpack(ctx: Context, key: bytes) -> None:
 
 
 def log_quicklist(ctx: Context, key: bytes, level: re.Match[bytes] | None) -> None:
-    """Write a key's quicklist nodes to the server log, for DEBUG QUICKLIST.
+    """Write a key's quicklist nodes to the server log, for DEBUG QUICKLIST key [level].
 
-    `level` is a regex match of the integer in the command's optional last argument, or None. If
-    that integer is not 0, the list's elements are logged too, which is O(N).
+    `level[1]` is the text of that optional integer. If it is given and not 0, the list's elements
+    are logged too, which is O(N).
     """
     full = level is not None and int(level[1]) != 0
     log_lines(

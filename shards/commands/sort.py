@@ -18,10 +18,10 @@ def stores_without_patterns(args: list[bytes]) -> bool:
 
 
 def sort_nothing(key: bytes) -> list[bytes]:
-    """Return a SORT_RO whose only effect is to convert the sorted set `key` to a skiplist.
+    """Return a command whose only effect is to convert the sorted set `key` to a skiplist.
 
-    As in Redis, SORT converts a sorted set that it reads. If a cross-shard SORT has read a copy,
-    this command converts the original.
+    As in Redis, SORT does that to any sorted set that it reads. A cross-shard SORT may read only a
+    copy, so this command is run on the original.
     """
     return [b"SORT_RO", key, b"BY", b"nosort", b"LIMIT", b"0", b"0"]
 

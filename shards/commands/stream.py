@@ -255,12 +255,10 @@ def open_group(ctx: Context, key: bytes, group: bytes, *, write: bool = False) -
 
 
 def see_consumer(ctx: Context, view: StreamView, key: bytes, group: bytes, name: bytes) -> None:
-    """Update a consumer's seen time, creating the consumer if needed.
-
-    As in Redis, creating a consumer marks the key as modified, but propagates no command. None is
-    needed: each claimed entry is propagated as an XCLAIM, which creates the consumer too.
-    """
+    """Update a consumer's seen time, creating the consumer if needed."""
     if view.see_consumer(group, name, ctx.now_ms):
+        # As in Redis, the new consumer is not propagated. Each claimed entry is propagated as an
+        # XCLAIM, which creates the consumer too.
         ctx.propagate_nothing()
         ctx.changed(key, b"xgroup-createconsumer")
 

@@ -37,8 +37,7 @@ def watch(ctx: Context, key: bytes, group: bytes, idle_ms: int) -> None:
 def wake_claimers(ctx: Context, now_ms: int) -> None:
     """Wake the clients blocked in XREADGROUP CLAIM if a pending entry has been idle long enough.
 
-    Call this on every cron tick. A woken client retries its command. If it finds nothing to claim,
-    it stays blocked, and registers for the next wake-up with this module's `watch`.
+    Call this on every cron tick.
     """
     waits = ctx.serving.claim_waits
     for (database, key, group), wait in list(waits.items()):
@@ -50,5 +49,5 @@ def wake_claimers(ctx: Context, now_ms: int) -> None:
             found, visited = has_idle(ctx.keyspace, database, key, group, now_ms - wait.idle_ms)
             wait.ticks_to_skip = visited // ENTRIES_PER_TICK
             if found:
-                del waits[database, key, group]
+                del waits[database, key, group]  # a client that stays blocked calls `watch` again
                 ctx.serving.retry_group_readers(database, key)

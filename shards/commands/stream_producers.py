@@ -1,7 +1,9 @@
-"""Detects duplicate entries for XADD IDMP, by remembering each producer's recent idempotency IDs.
+"""Implements XADD IDMP, which lets a producer retry an XADD without adding a duplicate.
 
-The IDs are stored in a reserved consumer group of the stream (shards/types/producers.pxd). Changes
-are therefore propagated as ordinary XGROUP commands, which a replica of any version can apply.
+The producer sends its own ID and an idempotent ID for the entry, and the stream remembers the
+recent pairs. Each pair is stored as a consumer name in a reserved consumer group
+(shards/types/producers.pxd). Changes therefore propagate as ordinary XGROUP commands, which a
+replica of any version can apply.
 """
 
 from __future__ import annotations
@@ -94,25 +96,26 @@ class Producers:
         self._insert(record)
 
     def deduplicate(self, producer: bytes, token: bytes) -> StreamId | None:
-        """Return the original entry's ID if this XADD IDMP is a duplicate, else None. O(log n)
+        """Return the original entry's ID if an XADD is a duplicate, otherwise None. O(log n)
 
-        `producer` and `token` are the two IDs after IDMP. A duplicate increments the stream's
-        duplicate counter, and that is propagated as a write. This makes a WAIT or WAITAOF after a
-        retried XADD wait for the original entry too.
+        The arguments come from `XADD key IDMP producer token`. A duplicate also increments the
+        stream's duplicate counter.
         """
         original = self.find(producer, token)
         # Redis 8 propagates a new entry with its ID, and a duplicate with "*". An XADD that gets
         # here during replay is therefore a duplicate, even if its record is gone.
         if original is None and not self.ctx.replaying:
             return None
+        # This is propagated as a write, so a WAIT or WAITAOF after the retried XADD also waits for
+        # the original entry.
         self._count(duplicates=1)
         return original or self.view.last_id
 
     def configure(self, duration: int, maxsize: int) -> bool:
-        """Set how long idempotency IDs are kept (`duration` seconds), and how many per producer.
+        """Keep idempotent IDs for `duration` seconds, and at most `maxsize` per producer.
 
-        Changing either limit forgets all the IDs, in O(IDs). Return True after storing the limits
-        in the stream, or False if it already had the same ones stored.
+        Changing either limit forgets all the IDs, in O(IDs). Return False, and do nothing, if the
+        stream already stores these limits.
         """
         name = SETTINGS + LIMITS.pack(duration, maxsize)
         if self._names(name, 1):

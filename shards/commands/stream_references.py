@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 
 class References:
-    """Deletes a stream's entries under the DELREF or ACKED policy. Valid for one command.
+    """Applies the DELREF or ACKED option when a command deletes a stream's entries.
 
     DELREF also removes an entry from the consumer groups' pending lists. ACKED deletes it only if
-    every group has read and acknowledged it. Checking an entry is O(groups).
+    every group has read and acknowledged it. Use an instance for one command only.
     """
 
     def __init__(self, view: StreamView, policy: bytes) -> None:
@@ -31,10 +31,10 @@ class References:
             self.last_deletable = min(group[3] for group in groups)
 
     def release(self, id: StreamId) -> bool:
-        """Prepare to delete entry `id`, and return whether the ACKED or DELREF policy allows that.
+        """Prepare to delete entry `id`, and return whether the policy allows that. O(groups)
 
-        ACKED allows it once every group has read and acknowledged the entry. DELREF always allows
-        it, and this call then removes the entry from the groups' pending lists.
+        With ACKED, every group must have read and acknowledged it. With DELREF, the answer is
+        always True, and this call removes the entry from the groups' pending lists.
         """
         if self.policy == b"ACKED":
             return id <= self.last_deletable and not any(
@@ -45,20 +45,17 @@ class References:
         return True
 
     def trim(self, length: int, below: StreamId | None, limit: int) -> tuple[int, StreamId]:
-        """Trim the stream to `length` entries, deleting the oldest that the policy allows.
+        """Trim the stream towards `length` entries, deleting the oldest that the policy allows.
 
-        The policy is DELREF or ACKED. If `below` is given, delete only entries with lower IDs.
-        Return the number deleted, and the last deleted ID (LOWEST if there is none).
+        If `below` is given, only lower IDs are deleted. A nonzero `limit` caps the number deleted.
+        With ACKED, the stream may stay too long even though later entries could be deleted.
 
-        As in Redis, trimming goes one listpack node at a time, and can stop early in two ways:
-
-        - With a nonzero `limit`, it stops if deleting the whole next node would exceed `limit`.
-        - It stops after the first node that has more entries than remained to be deleted. If the
-          policy protects some of them, the stream may stay longer than `length`.
+        Return (number deleted, last deleted ID). That ID is LOWEST if nothing was deleted.
         """
         view = self.view
         max_deleted = view.max_deleted_id
         count, last, visited = 0, LOWEST, LOWEST
+        # As in Redis, go one listpack node at a time, and stop before one that may exceed `limit`.
         while (excess := view.length - length) > 0 and (ids := view.node_ids_after(visited)):
             if limit and count + len(ids) > limit:
                 break
@@ -70,6 +67,7 @@ class References:
                     doomed.append(last := id)
             count += view.delete(doomed)
             visited = ids[-1]
+            # Redis also stops after a node of over `excess` entries, even if ACKED kept some.
             if len(ids) > excess or visited >= min(self.last_deletable, below or HIGHEST):
                 break
         view.set_ids(view.last_id, None, max_deleted)  # trimming must not change max-deleted-id

@@ -66,10 +66,10 @@ def given_expiry(now_ms: int, name: bytes, options: dict[bytes, Any]) -> tuple[b
 
 
 def expiry_of(expiry: tuple[bytes, int] | None, options: dict[bytes, Any]) -> int:
-    """Return the expiry to store for a key: a Unix time in ms, EXPIRE_KEEP or EXPIRE_NONE.
+    """Return the expiry to store for a key, given a command's parsed options.
 
-    `expiry` is the (option name, time) pair that `given_expiry` returned. If it is None, the result
-    is EXPIRE_KEEP if `options` has KEEPTTL, otherwise EXPIRE_NONE.
+    If `expiry` is an (option name, Unix ms) pair, return its time. Otherwise return EXPIRE_KEEP if
+    `options` has KEEPTTL, or else EXPIRE_NONE.
     """
     return expiry[1] if expiry else EXPIRE_KEEP if b"KEEPTTL" in options else EXPIRE_NONE
 

@@ -44,10 +44,10 @@ BOUNDS: Final = (
 def add_integer(
     value: bytes | None, increment: int, low: int, high: int, *, saturate: bool
 ) -> tuple[bytes, bytes, bool]:
-    """Add `increment` to the integer `value` (None counts as 0), staying within `low` to `high`.
+    """Add `increment` to `value` (None counts as 0), within the bounds `low` and `high`.
 
-    A sum out of bounds is clamped if `saturate`, and otherwise rejected. Return the resulting
-    value, the increment actually applied, and False if the sum was rejected.
+    Return (new value, increment applied, whether to store the value). For example, 8 + 5 with
+    `high` 10 gives (b"10", b"2", True) with `saturate`, and (b"8", b"0", False) without it.
     """
     old = 0 if value is None else int64(value)
     new = min(max(old + increment, low), high)

@@ -20,10 +20,10 @@ def untrack(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.BEHALF", arity=2, flags=F.READONLY | F.INTERNAL)
 def behalf(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Set the client on whose behalf this shard runs the transaction's next commands.
+    """Tell CLIENT TRACKING which client sent the transaction's next commands.
 
-    One transaction can run the commands of several clients, and CLIENT TRACKING must know whose
-    command is running. The argument is an integer that packs the client's ID and tracking flags
+    This is needed because one transaction can batch the commands of several clients. The argument
+    is an integer that packs the client's ID and tracking flags
     (shards/execution/speculation/callers.pxd).
     """
     if ctx.scripts is not None and ctx.scripts.speculator is not None:  # not during recovery

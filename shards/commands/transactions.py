@@ -1,8 +1,8 @@
 """Implements the internal commands for a shard's part of WATCH, EXEC and cross-shard scripts.
 
-Each shard records which clients are watching its keys (shards/execution/state/watches). Workers
-read and update those records through these commands. Clients of the shard's own port do not need
-the commands, because their sessions run in the shard's process.
+A client's connection is held by a worker process, but only a key's shard sees the key change. So
+the worker registers each WATCH with the shards that own the keys. At EXEC, it asks them whether
+those keys have changed.
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ if TYPE_CHECKING:
 )
 @native_only
 def watch() -> None:
-    """Start watching keys for a client's WATCH. Arguments: the client ID, then the keys. O(keys)
+    """Start watching keys for a client. O(keys)
 
-    Like a read, this command waits until the keys are unlocked. A write that was already in flight
-    therefore finishes before the watch starts.
+        SHARDIS.WATCH client-id key [key ...]
+
+    Like a read, this waits for locks on the keys, so a write in flight finishes first.
     """
 
 
@@ -44,10 +45,10 @@ def watch_now() -> None:
 
 @command("SHARDIS.UNCHANGED", arity=2, flags=F.READONLY | F.INTERNAL)
 def unchanged(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Check the keys that a client watches. `args[1]` is the client's ID. O(keys)
+    """Check whether the keys watched by the client with ID `args[1]` are unchanged. O(keys)
 
-    Reply 0 if any of them has changed or expired. Otherwise reply with their earliest expiry time
-    in Unix ms, or INT64_MAX if none has a TTL.
+    Reply 0 if any has changed or expired. Otherwise reply with the time when the first of them will
+    expire, in Unix ms, or INT64_MAX if none has a TTL.
     """
     reply.integer(ctx.watches.hold_until(int(args[1])))
 
@@ -60,12 +61,13 @@ def unwatch() -> None:
 
 @command("SHARDIS.DISCARD", arity=-2, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Discard the Lua state changes made by the scripts of an aborted transaction.
+    """Undo the changes that an aborted transaction's scripts made to the Lua state.
 
-    The scripts ran speculatively, and may have changed state such as the random number generator.
+        SHARDIS.DISCARD transaction-id [function ...]
 
-    Arguments: the transaction ID, then the names of the functions that it ran with FCALL. Their
-    libraries' variables may have changed too, so they are marked as unsafe to reuse.
+    An example of such state is the random number generator. The functions are those that the
+    transaction ran with FCALL. Their libraries are marked as unsafe to reuse, because their
+    variables may have changed.
     """
     ctx.scripts.discard_speculation(int(args[1]), args[2:])
     reply.ok()
@@ -74,12 +76,11 @@ def discard(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.ANCHOR", arity=1, flags=F.READONLY | F.NOSCRIPT | F.INTERNAL)
 @native_only
 def anchor() -> None:
-    """Reply with this transaction's position in the request order that all shards share. O(1)
+    """Reply with this transaction's sequence number in the server-wide order of requests. O(1)
 
-    Also fix the timestamps of all earlier requests at no later than now (see actors/ipc/timeline).
-    Otherwise an earlier request that a shard has yet to run could get a later timestamp than this
-    transaction. If the transaction then locked one of that request's keys, time would appear to run
-    backwards for that key.
+    Also ensure that no earlier request gets a timestamp later than now, even if another shard has
+    yet to run it (actors/ipc/timeline). The transaction may go on to lock a key that such a request
+    used, and time must not run backwards for that key.
     """
 
 
@@ -88,13 +89,14 @@ def anchor() -> None:
 def calls() -> None:
     """Run several commands of a script or EXEC on this shard, and reply with all results. O(calls)
 
-    protocol/calls.pxd describes the encoding of the commands and of the reply. Arguments:
+        SHARDIS.CALLS commands max-bytes position [time key ...]
 
-    1. The encoded commands.
-    2. The most bytes that their replies and the memory they allocate may total, or 0 for no limit.
-    3. The transaction's position in the order of requests that all shards share, as returned by
-       the internal command SHARDIS.ANCHOR. Pass CALLS_WITH_LOCKS (-1) if it is not known yet.
-    4. Optional: the time in microseconds that the script got from TIME, or 0.
-    5. Optional: extra keys to lock first. No command runs if one of these keys is already locked,
-       or was used after the position in argument 3 or the time in argument 4.
+        commands   the commands. protocol/calls.pxd describes their encoding, and the reply's.
+        max-bytes  a limit on the size of their replies plus the memory they allocate, or 0 for none
+        position   the transaction's sequence number in the server-wide order of requests (from
+                   SHARDIS.ANCHOR), or -1 if it is not known yet
+        time       what the script got from TIME, in microseconds, or 0
+        key        a further key to lock first
+
+    No command runs if one of those keys is already locked, or was used after `position` or `time`.
     """

@@ -22,14 +22,16 @@ WANTED: Final = {b"list": 1, b"zset": 2, b"stream": 3}  # as in shards.lane.hand
 
 @command("SHARDIS.BLOCK", arity=-4, flags=FLAGS, keys=Keys(3, -1, flags="RO ACCESS"))
 def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Add a blocked client to the wait queues of its keys, unless one of the keys exists. O(keys)
+    """Add a blocked client to the wait queues of its keys, unless one of them exists. O(keys)
 
-    Arguments: the data type that the client waits for, a `Terms` struct or "", and then the keys.
-    The struct (actors/ipc/delegations) describes the client and its command, so that this shard can
-    serve the client without going through its worker.
+        SHARDIS.BLOCK list|zset|stream terms key [key ...]
 
-    The reply is 0 if the client was queued, and 1 if a key exists. It is 2 instead of 1 if there is
-    only one key and other clients are still blocked on it.
+    `terms` is "", or a description of the client's command that lets this shard serve the client
+    itself when data arrives (the `Terms` struct in actors/ipc/delegations). The reply is:
+
+        0   the client was queued
+        1   a key exists
+        2   the only key exists, but other clients are still blocked on it
     """
     transaction, serving, keys = ctx.transaction, ctx.serving, args[3:]
     exists = serving.has_any(ctx.database, keys)
@@ -47,12 +49,13 @@ def block(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def xpeek() -> None:
     """Check whether an XREAD or XREADGROUP would block, without running it. O(keys)
 
-    Arguments: the key count, the group (empty for XREAD), the consumer, the keys, then the read
-    command.
+        SHARDIS.XPEEK numkeys group consumer key [key ...] command [arg ...]
 
-    Reply 1 if the read would not block. Otherwise reply with a simple string, which is empty for
-    XREADGROUP. For XREAD, it has the command's ID arguments, separated by spaces, with each `$`
-    replaced by the stream's last ID.
+    `group` and `consumer` are empty for XREAD. Reply with the integer 1 if the read would not
+    block, and with a simple string if it would.
+
+    For XREAD, that string has the IDs to wait after, separated by spaces, with each `$` replaced by
+    the stream's last ID. For XREADGROUP, it is empty.
     """
 
 
@@ -61,12 +64,10 @@ def xpeek() -> None:
 def xblock() -> None:
     """Block a cross-shard XREAD on this shard's streams, unless they have data. O(keys)
 
-    Arguments: the key count, a group and a consumer (empty except in SHARDIS.XBLOCKGROUP), the
-    keys, then the XREAD command.
+        SHARDIS.XBLOCK numkeys "" "" key [key ...] XREAD arg [arg ...]
 
-    If the XREAD would not block, reply 1 without running it. Otherwise run it only for its side
-    effects, such as counting key lookups. Then add the client to each stream's wait queue, and
-    reply 0.
+    If there is data, reply 1 and do nothing. Otherwise add the client to each stream's wait queue,
+    and reply 0. In that case the XREAD is run first, for side effects such as counting key lookups.
     """
 
 
@@ -75,23 +76,24 @@ def xblock() -> None:
 def xblockgroup() -> None:
     """Block a cross-shard XREADGROUP on this shard's streams, unless they have data. O(keys)
 
-    See `xblock` for the arguments and the reply. Unlike `xblock`, this is a write command, because
-    XREADGROUP may create the consumer.
+        SHARDIS.XBLOCKGROUP numkeys group consumer key [key ...] XREADGROUP arg [arg ...]
 
-    Slot migration expects the group and the consumer to be the second and third arguments, as in
-    XCLAIM.
+    Reply 1 if there is data, or 0 after adding the client to each stream's wait queue. This is a
+    write command, because it may create the consumer.
     """
+    # Slot migration expects the group and the consumer to be the second and third arguments, as in
+    # XCLAIM.
 
 
 @command("SHARDIS.EXPECT", arity=4, flags=FLAGS)
 def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Tell a blocked BLMOVE's destination shard to expect an element from the source shard. O(1)
+    """Prepare this shard to receive the element of a BLMOVE blocked on another shard. O(1)
 
-    The destination key is not locked, so its type may change in the meantime. The element is
-    accepted only if the key is then a list or does not exist.
+        SHARDIS.EXPECT transaction-id terms destination
 
-    The arguments are the move's transaction ID, a description of the client and its command, and
-    the destination key. The description is a packed `Terms` struct (actors/ipc/delegations.pxd).
+    `terms` describes the client and its command (the `Terms` struct in actors/ipc/delegations). The
+    key `destination` is not locked. The element is accepted only if that key is still a list, or
+    missing, when the element is ready.
     """
     _, id, terms, key = args
     ctx.serving.delegates.add_target(int(id), ctx.database, terms, key)
@@ -100,13 +102,10 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.UNBLOCK", arity=-2, flags=FLAGS, keys=Keys(1, -1, flags="RO ACCESS"))
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Remove a blocked client from this shard's wait queues, if its keys are missing. O(keys)
+    """Remove a blocked client from this shard's wait queues, unless it has data to read. O(keys)
 
-    The arguments are keys that the client waits for. The current transaction's ID identifies the
-    client. Reply 0 if it was removed.
-
-    Reply 1, and leave the client queued, if one of the keys exists. Do the same if this shard has
-    already woken the client and is holding keys for it to read.
+    The client is the one that the current transaction queued, and the arguments are its keys. Reply
+    0 if it was removed. Reply 1 if it stays, because a key exists or it has already been woken.
     """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])
@@ -119,9 +118,10 @@ def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def fence(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Reply OK once the blocked clients that this shard has already woken have been served.
 
-    The handler itself does not wait. Instead, the command must acquire key locks before it runs,
-    and so queues behind those clients, whichever worker they are connected to. O(locked keys)
+    O(locked keys)
     """
+    # The waiting is already over: before this command runs, it queues for the locks on those
+    # clients' keys (shards/execution/call/tickets).
     reply.ok()
 
 
@@ -157,11 +157,13 @@ def awaited(args: list[bytes]) -> tuple[int, bytes | None, list[bytes]]:
 
 @command("SHARDIS.REQUEUE", arity=-7, flags=FLAGS)
 def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Queue a blocked client again after a slot migration, ahead of those that blocked later.
+    """Put a blocked client back in the wait queues after its keys have changed shards.
 
-    Arguments: its transaction ID, its database, when it began to wait (in ns), then the arguments
-    of SHARDIS.WAIT. The client is not woken until the worker unpauses it with SHARDIS.TURN RESUME.
-    O(keys + later waiters)
+        SHARDIS.REQUEUE transaction-id database since type [GROUP group] KEYS key [key ...]
+
+    `since` is when the client first blocked, in ns. The client goes ahead of those that blocked
+    later, but is not woken until SHARDIS.TURN RESUME. The arguments from `type` on are those of
+    SHARDIS.WAIT. O(keys + later waiters)
     """
     id, database, since_ns = map(int, args[1:4])
     ctx.serving.register(id, ctx.transaction.link, database, *awaited(args[4:]), since_ns)
@@ -172,12 +174,12 @@ def requeue(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def turn(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Pause, resume or end the wait of a client that is blocked on keys, as in BLPOP. O(keys)
 
-        PAUSE [id ...]   keep the client in the keys' wait queues, but do not wake it
-        RESUME [id ...]  undo PAUSE
-        END              remove the client from the queues
+        SHARDIS.TURN PAUSE [id ...]    keep the client in the wait queues, but do not wake it
+        SHARDIS.TURN RESUME [id ...]   undo PAUSE
+        SHARDIS.TURN END               remove the client from the queues
 
-    Each `id` is the ID of the transaction that queued a client. Without an `id`, the command
-    applies to the client that the current transaction queued.
+    A client is identified by the `id` of the transaction that queued it, which defaults to the
+    current one.
     """
     if args[1] == b"END":
         ctx.serving.unregister(ctx.transaction.id)

@@ -59,11 +59,11 @@ class AofFiles:
         return owner_of(self._index, self._shards, active_groups())
 
     async def link(self, target: Path, shards: int) -> None:
-        """Hard-link this shard's AOF files, except the current incr file, under `target`. O(files)
+        """Hard-link this shard's finished AOF files into the directory `target`. O(files)
 
-        The linked files are no longer written to. If `target` is on another file system, they are
-        copied instead. They get a subdirectory and a manifest as on a server with `shards` shards.
-        Raises OSError.
+        That is every file but the incr file that is being written. They get their own manifest, and
+        are laid out as on a server with `shards` shards. Across file systems, they are copied
+        instead. Raises OSError.
         """
         manifest = self.manifest.copy()
         manifest.increments.pop()

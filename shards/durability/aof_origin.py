@@ -1,12 +1,12 @@
-"""Chooses the JSON path rules for replaying an AOF whose base file was written by Redis.
+"""Decides whether to replay an AOF's JSON commands as Redis or as shardis would run them.
 
-Redis and shardis interpret some JSON paths differently, and it is not always known which of them
-logged the commands after the base file. That is because shardis 0.3.0 and earlier appended to a
-Redis AOF without marking where they took over.
+The two interpret some JSON paths differently, so it matters which of them logged a command. That is
+not always known. If Redis wrote the base file, shardis 0.3.0 or earlier may have appended commands
+without marking where it took over.
 
-A server that loads its own AOF uses the shardis rules, so that it gets the same data as on earlier
-starts. `shardctl import` uses Redis's rules. Both warn about any write for which the choice
-matters.
+In that case, a server that loads the AOF uses the shardis rules, so that it gets the same data as
+on earlier starts. `shardctl import` uses Redis's rules. Both warn about any write for which the
+choice matters.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ VERSION: Final = re.compile(rb"(\d{1,3})\.(\d{1,2})\d?\.")
 
 
 def json_rules_after(base: RdbLoader, keyspace: Keyspace, *, is_import: bool = False) -> int:
-    """Return how to interpret JSON paths when replaying the commands after an AOF's base file.
+    """Return the protocol/json_rules flags for replaying the commands after an AOF's `base`.
 
-    Redis and shardis interpret some paths differently. The result is a bitmask of
-    protocol/json_rules flags. It selects Redis's behaviour only if Redis wrote the base and the AOF
-    is being imported (`is_import`), rather than loaded by a server as its own data.
+    The flags say whether JSON paths behave as in Redis or as in shardis. Redis's behavior is chosen
+    only if Redis wrote the base file and `shardctl import` is reading it (`is_import`). `keyspace`
+    must hold the data loaded from `base`.
     """
     aux = dict(base.aux)
     version = aux.get(b"redis-ver", b"")

@@ -1,8 +1,12 @@
-"""Performs one shard's part of an AOF rewrite, which the control process directs step by step.
+"""Performs one shard's part of an AOF rewrite.
 
-`prepare` creates the next incr file, and `cut` switches to it at the snapshot point. `begin_base`
-and `finish_base` bracket the writing of the new base file. The rewrite then ends with `commit_base`
-or `discard_base`.
+The router process coordinates the rewrite, by having all shards take these steps:
+
+1. `prepare` creates the next incr file.
+2. `cut` switches logging to that file, at the moment when the snapshot is taken.
+3. `begin_base` returns a temporary path, to which the caller writes the snapshot.
+4. `finish_base` writes a pending manifest that has the snapshot as its base file.
+5. `commit_base` installs that manifest. If any shard has failed, `discard_base` cleans up instead.
 """
 
 from __future__ import annotations
@@ -69,10 +73,8 @@ class AofRewrite:
     async def prepare(self, log: bool, root: Path) -> None:
         """Begin a rewrite. If the AOF is enabled (`log`), create the next incr file.
 
-        `root` is the directory under which all shards put their new AOF files. If the AOF is now
-        elsewhere, as after CONFIG SET dir, its old directory stays in use until the new base file
-        is committed. The old directory therefore gets a symlink to the new incr file. Raises
-        OSError.
+        `root` is the directory under which all shards put their new AOF files. It may differ from
+        the current one, as after CONFIG SET dir. Raises OSError.
         """
         files = self._files
         if self._next is not None:  # left by a rewrite that was aborted before its snapshot point
@@ -97,6 +99,7 @@ class AofRewrite:
         (files.directory / part.name).unlink(missing_ok=True)  # left by a failed attempt
         if self._moves:  # no manifest write will fsync that directory now
             await files.run(partial(files.disk.replace, directory / part.name, b""))
+            # The old directory needs the file too: it is in use until the new base is committed.
             (files.directory / part.name).symlink_to(directory / part.name)
         descriptor = create_file(directory / part.name)
         logger.info("Creating AOF incr file %s on background rewrite", part.name)
@@ -111,13 +114,13 @@ class AofRewrite:
         self._next, self._prepared_at = (descriptor, manifest), time.monotonic()
 
     def _preallocate(self, descriptor: int) -> None:
-        """Reserve disk space in the new incr file for the writes that will follow. Raises OSError.
+        """Reserve disk space in the new incr file for the writes that will follow.
 
-        A failure is ignored while clients' writes are refused with MISCONF, because a rewrite may
-        then be the only way to free space.
+        Raises OSError on failure, unless clients' writes are already being refused with MISCONF.
         """
         if problem := preallocate(descriptor):
             release_preallocated(descriptor)
+            # While writes are refused, a rewrite may be the only way to free space.
             if not (self._runner.context.scripts.refused_writes or b"").startswith(b"MISCONF"):
                 logger.warning(
                     "Cannot reserve space for the next incr file: %s", os.strerror(problem)
@@ -130,14 +133,12 @@ class AofRewrite:
             release_preallocated(self._next[0])
 
     def cut(self, generation: Generation | None, second: int) -> None:
-        """Switch logging to the new incr file, at the moment when the rewrite takes its snapshot.
+        """Switch logging to the incr file that `prepare` created, if any.
 
-        Do nothing if `prepare` did not create that file.
-
-        Every shard writes the same `second` and `generation` at the start of its new file. `second`
-        is a Unix time later than everything logged so far. `generation` identifies this switch, so
-        that recovery can align the shards' AOFs. It is None if this AOF does not depend on other
-        shards' AOFs.
+        Call this at the moment of the rewrite's snapshot, with the same arguments on every shard.
+        `generation` is the header that lets recovery align the shards' new files, or None if there
+        is only one shard. `second` is the file's first timestamp, a Unix time later than everything
+        logged so far.
         """
         if self._next is None:
             return

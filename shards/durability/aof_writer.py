@@ -63,7 +63,7 @@ class AofWriter:
         self.on = False  # changes are being logged
         self.write_error = 0  # errno of the last write, or 0
         self.sync_error = 0  # errno of the last fsync, or 0
-        self.space_error = 0  # errno while the disk is full, or 0
+        self.space_error = 0  # errno while the disk is full, or 0; reserved space may remain
         self.delayed = 0
         self.is_saving: Callable[[], bool] = lambda: False  # a snapshot is being written
         self.on_durable: Callable[[int], object] = lambda position: None
@@ -194,14 +194,13 @@ class AofWriter:
         await self._peers.sync_all(self.history.shards)
 
     async def drain(self) -> Position | None:
-        """Write and fsync everything logged so far, and return the fsynced AOF position.
+        """Write and fsync everything logged so far, as is required before a rewrite.
 
-        Return None if the AOF is off. A failed write raises OSError, but a failed fsync does not.
-
-        Call this before a rewrite, or buffered writes would end up in both the new base and the
-        next incr file.
+        Return the position up to which the AOF is on disk, or None if the AOF is off. A failed
+        write raises OSError, but a failed fsync does not.
         """
         await self.sync()
+        # Writes left in the buffer would end up in both the rewrite's base and the next incr file.
         if self.on and not self.log.flush():
             raise OSError(self.write_error, os.strerror(self.write_error))
         return self.history.durable_position if self.on else None
@@ -254,11 +253,7 @@ class AofWriter:
             logger.warning("Error writing to the AOF file: %s", os.strerror(problem))
 
     def _space_changed(self, problem: int) -> None:
-        """Record that the disk has become full, or has free space again.
-
-        `problem` is the errno, or 0 if there is free space. AOF writes may still succeed on a full
-        disk, because they use space that was reserved earlier.
-        """
+        """Record that the disk is full (`problem` is the errno), or has space again (it is 0)."""
         if problem:
             self._log_error(problem)
         else:

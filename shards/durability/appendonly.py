@@ -1,16 +1,14 @@
 """Loads one shard's AOF at startup, and logs writes to it while the shard serves clients.
 
+`AppendOnly.load` replays the files, and `AppendOnly.open` then starts logging. From then on, no
+reply may be sent until the AOF is as durable as `appendfsync` requires. `AppendOnly.wrap` enforces
+that for connections to worker processes. Code that replies directly to a client must call
+`AppendOnly.log.settle_output` first.
+
 The AOF's location depends on the shard count at server startup (persistence/aof/log_layout):
 
     one shard        dir/appendonlydir/          the same files and paths as redis-server
     several shards   dir/shard-N/appendonlydir/  each directory is a valid AOF
-
-The entry point is the class `AppendOnly`. Its `load` method replays the files, `open` starts
-logging, and `apply` handles CONFIG SET.
-
-No reply is sent before the AOF is as durable as `appendfsync` requires. Replies to workers are held
-back by a wrapper around the connection (`AppendOnly.wrap`). For clients that connect directly to
-the shard, the code that serves them calls `log.settle_output` before replying.
 """
 
 from __future__ import annotations
@@ -91,14 +89,14 @@ class AppendOnly:
         return LoggedLink(link, self.log, self.census)
 
     async def record_groups(self, groups: KeyGroups) -> None:
-        """Record new key groups in the AOF manifest of a one-shard server. Raises OSError.
+        """Save new `groups`, the rules that map key prefixes to slots, in the AOF manifest.
 
-        Key groups are rules that give keys an implied hash tag by prefix. A server that has shrunk
-        to one shard keeps the multi-shard AOF layout, in which all manifests must list the same key
-        groups. So this manifest must stay up to date, in case shards are added again.
+        Raises OSError.
         """
         files = self.files
         manifest = files.manifest.copy()
+        # This matters even to a server that has shrunk to one shard. It keeps the multi-shard
+        # layout, and if shards are added again, all manifests must list the same key groups.
         manifest.owner = owner_of(self._index, self._shards, groups)
         if self.writer.on and files.has_base and manifest != files.manifest:
             try:
@@ -142,10 +140,10 @@ class AppendOnly:
         return True
 
     async def _reshard(self) -> None:
-        """Redistribute the keys among the shards' AOFs, if they now belong on other shards.
+        """Convert the shards' AOFs if they were written with a different placement of keys.
 
-        That happens when the shard count or the key groups (rules that hash keys by prefix) have
-        changed since the AOFs were written. Raises LoadError.
+        That is the case after a change to the shard count or to the `key-group` rules. Raises
+        LoadError.
         """
         files = self.files
         read = partial(read_manifest, name=files.manifest.name)

@@ -1,10 +1,11 @@
-"""Writes the annotations that let recovery keep the shards' AOFs consistent with each other.
+"""Writes the AOF comments that let crash recovery keep the shards consistent.
 
-There are two kinds:
+Each shard has its own AOF, so after a crash the files may disagree. Two kinds of comment help:
 
-- A *generation header* marks a point that all shards' AOFs have in common, such as a server start.
-- A *debt* holds the writes of a committed transaction that a shard missed because it crashed.
-  `LogHistory.redo` runs those writes when that shard restarts.
+- A *generation header* marks a point that all the AOFs have in common. Every shard writes one at
+  each server start or rewrite, for example.
+- A *debt* holds writes for another shard, which crashed before it could apply its part of a
+  committed transaction. That shard runs them when it restarts (`LogHistory.redo`).
 """
 
 from __future__ import annotations
@@ -63,14 +64,10 @@ class LogHistory:
         )
 
     def begin(self, generation: Generation | None, *, was_sharded: bool = False) -> None:
-        """Write the header that starts `generation` to this shard's AOF.
+        """Write the header `generation`, which marks a point common to all shards' AOFs.
 
-        A generation is a period of writes. All shards log its header, which gives their AOFs a
-        common starting point for recovery.
-
-        Pass None if this AOF is independent of other shards from now on. If it has an earlier
-        header, an annotation is logged to say that the header no longer applies. `was_sharded` says
-        whether the files loaded at startup had a header.
+        Pass None if the server has only one shard. Any earlier header is then marked as no longer
+        valid. `was_sharded` says whether the files loaded at startup have such a header.
         """
         if generation is None and (was_sharded or self.generation is not None):
             self._log.annotate(UNSEQUENCED)
@@ -87,22 +84,21 @@ class LogHistory:
         self._header_end = self._log.logged
 
     def guard_format(self) -> None:
-        """Append a line to the AOF so that older shardis versions refuse to load it.
+        """Mark a multi-shard AOF so that versions too old to understand it refuse to load it.
 
-        Those versions do not understand the current multi-shard format. Does nothing if the line is
-        already there, the AOF is off, or there is only one shard. Also does nothing while a live
-        upgrade may still roll back to the old version.
+        This can be called repeatedly. It writes the mark once, as soon as no live upgrade can roll
+        back to an old version.
         """
         if self.generation and not self._is_guarded and not self._board.may_roll_back:
             self._is_guarded = True
             self._log.annotate(FORMAT_GUARD)
 
     def log_debts(self, release: Sequence[bytes]) -> None:
-        """Log the writes that other shards missed because they crashed during a transaction.
+        """Log a committed transaction's writes for any shards that crashed before applying them.
 
-        The transaction has committed, so those shards redo the writes from this shard's AOF when
-        they restart. `release` is the SHARDIS.RELEASE command that carries the writes. Call this
-        before the transaction's writes become visible.
+        Those shards redo the writes when they restart. `release` is the SHARDIS.RELEASE command
+        that ends the transaction, and has the writes in its arguments. Call this before clients can
+        see the transaction's changes.
         """
         for debt in debts_in(release) if self.generation else ():
             for line in debt_lines(b"#OWE", debt, self._board.assigned(debt.shard)):

@@ -59,14 +59,14 @@ def read_manifest(directory: Path, name: str) -> Manifest:
 
 
 def take_over_old_file(place: Path, directory: Path, manifest: Manifest) -> Manifest:
-    """Adopt a single-file AOF from Redis before 7.0 as the base file, and return the manifest.
+    """Convert a single-file AOF (Redis before 7.0) to a multi-part AOF. Raises LoadError.
 
-    The file is moved from the directory `place` into the AOF directory `directory`. An interrupted
-    attempt is resumed. Without such a file, `manifest` is returned unchanged. Raises LoadError.
+    Move the file from the directory `place` into `directory` as the base file, and return the new
+    manifest. If there is nothing to convert, return `manifest` unchanged.
     """
     name = manifest.name
     old = place / name
-    begun = (
+    begun = (  # an earlier attempt wrote the manifest, but did not move the file
         manifest.base is not None
         and not manifest.increments
         and manifest.base.name == name
@@ -105,16 +105,15 @@ def replayable_sizes(paths: Sequence[Path]) -> list[int]:
 
 
 def _is_complete(first: Path) -> bool:
-    """Return whether an AOF's first file is known to have been written to disk completely.
+    """Return whether an AOF's first file is known to have reached the disk in full.
 
-    A power failure can leave zeros at the end of a file, so the loader normally ignores them. In a
-    complete file, it must not. A base file is complete, because it is fsynced before it is used.
-
-    A single-file AOF that holds only zeros counts as complete too. The first bytes of such an AOF
-    are fsynced, so a power failure cannot explain the zeros.
+    The loader normally ignores trailing zeros, which a power failure can leave. In a complete file,
+    they count as data.
     """
     if first.name.endswith(".incr.aof"):
         return False
+    # A base file is fsynced before it is used. So are the first bytes of a single-file AOF, so a
+    # power failure cannot explain one that holds only zeros.
     return first.name.endswith((".base.rdb", ".base.aof")) or not written_size(first)
 
 
@@ -162,11 +161,9 @@ class LogLoading:
                 self._runner.set_slots(self._own_slots)
 
     def _serve_all_slots(self) -> None:
-        """Make the shard accept keys of any slot during the replay.
+        """Make the shard accept keys of any slot, until `load` restores its real slots.
 
-        A logged command's keys were all on this shard when it ran, but their slots may have moved
-        since. The slots that the shard really owns are saved, for `load` to restore. Call this
-        before each replay step, because the slot map may change between steps.
+        The AOF may have commands for slots that have since moved to other shards.
         """
         if (slots := self._runner.context.own_slots) is not None:
             self._own_slots = slots
@@ -244,7 +241,7 @@ class LogLoading:
         An old AOF can contain scripts. These are allowed to write even when clients are not, for
         example on a read-only replica.
         """
-        self._serve_all_slots()
+        self._serve_all_slots()  # again, because the slot map may have changed since the last step
         scripts = self._runner.context.scripts
         refusals = scripts.refused_writes, scripts.refused_data
         scripts.refused_writes = scripts.refused_data = None
@@ -311,8 +308,9 @@ class LogLoading:
     def _truncate(self, part: Part, valid: int, in_multi: bool, is_last: bool) -> None:
         """Truncate a file to `valid` bytes, to remove an incomplete command or trailing zeros.
 
-        This is allowed only if `aof-load-truncated` is on and no later file has data (`is_last`).
-        Otherwise it raises LoadError. `in_multi` means that the file ends inside a transaction.
+        Raise LoadError instead if `aof-load-truncated` is off, or if a later file has data
+        (`is_last` is false). `in_multi` says that the file ends inside a MULTI, for the log
+        message.
         """
         if in_multi:
             logger.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", part.name)

@@ -1,7 +1,8 @@
-"""Repairs AOFs before a shard loads them, as directed by router/control/durability/aof/recovery.
+"""Repairs crash damage in the AOFs before a shard loads its own.
 
-When all shards start, one of them recovers all AOFs while the others wait. A shard that restarts
-alone repairs only its own AOF, because the other shards have kept writing to theirs.
+When the whole server starts, one shard repairs all the AOFs while the others wait. A shard that
+restarts alone repairs only its own AOF, because the others are still in use. The router tells each
+shard what to do (router/control/durability/aof/recovery).
 """
 
 from __future__ import annotations
@@ -60,8 +61,7 @@ class LogRecovery:
         """Repair any crash damage in this shard's AOF, and fsync it. Raises LoadError.
 
         Return what recovery found, such as the transactions that this shard must redo. `ask` sends
-        a request to the router and returns its answer. The router may choose one shard to repair
-        the AOFs of all shards, while the others wait.
+        a request to the router process, which coordinates the shards, and returns its answer.
         """
         answer = await ask({"op": "recover"})
         if "lead" in answer:

@@ -1,13 +1,12 @@
-"""Paces a shard's snapshot: it runs at full speed on an idle shard, and is throttled under load.
+"""Limits how much of a shard's time a snapshot takes while clients are active.
 
-    pace = Pace(now, commands)                     `commands` counts the commands run so far
-    step_us = pace.next_step_us(now, commands)     work on the snapshot for this long,
-    pace.ended(now)
-    await asyncio.sleep(pace.pause_seconds)        then serve clients for a while
+A shard runs no commands while it works on a snapshot, so it works in short steps. On an idle shard,
+the steps run back to back. On a busy one, they are shorter and have pauses between them.
 
-Steps are short, because the shard runs no commands during a step. Under load, a step's length is
-proportional to the time since the previous step, up to a limit. The snapshot thus keeps its share
-of the time even if a pause lasts longer than planned.
+    pace = Pace(now, commands)
+    while not snapshot.step(pace.next_step_us(now, commands)):
+        pace.ended(now)
+        await asyncio.sleep(pace.pause_seconds)
 """
 
 from __future__ import annotations
@@ -28,8 +27,8 @@ SERVED_MIN: Final = 20
 class Pace:
     """Decides how long each step of a snapshot may take, and how long to pause between steps.
 
-    In all methods, `now` is the monotonic time in seconds, and `commands` is the number of commands
-    that the shard has processed so far.
+    `now` is always the monotonic time in seconds. `commands` is the total number of commands that
+    the shard has run, which shows how busy it is.
     """
 
     def __init__(self, now: float, commands: int) -> None:
@@ -40,9 +39,7 @@ class Pace:
     def next_step_us(self, now: float, commands: int) -> int:
         """Return how long the snapshot's next step may take, in microseconds.
 
-        `commands` is the total number of commands that the shard has run. If that total is rising
-        fast, the shard counts as busy, and the step is limited to a share of the time since the
-        last step.
+        `commands` counts the commands run so far. Steps are shorter while that count rises fast.
         """
         if now - self._counted >= SERVED_SECONDS:
             self.is_busy = commands - self._commands >= SERVED_MIN
@@ -50,6 +47,8 @@ class Pace:
             self._counted = now
         if not self.is_busy:
             return QUIET_STEP_US
+        # Scale the step to the actual pause, so that the snapshot keeps its share of the time even
+        # if the pause was longer than planned.
         return max(1, min(int((now - self._ended) * SHARE * 1e6), STEP_US_MAX))
 
     def ended(self, now: float) -> None:

@@ -2,6 +2,8 @@
 
 After a power failure, recovery keeps a write only if all earlier writes on the other shards reached
 the disk too. So if one shard stopped fsyncing, every shard could lose the writes made since then.
+To prevent that, each shard publishes a deadline for its next fsync. If it misses the deadline,
+another shard fsyncs its file.
 """
 
 from __future__ import annotations
@@ -24,11 +26,7 @@ NEVER_MS: Final = (1 << 63) - 1
 
 
 class PeerSync:
-    """Lets this shard fsync the AOF of any other shard that has missed its fsync deadline.
-
-    `board` holds all shards' AOF positions and fsync deadlines in shared memory. `index` is this
-    shard's number. `directory_of` returns a shard's AOF directory, and `name` is appendfilename.
-    """
+    """Fsyncs the AOF of any other shard that has missed its own fsync deadline."""
 
     def __init__(
         self,
@@ -38,11 +36,11 @@ class PeerSync:
         directory_of: Callable[[int], Path],
         name: str,
     ) -> None:
-        self._board = board
-        self._index = index
+        self._board = board  # all shards' AOF positions and fsync deadlines, in shared memory
+        self._index = index  # this shard's number
         self._disk = disk
-        self._directory_of = directory_of
-        self._name = name
+        self._directory_of = directory_of  # returns a shard's AOF directory
+        self._name = name  # appendfilename
         self._in_flight: set[int] = set()
 
     def postpone_own(self, now: float) -> None:
@@ -61,10 +59,9 @@ class PeerSync:
                 self._start(shard, partial(self._in_flight.discard, shard))
 
     async def sync_all(self, shards: int) -> None:
-        """Fsync the AOF of every other shard that has unsynced writes. `shards` is the shard count.
+        """Fsync every other shard's AOF that has unsynced writes, even if it is not overdue.
 
-        Normally a shard fsyncs another shard's AOF only if that shard is late in doing so itself.
-        This method does it even if the other shard is not late.
+        `shards` is the number of shards.
         """
         for shard in self._board.overdue(shards, NEVER_MS):
             if shard != self._index:

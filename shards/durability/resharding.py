@@ -1,17 +1,16 @@
-"""Converts the AOFs at startup if the shard count or the key groups have changed.
+"""Converts the AOFs at startup when their keys now belong on different shards.
 
-Key groups are rules that give keys an implied hash tag by prefix, so they affect which shard owns a
-key. The conversion ends before any client is served:
+That happens after a change to the shard count, or to the key groups (rules that map key prefixes to
+slots). An old AOF cannot simply be divided command by command, because one command may use keys
+that now belong on different shards. So it is loaded whole, and its data is divided:
 
-1. All shards inspect the old AOFs, and shard 0 resolves in-doubt transactions
-   (persistence/aof/recovery).
-2. Each shard loads some of the old AOFs, one at a time, and splits each into one RDB file ("piece")
-   per new shard.
-3. Each shard merges the pieces meant for it into the base file of its new AOF.
-4. All new AOFs are committed at once (persistence/aof/log_layout).
+1. Shard 0 resolves the transactions that a crash left unfinished (persistence/aof/recovery).
+2. Each shard loads some of the old AOFs, one at a time. It saves each as one RDB file per new
+   shard.
+3. Each shard merges the RDB files meant for it into the base file of its new AOF.
+4. All the new AOFs are committed at once (persistence/aof/log_layout).
 
-An old AOF is replayed whole in one process, because its commands may use keys that now belong to
-different shards. Afterwards each shard loads its new AOF, as at any start.
+Each shard then loads its new AOF as at any start. No client is served until then.
 """
 
 from __future__ import annotations
@@ -55,10 +54,10 @@ logger = logging.getLogger("shardis")
 
 
 def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own: bytes) -> int:
-    """Delete the keys whose slot is not in the mask `own`, and return how many were deleted.
+    """Delete the keys that slot migrations have left behind, and return their number.
 
-    Slot migrations leave such keys behind. Slots are computed with the key groups (prefix rules) in
-    `groups`, which may differ from the active ones that the keyspace uses.
+    A key is kept only if `own[slot]` is nonzero for its slot. Slots are computed with the key
+    prefix rules in `groups`, which need not be the active ones.
     """
     count, regrouped = 0, groups != active_groups()
     for database in range(databases):
@@ -71,14 +70,10 @@ def drop_foreign_keys(keyspace: Keyspace, databases: int, groups: KeyGroups, own
 
 
 class Resharding:
-    """Does one shard's part of rewriting the AOFs after the shard count or key groups change.
+    """Does one shard's part of converting the AOFs when keys now belong on different shards.
 
-    Key groups are prefix rules that affect a key's slot, so either change moves keys between
-    shards. `numbers` is (this shard's index, new shard count, old shard count).
-
-    The callback `ask` sends a request to the router; it is None if there is only one shard. The
-    callback `cut` takes a snapshot of the loaded data. `slots_of(i)` returns the mask of the slots
-    that shard i will own.
+    `numbers` is (this shard's index, new shard count, old shard count). `old_groups` has the
+    `key-group` rules with which the old AOFs were written.
     """
 
     def __init__(
@@ -99,9 +94,9 @@ class Resharding:
         self._directory = directory
         self._index, self._shards, self._before = numbers
         self._old_groups = old_groups
-        self._ask = ask
-        self._cut = cut
-        self._slots_of = slots_of
+        self._ask = ask  # sends a request to the router; None if there is only one shard
+        self._cut = cut  # takes a snapshot of the loaded data
+        self._slots_of = slots_of  # returns the mask of the slots that a given shard will own
         self._on_libraries = on_libraries
         self._name = str(values["appendfilename"])
         self._folder = str(values["appenddirname"])
@@ -232,11 +227,7 @@ class Resharding:
             os.close(descriptor)
 
     def _join(self) -> None:
-        """Create the base file of this shard's new AOF, and its manifest.
-
-        `_split` has divided each old AOF into one RDB file per new shard. The base file is the
-        merge of the RDB files meant for this shard.
-        """
+        """Create this shard's new AOF, by merging the RDB files that `_split` wrote for it."""
         made = self._directory / BEING_MADE / "new"
         directory = log_directory(made, self._folder, self._index, self._shards)
         directory.mkdir(parents=True, exist_ok=True)

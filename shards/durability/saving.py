@@ -1,15 +1,16 @@
-"""Saves and loads one shard's snapshot, as directed by the router (the control process).
+"""Saves and loads one shard's RDB snapshots, without forking.
 
-The router pauses all shards before any starts its snapshot. So all files reflect one point in time,
-at which each transaction has been applied everywhere or nowhere.
+The router process coordinates a save (router/control/durability/snapshots/saving):
 
-The shard scans its keyspace and serializes the keys, and a background thread compresses and writes
-them. While clients are active, the scan is limited to 5% of the shard's time, and the thread runs
-25% of the time. If a command changes a key that the scan has not reached, the old value is copied
-first. That copying is not counted in the 5%.
+1. It pauses all shards (`hold`). Their files will thus show the same point in time, at which each
+   transaction has been applied everywhere or nowhere.
+2. Each shard starts its snapshot (`save`), and resumes serving clients.
+3. The shard scans and serializes its keys in short steps between commands. If a command changes a
+   key that the scan has not reached, the old value is copied first.
+4. A background thread compresses and writes the data (persistence/snapshot/snapshot_file).
 
-See router/control/durability/snapshots/saving for the pause, shards/durability/pace for the scan's
-speed, and persistence/snapshot/snapshot_file for the thread.
+While clients are active, the scan gets 5% of the shard's time (shards/durability/pace), not
+counting the copying of old values. The thread then runs 25% of the time.
 """
 
 from __future__ import annotations
@@ -133,15 +134,12 @@ class Saving:
     def hold(self, alone: bool, position: int = 0) -> asyncio.Future[None]:
         """Pause the shard for a snapshot, and return a future that resolves once it is paused.
 
-        If `alone` is true, all commands are paused; otherwise only writes are.
-
-        Batches of cross-shard commands are numbered, and all shards run them in that order. A
-        nonzero `position` is the number at which to pause, so that all shards stop between the same
-        two batches.
-
-        This is not a coroutine, because the router's next message may call `release` before a task
-        would have started.
+        If `alone` is true, all commands are paused; otherwise only writes are. A nonzero `position`
+        delays the pause until that sequence number in the server-wide order of requests, so that
+        all shards stop at the same point.
         """
+        # This is not a coroutine, because the router's next message may call `release` before a
+        # task would have started.
         assert self.granted is None, "the router saves one thing at a time"
         granted = self.granted = asyncio.get_running_loop().create_future()
         lock = self.executor.lock_alone if alone else self.executor.lock_reads
@@ -198,11 +196,9 @@ class Saving:
     ) -> dict[str, Any]:
         """Start writing a snapshot to `path` in the background. Await `saved` for the outcome.
 
-        Return the change counter, key count and slot ranges as of the snapshot. A shard that was
-        paused for the snapshot (by `hold`) now resumes, unless `keep` asks it to stay paused.
-
-        The other arguments are stored as RDB aux fields: whether the file is an AOF base
-        (`is_base`), the replication `position`, and any extra fields (`stamp`).
+        This ends the pause begun by `hold`, unless `keep` is true. The keyword arguments set the
+        file's RDB aux fields, as in `cut`. Return the shard's change counter, key count and slot
+        ranges at the time of the snapshot.
         """
         assert self.task is None or self.task.done() or self.task.cancelling(), "one at a time"
         changes = self.keyspace.changes
@@ -230,14 +226,13 @@ class Saving:
     def export(
         self, path: Path, position: Position | None, only_functions: bool
     ) -> list[tuple[int, int, int]]:
-        """Start streaming a snapshot to the replicator's socket at `path`.
+        """Start streaming a snapshot for a full sync to the Unix socket at `path`.
 
-        The router has paused the shard for the snapshot, and this call resumes it. `position` is
-        the replication position to record. If it is None, the aux fields and functions are left
-        out. `only_functions` leaves out all keys.
+        This ends the pause begun by `hold`. `position` is the replication position to record in the
+        RDB. If it is None, only keys are sent. With `only_functions`, no keys are sent.
 
-        Return (database, keys, keys with a TTL) for each database that has keys to send, or [] if
-        the socket cannot be opened.
+        Return (database, key count, count of keys with a TTL) for each database that has keys to
+        send, or [] if the socket cannot be opened.
         """
         keyspace = self.keyspace
         backlog_max = max(EXPORT_BACKLOG_BYTES, keyspace.used_memory // 2)
@@ -271,12 +266,12 @@ class Saving:
     ) -> Snapshot:
         """Create a point-in-time snapshot of the data, which sends its RDB bytes to `write`.
 
-        `slots` is a mask of the slots to save, one byte each. None saves this shard's slots,
-        including those that are migrating or importing.
-
-        `is_base` marks the file as an AOF base, `position` is the replication position, and `stamp`
-        has extra (name, value) pairs. All three are saved as RDB aux fields. With `only_keys`, no
-        aux fields or functions are saved.
+        is_base    mark the file as an AOF base
+        slots      the slots to save, as a mask of one byte per slot. The default is this
+                   shard's slots, including those that are migrating or importing.
+        position   the replication position to record
+        only_keys  leave out the functions and all RDB aux fields
+        stamp      extra aux fields, as (name, value) pairs
         """
         definitions = [] if only_keys else self.libraries()
         aux = [
