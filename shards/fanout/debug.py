@@ -1,11 +1,8 @@
-"""Dispatches DEBUG subcommands from the process that holds the client's connection.
+"""Handles a client's DEBUG command, by sending each subcommand to where it must run.
 
-That process is a worker, or a shard if the client uses the shard's own port. A subcommand runs in
-that process, on its key's shard, on all shards, or in the router (the control process). The shard
-side is in shards/commands/server.py, and the router side in router/control/commands/debug.py.
-
-Subcommands that crash a process on purpose are refused: no test needs them, and the supervisor
-would only restart the process.
+This code runs in the process that holds the client's connection. It answers a few subcommands
+itself, such as HELP. The rest go to one or all shards (shards/commands/server.py), or to the
+router (router/control/commands/debug.py).
 """
 
 from __future__ import annotations
@@ -72,6 +69,7 @@ HELP: Final = (
     b"REPLYBUFFER <PEAK-RESET-TIME <NEVER|RESET|milliseconds>|RESIZING <0|1>>",
     b"    No effect. Accepted for compatibility with the Redis test suite.",
 )
+# No test needs these, and after a crash the supervisor would only restart the process.
 REFUSED: Final = dict.fromkeys(
     (b"ASSERT", b"CRASH-AND-RECOVER", b"LEAK", b"OOM", b"PANIC", b"RESTART", b"SEGFAULT"),
     b"subcommands that crash, restart or leak memory are not supported",

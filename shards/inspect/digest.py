@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 
 def of_value(ctx: Context, key: bytes, digest: bytes = EMPTY) -> bytes:
-    """Mix the value of `key` into `digest`, and return the new digest. O(n)
+    """Return `digest` with the value of `key` in the current database mixed in. O(n)
 
-    The key is looked up in the current database. Call this inside `with unseen(ctx)`, so that
-    expired keys are included and no access is recorded.
+    Call this inside `with unseen(ctx)`. Otherwise the lookup would count as an access to the key,
+    and would miss an expired key.
     """
     digest = mix_value(ctx, key, digest)
     if ctx.expire_ms(key) not in (None, -1):

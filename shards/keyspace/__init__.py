@@ -1,8 +1,9 @@
-"""Stores one shard's keys in one hash table per slot, and handles expiry and lazy freeing.
+"""Stores one shard's keys, and handles their expiry and lazy freeing.
 
-Per-slot tables stay small, so they are cheap to resize. They also save two pointers per key, which
-a single table would need in order to list each slot's keys. The price is an extra cache miss per
-lookup, which prefetching hides.
+Each slot has its own hash table. Small tables are cheap to resize. They also make it easy to list
+a slot's keys, for which one big table would need two more pointers per key. The price is an extra
+cache miss per lookup, which prefetching hides.
 
-Fenwick trees over the slots' key counts let RANDOMKEY choose uniformly and SCAN skip empty slots.
+The slots' key counts are kept in Fenwick trees (prefix sums). With these, RANDOMKEY picks every
+key with equal probability, and SCAN skips empty slots.
 """

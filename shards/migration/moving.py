@@ -1,8 +1,15 @@
 """Sends or receives a shard's keys when slots migrate between the shards of one server.
 
-The router (router/control/topology/slot_migration) directs a move by sending the messages below to
-the source and target shards. Quoted words are message fields, and -> marks the reply. To seal slots
-is to stop serving them on the source, so that the target can take them over.
+The slots stay available for most of a migration:
+
+1. The source shard copies their keys to the target shard, which hides them from clients.
+2. The source sends the keys that have changed meanwhile.
+3. The source "seals" the slots: it sends the last changes, and stops serving the slots. The target
+   stores those changes, and starts serving the slots.
+4. The target becomes their owner, and the source deletes its copy of the keys.
+
+The router (router/control/topology/slot_migration) directs these steps with the messages below.
+Quoted words are message fields, and -> marks the reply.
 
     source  slots-fit       -> the largest N such that the first N listed slots fit in "bytes"
             slots-blocked   -> how many blocked commands the workers would have to resend to the
@@ -38,16 +45,13 @@ is to stop serving them on the source, so that the target can take them over.
             slots-count     -> the key count of each slot, four bytes each, in one or all databases
             slots-have      -> which of these keys exist in database 0 here, one byte each
 
-Keys are sent in the format of persistence/migration/transfer. For a large value, a snapshot is sent
-in chunks, followed by the commands that have changed the value since (shards/migration/following).
-If the value is overwritten meanwhile, it is sent again.
+Keys are sent in the format of persistence/migration/transfer. A large value is sent as a snapshot,
+in chunks. The commands that have changed it since then follow (shards/migration/following). If it
+is overwritten meanwhile, it is sent again.
 
-The target logs imported keys to its AOF as ordinary writes, and the source logs their deletion.
-A crash between the two leaves keys in the AOF of a shard that does not own them; `forget_foreign`
-deletes those. Slot migration is not replicated.
-
-Only this module tells the shard's command runner which slots to serve. Normally these are the owned
-slots that are not sealed. Open slots are marked as migrating or importing instead.
+A migration is not replicated, but it is logged: the target writes the new keys to its AOF, and the
+source writes their deletion. After a crash between the two, a shard may load keys that it does not
+own. `forget_foreign` deletes them.
 """
 
 from __future__ import annotations
@@ -202,11 +206,7 @@ class Leaving:
         return self.listed and (self.unfinished is None or self.is_again)
 
     def left_bytes(self) -> int:
-        """Estimate how many bytes the source shard still has to send to the target. O(1)
-
-        This covers keys that have changed during the migration, and data that is partly sent. It
-        omits the keys that the first pass over the slots has not reached yet.
-        """
+        """Estimate how many bytes remain to be sent, once the initial copy is complete. O(1)"""
         weighed = sum(
             self.keyspace.memory_usage(database, key) or len(key)
             for database, key in islice(self.changes.keys, WEIGHED_MAX)
@@ -316,10 +316,9 @@ class Leaving:
         return self.locks.has_whole or self.locks.is_locked(key)
 
     def _send_large(self, database: int, key: bytes) -> Iterator[bool]:
-        """Serialize a large key into the send buffer, `self.cargo`, one chunk at a time.
+        """Serialize a large key into the send buffer, yielding True after each chunk.
 
-        This generator yields after each chunk. The value is always True, meaning that it made
-        progress. If the key is locked, it is queued to be sent later, and nothing is yielded.
+        If the key is locked, only queue it to be sent later.
         """
         changes, cargo, following = self.changes, self.cargo, self.following
         if self._is_locked(key):
@@ -353,18 +352,11 @@ class Leaving:
 
 
 class Moving:
-    """Handles a shard's slot migration messages; the module docstring has the protocol.
+    """Handles the router's slot migration messages on one shard, as the source or the target.
 
-    `owned` is the shard's slot mask, or None if it owns all slots. `moved(slot, session)` builds
-    the redirection error for a client on the shard's own port.
-
-    At the cutover, the source shard stops serving the slots and the target shard starts serving
-    them. The slot map is updated only afterwards. The router sets a deadline for the cutover, and
-    `clock` returns the time to compare with it.
-
-    To cut over, a shard first sets its "sealed" flag in `passage` (shared memory). It then checks
-    the deadline, and clears the flag again if the deadline has passed. Because of this order, the
-    router can read the flags after the deadline to learn whether the cutover happened.
+    `owned` has one byte per slot, nonzero if the shard owns that slot. None means all slots.
+    `moved` builds the MOVED error for a client that is connected directly to this shard. `passage`
+    is the shared memory through which the shards exchange keys.
     """
 
     def __init__(
@@ -390,7 +382,7 @@ class Moving:
         self._passage = passage
         self._note_sealed = partial(passage.publish_sealed, shard)
         self._note_sealed(False)  # clear any flag left by this shard's previous process
-        self._clock = clock
+        self._clock = clock  # for the deadline ("until") in the router's messages
         self.owned = owned
         self._open: Mapping[int, bool] = {}  # slot -> True if migrating, False if importing
         self._leaving: Leaving | None = None
@@ -415,11 +407,9 @@ class Moving:
 
     @property
     def kept(self) -> bytes | None:
-        """A mask of the slots that may have keys on this shard, or None if all slots may.
+        """One byte per slot, nonzero if this shard may hold keys of it. None means all slots.
 
-        The mask has one byte per slot, which is 0 if the slot has no keys here. For a slot that is
-        being migrated key by key, the byte is GIVES if its keys are leaving this shard, and TAKES
-        if they are arriving.
+        If a slot is migrating key by key, its byte is GIVES on the source and TAKES on the target.
         """
         if not self._open:
             return self.owned
@@ -430,6 +420,7 @@ class Moving:
         return bytes(found)
 
     def _tell_runner(self) -> None:
+        """Tell the command runner which slots to serve. Except during a load, only this does so."""
         kept = self.kept
         if self._sealed or self._arrived:
             served = bytearray(kept or ALL_SLOTS)
@@ -548,11 +539,10 @@ class Moving:
     # The source
 
     async def _fit(self, slots: list[int], room: int, indivisible_max: int) -> int:
-        """Return the largest N for which the data of `slots[:N]` fits in `room` bytes.
+        """Return how many of the leading `slots` fit in `room` bytes. O(keys in those slots)
 
-        Large values are sent in chunks. A slot also does not fit if it would need a chunk of more
-        than `indivisible_max` bytes. O(keys in those slots), but yields to the event loop
-        regularly.
+        Also stop at a slot with a value that cannot be split into chunks of at most
+        `indivisible_max` bytes.
         """
         until = time.perf_counter() + STEP_SECONDS
         for count, slot in enumerate(slots):
@@ -572,11 +562,10 @@ class Moving:
         self._tell_search(slots)
 
     def _read(self, message: ReadSlots) -> dict[str, Any]:
-        """Write the next batch of migrating keys to the shared transfer buffer. O(keys written)
+        """Write the next migrating keys to shared memory, and return the progress. O(keys written)
 
-        Return the progress, such as the "bytes" written and the bytes "left" to send. Return just
-        {"void": True} if no migration is running, or if a flush or SWAPDB has invalidated the keys
-        sent so far.
+        Return {"void": True} if no migration is running, or if a flush or SWAPDB has invalidated
+        it.
         """
         place, seals = message["place"], message.get("seals", False)
         leaving = self._leaving
@@ -614,6 +603,8 @@ class Moving:
         # An EXEC on the shard's own port locks the whole shard.
         if locks.has_whole or locks.concerns_slots(leaving.slots):
             return False
+        # Set the shared flag before checking the deadline. The router can then read the flag after
+        # the deadline, and know for sure whether the slots were sealed.
         self._note_sealed(True)
         if not self._is_in_time(message):
             self._note_sealed(False)
@@ -630,11 +621,11 @@ class Moving:
         return True
 
     def _let_go(self, slots: bytes, *, handed_over: bool = False) -> None:
-        """Invalidate WATCH and CLIENT TRACKING for the keys of slots that leave this shard.
+        """Invalidate WATCH and CLIENT TRACKING for the keys in the slots that leave this shard.
 
-        `slots` has one byte per slot, nonzero for those that leave. `handed_over` means that the
-        workers have already moved their clients' watches to the target shard. Then only the watches
-        of clients on this shard's own port are invalidated. O(watched and tracked keys)
+        `slots` has one byte per slot. Pass `handed_over` if the workers' clients already watch
+        their keys on the target shard too, so that their watches stay valid. O(watched and tracked
+        keys)
         """
         self._executor.watches.leave_slots(slots, handed_over=handed_over)
         self._executor.tracking.leave_slots(slots)
@@ -698,14 +689,12 @@ class Moving:
         return size
 
     def _put(self, message: PutSlots) -> bool:
-        """Store the next batch of migrated keys, read from the shared transfer buffer. O(bytes)
+        """Store the next migrated keys, which the source has written to shared memory. O(bytes)
 
-        After the last batch, start serving the migrated slots.
-
-        Return True on success, or False if the transfer must restart. That happens if its deadline
-        has passed, or if earlier batches may have been lost. For example, this shard may have
-        restarted, or received a FLUSHALL on its own port.
+        After the last keys, start serving their slots. Return False if the migration must start
+        over, because its deadline has passed or earlier keys may have been lost.
         """
+        # A restart, flush or SWAPDB since the import began may have lost the earlier keys.
         if self._exchanges != self._keyspace.exchanges:
             return False
         self._parts.append(self._passage.read(message["place"], message["bytes"]))
@@ -722,7 +711,7 @@ class Moving:
                 return False
             offset = keep(self._context, items, offset)
         if message["sealed"]:
-            self._note_sealed(True)
+            self._note_sealed(True)  # before checking the deadline, as in `_seal`
             if not self._is_in_time(message):
                 self._note_sealed(False)
                 return False
@@ -737,10 +726,10 @@ class Moving:
         return True
 
     async def _await_indexing(self, answer: int) -> int:
-        """Wait until the search indexes have caught up with the imported keys; return `answer`.
+        """Return `answer` once the imported keys are in the search indexes.
 
-        `answer` is the reply to the import request, so the wait slows down the sender. Without the
-        wait, unindexed keys could pile up, and delay queries once this shard owns the slots.
+        Delaying the reply slows down the source shard. Otherwise unindexed keys could pile up here,
+        and hold up queries after the migration.
         """
         while self._context.search.follower.imported:  # noqa: ASYNC110 - the follower does no I/O
             await asyncio.sleep(STEP_SECONDS)
@@ -803,10 +792,9 @@ class Moving:
     # Both
 
     def own(self, owned: bytes | None) -> None:
-        """Set the slots that this shard owns, after a topology change.
+        """Set which slots this shard owns, and start deleting the keys of those that it has lost.
 
-        `owned` has one byte per slot, nonzero if the shard owns it. None means all slots. The keys
-        in slots that the shard has lost are deleted in the background.
+        `owned` has one byte per slot, nonzero if the shard owns that slot. None means all slots.
         """
         if owned == self.owned:
             return
@@ -856,10 +844,10 @@ class Moving:
         return self._keyspace.type(0, key, counted=False) is not None
 
     async def forget_others(self, ask_router: Callable[[ToRouter], Awaitable[Any]]) -> None:
-        """After a restart from a snapshot, delete the loaded keys that another shard now holds.
+        """After loading a snapshot, delete the keys that have since moved to another shard.
 
-        If a slot is migrating key by key (CLUSTER SETSLOT), some of its keys may have moved since
-        the snapshot. The router is asked which ones. O(keys in migrating and importing slots)
+        This checks only the slots that are migrating key by key (CLUSTER SETSLOT). O(keys in those
+        slots)
         """
         for slot, gives in list(self._open.items()):
             for database in self._keyspace.slot_databases(slot):

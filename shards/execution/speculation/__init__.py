@@ -1,5 +1,7 @@
-"""Runs batches of cross-shard requests speculatively on one shard.
+"""Runs requests whose keys are on several shards, by trying them out on a single shard.
 
-The shard runs a batch on copies of the other shards' keys, records its replies and changes, and
-rolls it back. The changes are then committed as writes on the shards that own the keys.
+1. That shard receives copies of the other shards' keys.
+2. It runs a batch of requests, and records their replies and their changes to the keys.
+3. It rolls the batch back.
+4. The recorded changes are committed as writes on the shards that own the keys.
 """

@@ -136,10 +136,9 @@ def bf_debug(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("BF.SCANDUMP", arity=3, tips=("dont_cache",), **READS)
 def bf_scandump(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the next cursor and chunk of a Bloom filter's dump. O(chunk)
+    """Reply with the next cursor and the next chunk of a serialized Bloom filter. O(chunk)
 
-    The first chunk holds the filter's dimensions, and the rest hold its bitmaps. A cursor is one
-    more than the number of bitmap bytes returned so far.
+    The first chunk holds the filter's dimensions. Later chunks hold its bitmaps.
     """
     view = existing(ctx, args[1])
     shape, cursor = view.shape, parse_int64(args[2])
@@ -147,7 +146,7 @@ def bf_scandump(ctx: Context, args: list[bytes], reply: Reply) -> None:
         raise CommandError(b"Second argument must be numeric")
     if cursor == 0:
         cursor, chunk = 1, shape.pack()
-    elif found := shape.locate(cursor - 1):
+    elif found := shape.locate(cursor - 1):  # a cursor is 1 + the bitmap bytes sent so far
         layer, offset = found
         chunk = view.read(layer, offset, min(shape.layers[layer].size - offset, CHUNK_BYTES_MAX))
         cursor += len(chunk)

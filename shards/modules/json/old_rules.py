@@ -1,11 +1,11 @@
-"""Replays JSON writes with the path semantics of the server version that first ran them.
+"""Makes a replayed JSON write have the same effect as when it first ran.
 
-This applies to writes from a primary or an AOF. Versions of Redis and shardis interpret some paths
-differently; protocol/json_rules lists how.
+Versions of Redis and shardis interpret some JSON paths differently (see protocol/json_rules). So a
+write that comes from a primary or an AOF is run with the rules of the version that wrote it.
 
-Our own AOFs do not say which version logged a command, so they are always loaded with the semantics
-of shardis 0.2.0. Some writes would then have a different effect on replay. For those, we log the
-result instead of the command, as a JSON.SET or JSON.DEL that every version interprets alike.
+Our own AOFs do not name that version, and are always loaded with the rules of shardis 0.2.0. If a
+write would have a different effect under those rules, we log its result instead of its command.
+The result is a plain JSON.SET or JSON.DEL, which means the same in every version.
 """
 
 from __future__ import annotations
@@ -48,15 +48,13 @@ AS_IN_REDIS: Final = (
 
 
 def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = False) -> Path:
-    """Return a write's JSON `path`, as interpreted by the server that first ran the write.
+    """Return the path that a JSON write to `key` should use in place of `path`.
 
-    Versions of Redis and shardis interpret some paths differently, which matters for writes
-    replayed from a primary or an AOF. The result has `old_steps` set if it is such a path.
-    `log_write` then propagates the write's result instead of its command.
+    A client's write uses the current path rules. A write replayed from a primary or an AOF uses the
+    rules of the server version that first ran it.
 
-    If the Redis version is unknown, interpretations that match nothing are ruled out, because Redis
-    normally propagates only writes that matched. Pass `may_miss` to keep them. JSON.MSET needs
-    this, because Redis propagates it even if one of its paths matches nothing.
+    Pass `may_miss` if Redis propagates the command even when this path matches nothing, as it does
+    for JSON.MSET.
     """
     if not path.source:
         return path
@@ -80,10 +78,9 @@ def path_for_write(ctx: Context, key: bytes, path: Path, *, may_miss: bool = Fal
 
 
 def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, ...]) -> bool:
-    """Whether `path` would select different values in `key` if it were parsed as `steps`.
+    """Whether another server version would match different values for `path` in `key`.
 
-    `steps` is how another server version parses the same path. Return False if `steps` matches
-    nothing, and True if the comparison is too expensive.
+    `steps` is the path as that version parses it. If it would match nothing, return False.
     """
     if steps == path.steps:
         return False
@@ -94,10 +91,9 @@ def _matches_otherwise(ctx: Context, key: bytes, path: Path, steps: tuple[Step, 
 
 
 def keeps_empty_root(ctx: Context) -> bool:
-    """Whether a JSON.DEL that leaves the document empty keeps the key, instead of deleting it.
+    """Whether a JSON.DEL that leaves the document empty should keep the key.
 
-    Older Redis versions keep it. So when writes from a primary or an AOF are replayed, the answer
-    depends on the server version that first ran them.
+    This is True only when replaying the writes of an older Redis version, which kept such keys.
     """
     rules = ctx.settings.old_json_rules
     keeps, uncertain = bool(rules & KEEPS_EMPTY_ROOT), rules >> UNCERTAIN_SHIFT
@@ -107,23 +103,20 @@ def keeps_empty_root(ctx: Context) -> bool:
 
 
 def _deduced(ctx: Context, key: bytes, path: Path, rules: int, may_miss: bool) -> int:
-    """Return the flags that describe how Redis interpreted `path` in a replayed JSON write.
+    """Work out which path rules an unknown Redis version applied to a replayed JSON write.
 
-    Each flag (protocol/json_rules) stands for one difference between RedisJSON versions. `rules`
-    holds the flags that are known to apply. Flags that may or may not apply are in its higher bits,
-    shifted left by UNCERTAIN_SHIFT.
-
-    Every combination of the uncertain flags is tried on the document at `key`. A combination is
-    ruled out if the path then matches nothing, unless `may_miss` is set. Raises CommandError if the
-    remaining combinations disagree on what the path matches.
+    `rules` and the result are bit masks of the flags in protocol/json_rules. Each combination of
+    the flags that `rules` marks as uncertain is tried on the document at `key`. Raises CommandError
+    if the plausible combinations match different values.
     """
+    # The low bits are the flags known to apply. The high bits are those that may apply.
     certain, uncertain = rules & REDIS_RULES, rules >> UNCERTAIN_SHIFT & REDIS_RULES
     possible = (certain | some for some in range(uncertain + 1) if not some & ~uncertain)
     variants = [(one, steps_under(path, one)) for one in possible]
     if all(steps == variants[0][1] for _, steps in variants):
         return certain
     results = {tuple(_places(ctx, key, path._replace(steps=steps))): one for one, steps in variants}
-    if not may_miss:
+    if not may_miss:  # Redis normally propagates a write only if its path matched
         results.pop((), None)
     if len(results) > 1:
         raise _unknown("its path depends on the version of RedisJSON")
@@ -135,10 +128,9 @@ def _unknown(reason: str) -> CommandError:
 
 
 def _as_in_redis(ctx: Context, key: bytes, path: Path, rules: int) -> Path | None:
-    """Return `path` adjusted to match the same values as in Redis, or None if it already does.
+    """Return `path` as the Redis version with the compatibility flags `rules` would parse it.
 
-    The matches are compared in the document at `key`. `rules` has the compatibility flags
-    (protocol/json_rules) of the Redis version to imitate.
+    Return None if that makes no difference to what the path matches in the document at `key`.
     """
     steps = steps_under(path, rules)
     theirs = path._replace(steps=steps, old_steps=steps)
@@ -174,10 +166,9 @@ def _as_in_shardis(ctx: Context, key: bytes, path: Path) -> Path:
 
 
 def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
-    """Return the locations that a path matches in a key's document.
+    """Return the addresses that a write to `path` would change in the JSON document at `key`.
 
-    Each is a tuple of member names and array indexes. If the path matches nothing, return the
-    location of the member that JSON.SET would add, if any.
+    For example, `$.a[0]` gives [("a", 0)]. This includes a member that JSON.SET would create.
     """
     if (document := find_document(ctx.keyspace, ctx.database, key)) is None:
         return []
@@ -190,9 +181,8 @@ def _places(ctx: Context, key: bytes, path: Path) -> list[Address]:
 def refuse_repeats(ctx: Context, addresses: list[Address]) -> None:
     """Raise CommandError if a JSON.DEL replayed from Redis matches an array element twice.
 
-    `addresses` are the path's matches. Given such a path, Redis may also delete elements that were
-    not matched, so we cannot reproduce its result. Commands that did not come from a Redis primary
-    or AOF are never refused.
+    `addresses` are the path's matches. Redis may have deleted other elements too in that case, so
+    we cannot reproduce its result.
     """
     if not ctx.settings.old_json_rules & REDIS_RULES:
         return
@@ -207,10 +197,10 @@ def warn_once(message: str) -> None:
 
 
 def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
-    """Build a JSON.SET or JSON.DEL that reproduces the result of a write to `path` in `key`.
+    """Return a JSON.SET or JSON.DEL that reproduces the write just made to `path` in `key`.
 
-    Call this after the write. The JSON.SET stores the current value at `path.scope`, the prefix of
-    the path that contains all its matches. O(size of that value)
+    The JSON.SET replaces one value that contains all the path's matches. For example, after a write
+    to `$.a[*].b`, it sets `$.a`. O(size of that value)
     """
     document = find_document(ctx.keyspace, ctx.database, key)
     if document is None:
@@ -219,11 +209,11 @@ def result_of(ctx: Context, key: bytes, path: Path) -> list[bytes]:
 
 
 def log_write(ctx: Context, key: bytes, path: Path, has_repeats: bool = False) -> None:
-    """Propagate a JSON write as a plain JSON.SET or JSON.DEL, if its command is unsafe to replay.
+    """After a JSON write, propagate its result if other versions would replay it differently.
 
-    It is unsafe if another Redis or shardis version would interpret the path differently
-    (`path.old_steps` is set), or if the path matched a value twice (`has_repeats`). Call this after
-    the write. `path` must come from `path_for_write`.
+    Otherwise do nothing, so that the command itself is propagated. `path` must come from
+    `path_for_write`. `has_repeats` means that it matched the same value twice.
     """
+    # `path_for_write` leaves `old_steps` set only if another version would match other values.
     if (path.old_steps or has_repeats) and ctx.logs:
         ctx.propagate(result_of(ctx, key, path))

@@ -50,19 +50,19 @@ def optional_path(args: list[bytes], at: int = 2, extra: int = 0) -> Path:
 
 
 def without_surplus(ctx: Context, args: list[bytes], count: int) -> list[bytes]:
-    """Return `args`, truncated to `count` arguments if the command comes from an AOF or a primary.
+    """Return `args`, cut to `count` items if the command is replayed from an AOF or a primary.
 
-    Redis ignores surplus arguments but still propagates them, so replay must accept them. If a
-    client sends them, they are kept, so that the command fails.
+    We reject extra arguments from clients. Redis ignores them but still propagates them, so a
+    replay must accept them.
     """
     return args[:count] if ctx.replaying else args
 
 
 def outlines_if_large(ctx: Context, texts: list[bytes]) -> list[Outline]:
-    """Return each JSON text's size and nesting depth (an Outline), without parsing it.
+    """Measure the size and nesting depth of large JSON texts, before they are parsed.
 
-    This lets the caller check the document limits before parsing large input. Return [] if the
-    texts are small in total. Raises CommandError if one is too large to store.
+    Return one Outline per text, or [] if the texts are small in total. Raises CommandError if a
+    text is too large to store.
     """
     if sum(map(len, texts)) <= limits.UNMEASURED_BYTES_MAX:
         return []
@@ -123,14 +123,11 @@ class Update:
     def fold(
         self, read: Callable[[Match], Result], step: Callable[[Result], Result]
     ) -> tuple[dict[Address, Result], list[Result]]:
-        """Compute the new value of each match of the JSON path, without changing the document.
+        """Compute `step(read(match))` for each value to update, without changing the document.
 
-        `read` returns a match's starting value, such as a number or an array's length, and `step`
-        returns the updated value. A path such as `$[0,0]` selects one match twice, so `step` is
-        applied to it twice.
-
-        Return a dict of the final value at each location, and a list of every step's result in
-        order.
+        Return ({address: final result}, [every result, in match order]). If the path matches a
+        value twice, `step` is applied to it twice. For example, adding 1 at `$[0,0]` in `[5]`
+        returns ({(0,): 7}, [6, 7]).
         """
         states = {address: read(match) for address, match in self.matches.items()}
         history = []
@@ -153,10 +150,9 @@ class Update:
         return [next(rest) if is_target else None for is_target in self._is_target]
 
     def answer(self, reply: Reply, results: Sequence[Answer]) -> None:
-        """Reply with an array that has one element for each value that the path matched.
+        """Write the command's reply, given one result for each updated value.
 
-        `results` has one item per updated value. A value that was skipped because of its type gets
-        a null. For a legacy path (such as `.a` rather than `$.a`), reply with only the last of
-        `results`.
+        The reply is an array of the results, with a null for each match that had the wrong type.
+        For a legacy path (one without `$`), it is just the last result.
         """
         write(reply, results[-1] if self.path.is_legacy else self.per_match(results))

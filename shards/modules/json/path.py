@@ -152,10 +152,9 @@ def _compile(raw: bytes) -> Path:
 
 
 def steps_under(path: Path, rules: int) -> tuple[Step, ...]:
-    """Return the steps that another Redis or shardis version would parse `path` into.
+    """Parse `path` again as another Redis or shardis version would, and return its `steps`.
 
-    A step is one selector of the path, such as `.name` or `[0]`. `rules` is a bit mask of the ways
-    in which that version differs from this one (protocol/json_rules).
+    `rules` holds that version's compatibility flags, from protocol/json_rules.
     """
     is_short = len(path.source) <= CACHED_PATH_BYTES_MAX
     return (_steps_cached if is_short else _steps_under)(path.source, rules)

@@ -1,8 +1,9 @@
-"""Rounds numbers to low-precision float types, for JSON.SET FPHA and typed arrays in RDB files.
+"""Rounds JSON numbers to smaller float types, such as FP16 and FP32.
 
-A rounded number is still stored as a double. Of all the doubles that convert to the same float32,
-the one with the fewest digits is used. So 1.1 rounded to FP32 reads as 1.1, not as
-1.100000023841858.
+This is needed for the FPHA option of JSON.SET, and for typed arrays in RDB files.
+
+A rounded number is still stored as a double. We pick the shortest decimal that has the same
+float32 value. So 1.1 rounded to FP32 reads as 1.1, not as 1.100000023841858.
 """
 
 from __future__ import annotations
@@ -49,10 +50,9 @@ def _round(number: float, type_name: bytes) -> float:
 
 
 def narrow_arrays(value: Any, type_name: bytes) -> None:
-    """Round the numeric arrays within `value` to the precision of a float type, in place.
+    """Round the float arrays in a JSON value to the type `type_name`, such as FP16, in place.
 
-    `type_name` names the type, such as FP16. An array is rounded only if it holds nothing but
-    numbers, and at least one float.
+    A float array holds only numbers, at least one of which is a float.
     """
     if not isinstance(value, list | dict):
         return

@@ -43,11 +43,11 @@ def select(document: Document, path: Path, no_match: bytes = errors.NO_PATH) -> 
 def select_typed(
     document: Document, path: Path, wanted: bytes, no_match: bytes, wrong_type: bytes
 ) -> list[Match | None]:
-    """Return a path's matches, with None in place of each that is not of the `wanted` type.
+    """Return a JSON path's matches, with None in place of those not of the `wanted` type.
 
-    For a legacy path (one without `$`), only the first match counts. The error `wrong_type` is
-    raised if it has another type. If there is no match, the error `no_match` is raised, unless that
-    is empty.
+    A legacy path (one without `$`) gives only its first match, and can fail. `wrong_type` is the
+    error message if that match has another type. `no_match` is the error message if there is no
+    match; pass b"" to get [] instead.
     """
     found = [match if match.type == wanted else None for match in select(document, path, no_match)]
     if path.is_legacy and found == [None]:

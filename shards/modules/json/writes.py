@@ -1,7 +1,7 @@
-"""Sets, merges and deletes values at all the places in a JSON document that a path matches.
+"""Sets, merges and deletes the values that a path matches in a JSON document.
 
-All checks come before the first change. The deepest matches are changed first, so that no change
-moves a value that is still to be changed.
+Each write is validated before it changes anything. The deepest matches are changed first, so that
+the addresses of the remaining matches stay valid.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ def outermost(addresses: Iterable[Address]) -> list[Address]:
 
 
 def targets(document: Document | None, path: Path, condition: bytes = b"") -> list[Address]:
-    """Return the distinct locations that JSON.SET would write, as tuples of keys and indexes.
+    """Return the distinct addresses that JSON.SET would write to, such as ("a", 0) for `$.a[0]`.
 
-    These are the matches of `path`. If nothing matches, return the location of the object member
-    that JSON.SET would create. `condition` is NX, XX or empty. Return [] if it is not met.
+    These are the path's matches or, if it has none, the object member to create. Return [] if
+    `condition` (NX, XX or empty) is not met.
     """
     if document is None:
         if path.steps:
@@ -67,10 +67,10 @@ def targets(document: Document | None, path: Path, condition: bytes = b"") -> li
 def plan_set(
     ctx: Context, document: Document | None, path: Path, value: Any, condition: bytes = b""
 ) -> list[Address]:
-    """Return the addresses at which JSON.SET would write `value`, without writing it.
+    """Validate a JSON.SET, and return the addresses to write `value` to. Raises CommandError.
 
-    `document` is None if the key is missing. `condition` is NX, XX or empty, and the result is []
-    if it is not met. Raises CommandError if the value cannot be set.
+    `document` is None if the key does not exist. Return [] if `condition` (NX, XX or empty) is not
+    met.
     """
     addresses = outermost(targets(document, path, condition))
     if document is None or addresses == [()]:

@@ -61,10 +61,10 @@ def definition_change(change: Change) -> Handler:
 
 
 def apply_change(ctx: Context, args: list[bytes]) -> None:
-    """Run an already authorized command that changes an index definition, and propagate it.
+    """Run a command that changes an index definition, such as FT.CREATE, and propagate it.
 
-    If a command replayed from the AOF or a primary fails, the error is logged instead of raised, so
-    that a bad index does not stop the keys from loading.
+    The caller must have checked the user's permissions. For a command from the AOF or a primary, an
+    error is logged instead of raised.
     """
     handler = ctx.table[args[0].upper().decode()].handler
     assert handler is not None
@@ -74,6 +74,7 @@ def apply_change(ctx: Context, args: list[bytes]) -> None:
     except CommandError as error:
         if not ctx.replaying:
             raise
+        # A bad index must not stop the keys from loading.
         log_skipped(args, error)
         effect = note_failure(ctx, args, error)
     if effect is not None:
@@ -82,10 +83,10 @@ def apply_change(ctx: Context, args: list[bytes]) -> None:
 
 
 def note_failure(ctx: Context, args: list[bytes], error: CommandError) -> list[bytes] | None:
-    """Record that an index is missing or incomplete because replaying the command `args` failed.
+    """Record for INFO that an index is missing or incomplete, because replaying `args` failed.
 
-    INFO reports such failures. Return an internal command to propagate, so that replicas and the
-    AOF record the failure too. Return None if there is nothing to record.
+    Return a command that records the same on replicas and in the AOF. Return None if the failure
+    left no index missing or incomplete.
     """
     command, name, reason = args[0].upper(), args[1], error.message
     if command == RESTORE:
@@ -164,16 +165,13 @@ def create(ctx: Context, args: list[bytes]) -> list[bytes] | None:
 @command("FT._RESTOREIFNX", arity=4, **ADDS)
 @definition_change
 def restore(ctx: Context, args: list[bytes]) -> list[bytes] | None:
-    """Create an index from Redis's binary definition, unless the index exists. O(definition size)
+    """Create an index from Redis's binary definition, unless it exists. O(definition size)
 
-    Return None, so that this command is not propagated. The equivalent FT commands are propagated
-    instead.
-
-    The exception is `FT._RESTOREIFNX SKIPPED name reason`, which is accepted only during replay. It
-    just records that an index could not be loaded, and is returned for propagation.
+    This propagates the equivalent commands, such as FT.CREATE, in place of FT._RESTOREIFNX.
     """
     from shards.modules.search.schema.serialized import restore_commands
 
+    # The internal form `SKIPPED name reason` only records that an index could not be loaded.
     if ctx.replaying and args[1] == SKIPPED:
         return note(ctx, args[2], args[3])
     creation, *additions = restore_commands(args)

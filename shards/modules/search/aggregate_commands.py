@@ -23,11 +23,10 @@ ROUND_KEYWORDS: Final = frozenset({b"WITHCURSOR", b"ADDSCORES", b"LIMIT"})
 
 
 def operate(ctx: Context, name: str, subject: Any, *arguments: Any) -> bytes:
-    """Run one aggregation operation on this shard, and return its serialized result.
+    """Run the operation `name` of aggregate/operations on this shard, and serialize its result.
 
-    `name` selects a function in aggregate/operations, and `arguments` are its extra arguments. For
-    an operation on a query, `subject` is the query command's full argument list. For an operation
-    on cursors, it is the index name.
+    `subject` is the whole command for an operation on a query, or the index name for an operation
+    on a cursor.
     """
     is_query = not isinstance(subject, bytes)
     # Look up the index first, so that a shard without it never imports the aggregation modules.
@@ -56,11 +55,10 @@ def results(replies: list[bytes]) -> list[Any]:
 
 
 def on_shards(steps: Steps[bytes]) -> Exchange:
-    """Drive an aggregation from an I/O worker, and return the client's reply.
+    """Run an aggregation across the shards, from a worker, and return the client's reply.
 
-    This generator wraps `steps`, a generator from aggregate/rounds. It turns each operation that
-    `steps` yields into a command for the shards, and passes their results back to `steps`. Cursor
-    operations go only to the first shard, and all others go to every shard.
+    `steps` is a generator from aggregate/rounds. Each operation that it yields is wrapped in a
+    SHARDIS.FT.ROUND command, which this generator yields for the worker to send.
     """
     try:
         request = next(steps)
@@ -73,10 +71,9 @@ def on_shards(steps: Steps[bytes]) -> Exchange:
 
 
 def on_this_shard(ctx: Context, steps: Steps[bytes]) -> bytes:
-    """Run a multi-step aggregation on a server with a single shard, and return the client's reply.
+    """Run an aggregation on a server with a single shard, and return the client's reply.
 
-    `steps` is a generator from aggregate/rounds.py. Each request that it yields is run on this
-    shard, and the result is sent back into the generator.
+    `steps` is a generator from aggregate/rounds, which yields the operations to run.
     """
     try:
         request = next(steps)

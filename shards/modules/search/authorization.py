@@ -1,7 +1,7 @@
 """Checks ACL permissions for the commands that create, change or drop a search index.
 
-Shards learn of an ACL change at different times. If each shard checked permissions itself, their
-index definitions could diverge. Shard 0 therefore decides for all.
+Only the first shard runs the check, and its decision applies to all shards. An ACL change reaches
+the shards at different times, so separate checks could leave them with different indexes.
 """
 
 from __future__ import annotations
@@ -70,12 +70,8 @@ def authorize(ctx: Context, args: list[bytes]) -> None:
 def _authorize_creation(ctx: Context, args: list[bytes]) -> None:
     """Raise CommandError unless the user may create the index that `args` defines.
 
-    Most indexes need no key permissions, since a query returns only the documents that its user may
-    read. There are two exceptions.
-
-    A TEMPORARY index deletes its keys when it expires, so the user must be allowed to delete them.
-    FT._RESTOREIFNX creates an index from a serialized definition. If that has aliases or synonyms,
-    the user needs read and write access to the indexed keys.
+    Most indexes need no key permissions, because a query returns only the documents that its own
+    user may read.
     """
     from shards.modules.search.schema.serialized import restore_commands
 
@@ -86,7 +82,7 @@ def _authorize_creation(ctx: Context, args: list[bytes]) -> None:
     definition = parse_create(creation)
     if definition.idle_seconds_max is not None:  # a TEMPORARY index deletes its keys on expiry
         _require_deletion(ctx, CREATE_COMMANDS, creation[1], definition)
-    elif additions:
+    elif additions:  # FT._RESTOREIFNX would also add aliases or synonyms
         _require_access(ctx, definition)
 
 

@@ -72,11 +72,11 @@ def loads_late(args: list[bytes]) -> bool:
 def page_rounds(args: list[bytes], resp: int) -> Exchange:
     """Run an FT.SEARCH in up to three round trips to the shards, and return its reply.
 
-    This generator yields each request, and receives the shards' replies. The round trips are:
-
-    1. Collect scoring statistics or sort values, if `needs_survey` says so.
+    1. Collect scoring statistics or sort values, if that helps the shards to send fewer matches.
     2. Rank the matches.
-    3. Load any documents on the requested page that the shards have not sent yet.
+    3. Load the documents on the requested page that the shards have not sent yet.
+
+    This generator yields each command for the shards, and is sent their replies.
     """
     from shards.modules.search.query.merge import Ranking, payloads
 
@@ -113,9 +113,8 @@ def shard_part(
 ) -> bytes:
     """Run an FT.SEARCH on this shard, and return its best matches, serialized for `merge_search`.
 
-    `surveys` has each shard's reply to an earlier SHARDIS.FT.SURVEY: its scoring statistics, or the
-    sort values of its top matches. They let this shard omit matches that cannot be on the requested
-    page. `is_only` means that this is the only shard, so it runs the survey itself.
+    `surveys` holds all shards' replies to SHARDIS.FT.SURVEY, if that ran first. `is_only` means
+    that the server has no other shards.
     """
     view = open_query(ctx, args)
     try:
@@ -157,11 +156,10 @@ def search_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.SURVEY", arity=-3, flags=PARTIAL, place=Place.FANOUT)
 def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Reply with this shard's scoring statistics, as a preliminary step of an FT.SEARCH.
+    """Reply with this shard's scoring statistics for an FT.SEARCH, before the search itself.
 
-    With SORTBY, reply with the sort values of this shard's top matches instead. The next step,
-    SHARDIS.FT.RANK, passes all these replies to every shard. Each shard can then return fewer
-    candidate matches.
+    With SORTBY, reply with the sort values of its top matches instead. Each shard later gets all
+    these replies, and uses them to omit matches that cannot be on the requested page.
     """
     from shards.modules.search.query.search import survey
 
@@ -176,11 +174,10 @@ def survey_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.RANK", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's best matches for an FT.SEARCH, serialized for query/merge to combine.
+    """Reply with this shard's best matches for an FT.SEARCH that takes several round trips.
 
-    The arguments are those of FT.SEARCH, plus a final one with every shard's reply to
-    SHARDIS.FT.SURVEY, if that ran first. Those replies hold scoring statistics or sort values. They
-    let this shard omit matches that cannot be on the requested page.
+    The arguments are those of FT.SEARCH, plus one. That last argument is the concatenation of all
+    shards' replies to SHARDIS.FT.SURVEY, or empty if that command was skipped.
     """
     from shards.modules.search.query.merge import payloads
 
@@ -190,9 +187,9 @@ def ranked_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.FT.LOAD", arity=-4, flags=PARTIAL, place=Place.FANOUT)
 def loaded_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Load the fields that an FT.SEARCH returns, for those of its results on this shard.
+    """Reply with the fields of the FT.SEARCH results that are on this shard.
 
-    The arguments are those of the FT.SEARCH, then a MessagePack list of the result keys. The reply
-    is a MessagePack map from key to RESP-encoded fields.
+    The arguments are those of FT.SEARCH, plus a MessagePack list of the keys to load. The reply is
+    a MessagePack map from key to RESP-encoded fields.
     """
     reply.bulk(msgpack.packb(load_page(ctx, args[:-1], reply.resp, msgpack.unpackb(args[-1]))))

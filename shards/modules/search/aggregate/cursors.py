@@ -1,11 +1,11 @@
-"""Stores the state of open FT.AGGREGATE cursors.
+"""Stores the open FT.AGGREGATE cursors.
 
-The first shard holds all cursors, because a client may read a cursor over any connection. A cursor
-holds no document ids, because ids are reused and do not survive slot migrations.
+All cursors live on the first shard, so that a client can read one over any connection. A cursor
+refers to documents by key, because document IDs are reused and do not survive slot migrations.
 
-While its index does not change, a cursor reads ahead: it prefetches the encoded rows of later
-pages. These rows stay valid as long as every shard reports the same index version ("stamp") as it
-did before the prefetch.
+While its index is not changing, a cursor prefetches the rows of later pages. It also saves the
+index's version on each shard (its "stamps"). The prefetched rows are used only if those versions
+are still the same.
 """
 
 from __future__ import annotations
@@ -43,16 +43,13 @@ class Reader(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The state of an FT.AGGREGATE cursor, from which a worker builds the next page of results.
-
-    `query` is the cursor's query, and `rows` is the page size. Some cursors store their result
-    rows, and `length` is the number stored. `mark` is where the page starts: either a key name to
-    continue after, or an offset into the stored rows.
-    """
+    """What a worker needs to know about an FT.AGGREGATE cursor to build its next page."""
 
     query: bytes
     mark: Mark
+    """Where the page starts: after this key, or at this offset in the cursor's stored rows."""
     rows: int
+    """The page size."""
     stamps: Stamps | None
     """The shards' index versions at the last read. None for GROUPBY rows, which cannot change."""
     is_ready: bool
@@ -60,6 +57,7 @@ class Page(NamedTuple):
     window: int
     """How many rows to fetch, including those read ahead, if the index has not changed."""
     length: int
+    """The number of rows that the cursor has stored, or 0 if it reruns its query instead."""
     blocks: Sequence[bytes]
     """The blocks of stored rows that contain the next `window` rows."""
 
@@ -87,10 +85,9 @@ class Batch:
         return resp == self.resp and (self.end is None or self.taken + count <= len(self.marks))
 
     def take(self, count: int, cursor_id: int) -> tuple[bytes, Mark | None]:
-        """Consume up to `count` rows, and return (RESP reply, new cursor position).
+        """Consume up to `count` rows. Return (the FT.CURSOR READ reply, the cursor's new position).
 
-        The reply holds the rows and `cursor_id`. If the cursor is exhausted, the ID in the reply is
-        0 and the position is None. O(size of the reply)
+        The position is None after the cursor's last row. O(size of the reply)
         """
         start = self.taken
         stop = self.taken = min(start + count, len(self.marks))
@@ -100,10 +97,9 @@ class Batch:
         return b"*2\r\n%b%b%b:%d\r\n" % (head, self._text(start, stop), tail, cursor_id), mark
 
     def rest(self) -> tuple[Any, ...] | None:
-        """Return constructor arguments for a new `Batch` with the rows that are still unread.
+        """Return the unread rows, as the arguments for a new `Batch`.
 
-        The new batch holds at most AHEAD_BYTES_MAX. Rows that do not fit are dropped, and are
-        fetched again when the client reaches them. Return None if no row is left, or none fits.
+        Only the rows that fit in AHEAD_BYTES_MAX are included. Return None if that leaves no rows.
         """
         start, offsets = self.taken, self.offsets
         stop = bisect_right(offsets, offsets[start] + AHEAD_BYTES_MAX) - 1
@@ -122,28 +118,26 @@ class Batch:
 
 @dataclass(slots=True)
 class Cursor:
-    """An open FT.AGGREGATE cursor. It either reruns its query for each page, or stores its rows.
+    """An open FT.AGGREGATE cursor.
 
-    For a cursor that reruns its query, `mark` is the key after which the next page starts. For a
-    cursor that stores its rows, `mark` is the index of the next row, `length` is the number of
-    rows, and `blocks` holds them serialized. `count` is the page size, and `ahead` holds prefetched
-    rows.
+    There are two kinds. One stores all its result rows when it is opened. The other returns
+    documents in key order, and reruns its query to continue after the last key that it returned.
     """
 
     owner: Reader
     query: bytes
-    count: int
+    count: int  # the page size
     idle_ms: int
     is_grouped: bool
-    mark: Mark
-    length: int
-    blocks: list[bytes]
+    mark: Mark  # the offset of the next stored row, or else the last key returned
+    length: int  # the number of stored rows
+    blocks: list[bytes]  # the stored rows, serialized in blocks of BLOCK_ROWS
     size: int = 0  # in bytes, not counting `ahead`
     used_ms: int = 0
     stamps: Stamps = ()
     streak: int = 0  # rows returned since `stamps` last changed
     row_bytes: int = 1  # average size of the rows last fetched
-    ahead: Batch | None = None
+    ahead: Batch | None = None  # the prefetched rows
     ahead_bytes: int = 0
 
     def __post_init__(self) -> None:
@@ -171,10 +165,10 @@ class Cursor:
         return Page(self.query, mark, count, stamps, is_ready, window, self.length, blocks)
 
     def valid_ahead(self, resp: int, stamps: Stamps) -> Batch | None:
-        """Return the prefetched rows, or None if they are stale or do not cover the next page.
+        """Return the prefetched rows if they can serve as the next page, or else None.
 
-        `resp` is the client's RESP version. `stamps` holds each shard's current index version,
-        which shows whether the index has changed since the prefetch.
+        They must fill a page, be encoded in RESP version `resp`, and be up to date. `stamps` holds
+        the index's current version on each shard.
         """
         if self.ahead is None or not self.ahead.has_page(self.count, resp):
             return None
@@ -231,18 +225,15 @@ class Cursors:
     def find(self, cursor_id: int, reader: Reader, *, is_reading: bool = False) -> Cursor | None:
         """Return the cursor with this ID, or None if it is gone or `reader` may not use it. O(1)
 
-        With `is_reading`, the cursor's idle timeout is ignored, because a read is already in
-        progress.
-
-        The reader needs the same key permissions that the cursor was opened with. The user who
-        opened it is exempt from that rule. That exemption does not cover GROUPBY results, because
-        they cannot be filtered by key.
+        Pass `is_reading` in the middle of a read, to ignore the cursor's idle timeout.
         """
         cursor = self._open.get(cursor_id)
         if cursor is None or (not is_reading and _now_ms() - cursor.used_ms > cursor.idle_ms):
             return None
         if reader.permissions == cursor.owner.permissions:
             return cursor
+        # With other key permissions, only the user who opened the cursor may use it. GROUPBY rows
+        # cannot be filtered by key, so they are refused even to that user.
         return cursor if reader.user == cursor.owner.user and not cursor.is_grouped else None
 
     def delete(self, cursor_id: int) -> None:

@@ -38,6 +38,7 @@ def hybrid(args: list[bytes], resp: int) -> Steps[bytes]:
     text, vector = finish(text_plan, texts).table, finish(vector_plan, vectors).table
     vector[SCORE] = [similarity(one, metrics[0]) for one in to_list(vector[DISTANCE])]
     if plan.cursor is not None:
+        # As in Redis, the two rankings are not fused: each gets its own cursor.
         reply.map(3)
         for name, table, alias in (
             (b"SEARCH", text, plan.text_alias),
@@ -91,10 +92,9 @@ def _add_loads(plan: HybridPlan, table: Table) -> None:
 def _cursor(
     plan: HybridPlan, options: CursorOptions, table: Table, alias: bytes | None
 ) -> Steps[int]:
-    """Open a cursor on `table`, and return its ID, or 0 if the table is empty.
+    """Open a cursor on the rows in `table`. Return its ID, or 0 if there are no rows.
 
-    `table` holds the results of either the text or the vector query: as in Redis, WITHCURSOR does
-    not fuse the two. `alias` names the score in the reply.
+    If `alias` is given, each row includes its score under that name.
     """
     if not table.length:
         return 0

@@ -42,15 +42,11 @@ class Loader:
         return Table(len(ids), {KEYS: keys}, self.budget, self._column)
 
     def is_indexed(self, name: bytes) -> bool:
-        """Whether the value of field `name` can be read from the index, without the documents.
-
-        Normally it can for NUMERIC fields, and for SORTABLE fields other than GEO. However, a field
-        in the query's LOAD clause needs its exact original value. The index has that only for the
-        NUMERIC fields of hashes.
-        """
+        """Whether the field `name` can be read from the index, without opening the documents."""
         definition = self.view.index.definition
         if (field := definition.field(self.plan.loads.get(name, name))) is None:
             return False
+        # LOAD needs the exact original value. The index has that only for numbers in hashes.
         if name in self.plan.loads:
             return field.type == "NUMERIC" and not definition.on_json
         return field.type == "NUMERIC" or (field.sortable and field.type != "GEO")
@@ -150,8 +146,8 @@ def load_keys(
 ) -> tuple[Rows, dict[Name, Any]]:
     """Load the columns `names` from the documents at `keys`.
 
-    Return (positions in `keys` of the documents loaded, {name: column}). A key is skipped if it is
-    not in this shard's index, has expired, or may not be read by the user.
+    Skip the keys that are not in this shard's index, have expired, or are forbidden to the user.
+    Return (the positions in `keys` that were loaded, {name: column}).
     """
     found = {
         at: doc_id

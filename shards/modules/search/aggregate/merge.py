@@ -48,19 +48,17 @@ class Request(NamedTuple):
 
 
 class Part(NamedTuple):
-    """One shard's partial result of an aggregation.
-
-    The shard has completed the first `steps_done` steps of the pipeline. If the next step is a
-    GROUPBY, `is_grouped` is set, and the result holds this shard's groups instead of rows.
-    `is_page` means that the result holds only enough rows for one cursor page, sorted by key name.
-    """
+    """One shard's partial result of an FT.AGGREGATE, which the worker merges with the others."""
 
     resp: int
     deadline: float
     outputs: dict[Name, Name]
     steps_done: int
+    """How many steps of the pipeline the shard has run."""
     is_grouped: bool
+    """Whether the next step is a GROUPBY, so that the shard has sent groups instead of rows."""
     is_page: bool
+    """Whether the shard has sent only enough rows for one cursor page, the first by key name."""
     row_count: int
     """The shard's row count before it dropped the rows that cannot be on the requested page."""
     length: int
@@ -72,15 +70,13 @@ class Part(NamedTuple):
 
 
 class Result(NamedTuple):
-    """An aggregation's final rows, in order.
-
-    `total` is the number of results that the reply reports; LIMIT does not reduce it. `outputs`
-    maps each field name in the reply to the name of the column in `table` that has its values.
-    """
+    """The final rows of an aggregation, in order, with the total and field names for its reply."""
 
     total: int
+    """The number of results that the reply reports. LIMIT does not reduce it."""
     table: Table
     outputs: dict[Name, Name]
+    """Maps each field name in the reply to the column of `table` that holds its values."""
     warnings: Sequence[bytes] = ()
 
 

@@ -55,10 +55,10 @@ def survey_in_time(view: View, plan: Plan) -> Any:
 
 
 def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
-    """Run this shard's part of an aggregation, and handle a timeout.
+    """Call `shard_part` to run this shard's part of an FT.AGGREGATE, and handle a timeout.
 
-    All arguments are passed on to `shard_part`. On a timeout, return an empty Part with a warning
-    if the query allows partial results, or else raise QueryTimeoutError.
+    If the query allows partial results, a timeout gives an empty result with a warning. Otherwise
+    it raises QueryTimeoutError.
     """
     try:
         return shard_part(view, plan, *arguments)
@@ -70,12 +70,10 @@ def part_in_time(view: View, plan: Plan, *arguments: Any) -> Part:
 
 
 def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ...]:
-    """Run the text and vector queries of an FT.HYBRID on this shard.
+    """Run the text query and the vector query of an FT.HYBRID on this shard.
 
-    Return (text Part, vector Part, distance metric, Layout). A Part is this shard's partial result,
-    and the Layout lists the columns that the pipeline loads and returns.
-
-    `statistics` holds every shard's scoring statistics, or is None if they were not gathered first.
+    Return (text results, vector results, distance metric, the columns to load and return).
+    `statistics` holds every shard's scoring statistics, or is None if they were not collected.
     """
     definition = view.index.definition
     for name in plan.aliases():
@@ -91,11 +89,9 @@ def hybrid_parts(view: View, plan: HybridPlan, statistics: Any) -> tuple[Any, ..
 
 
 def read_ahead(view: View, plan: Plan, name: str, *arguments: Any) -> Any:
-    """Run one step of a query to prefetch a cursor's rows. Return None on CommandError.
+    """Run the operation `ON_QUERIES[name]` to prefetch a cursor's rows, and return its result.
 
-    `name` selects the step's function from ON_QUERIES, and that function's result is returned. The
-    step runs under the memory limit for prefetching: `plan.bytes_max` is set to
-    AHEAD_LOAD_BYTES_MAX.
+    The operation gets a lower memory limit than usual. If it raises CommandError, return None.
     """
     plan.bytes_max = AHEAD_LOAD_BYTES_MAX
     try:
@@ -116,29 +112,23 @@ def _find(
 
 
 def _stamp(ctx: Context, index: Index, reader: Reader) -> tuple[Any, ...]:
-    """Return a value that changes whenever a query's results on this shard may have changed.
-
-    The index's version is not enough, because a document can expire without changing it. So the
-    value also includes the number of unexpired documents.
-    """
+    """Return a value that changes whenever a query's results on this shard may have changed."""
     if not ctx.search.follower.catch_up(index, 0):
         index.version += 1
     now_ms = ctx.keyspace.now_ms
     field_time = now_ms if index.has_field_ttls else 0
+    # A document can expire without changing `index.version`, so count the documents too.
     visible = len(index.visible(now_ms))
     return index.version, visible, field_time, SEARCH.version, reader.permissions.patterns
 
 
 def _fits(ctx: Context, size: int) -> bool:
-    """Whether there is memory for `size` more bytes of cursor state.
-
-    Cursors do not count towards maxmemory, so they cause no eviction. Instead, their total size is
-    limited to the memory left below maxmemory, or to a small fraction of maxmemory if that is more.
-    A small `size` always fits.
-    """
+    """Whether there is enough memory for `size` more bytes of cursor state."""
     limit = ctx.runner.memory_limit
     if not limit.maximum or size <= SMALL_CURSOR_BYTES:
         return True
+    # Cursors do not count towards maxmemory, so they cause no eviction. They may use the memory
+    # that is still free, or a small reserve if that is more.
     held = sum(one.cursors.memory() for one in ctx.search.indexes.values() if one.cursors)
     return bool(held + size <= max(limit.room(), limit.maximum // RESERVE_DIVISOR))
 
@@ -166,13 +156,10 @@ def keep(ctx: Context, name: bytes, state: Sequence[Any]) -> int:
 def fetch(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int
 ) -> tuple[Any, Page | None]:
-    """Return (version, Page) for a cursor on the index `name`, without advancing the cursor.
+    """Begin a cursor read. Return (this shard's version of the index, the cursor's state).
 
-    The version is a value that changes whenever this shard's query results may have changed. The
-    Page is the cursor state that a worker needs to fetch the next rows, or None if this shard does
-    not have the cursor.
-
-    A nonzero `count` sets the page size. `resp` is the client's RESP version.
+    The state is None if this shard does not have the cursor. The cursor does not advance. `name` is
+    the index name, and a nonzero `count` sets the page size.
     """
     index, reader, cursor = _find(ctx, name, cursor_id)
     if cursor is not None:
@@ -183,13 +170,12 @@ def fetch(
 def take(
     ctx: Context, name: bytes, cursor_id: int, count: int, resp: int, stamps: Stamps = ()
 ) -> bytes | None:
-    """Return the reply for a cursor's next page from its prefetched rows, and advance the cursor.
+    """Serve a cursor's next page from its prefetched rows: advance it, and return the reply.
 
-    Return None if the cursor is gone, or its prefetched rows are missing or stale.
+    Return None if the cursor is gone, or has no up-to-date prefetched page.
 
-    `name` is the index name, and `resp` is the RESP version. A `count` of 0 keeps the cursor's page
-    size. `stamps` has each shard's current version of the index, which is used to detect stale
-    rows. A server with one shard may omit `stamps`.
+    `name` is the index name, and a nonzero `count` sets the page size. `stamps` holds the index's
+    current version on each shard, and may be omitted if there is only one shard.
     """
     index, reader, cursor = _find(ctx, name, cursor_id, is_reading=bool(stamps))
     if cursor is None or cursor.ahead is None:
@@ -206,18 +192,17 @@ def take(
 
 
 def advance(ctx: Context, name: bytes, cursor_id: int, start: Mark, *outcome: Any) -> bool:
-    """Move a cursor past the page that began at `start`, or delete the cursor after its last page.
+    """Move a cursor past the page that was just read, or delete it if that was the last page.
 
-    Return False if the cursor is gone, or another reader has already moved it.
+    Return False if the cursor is gone, or is no longer at `start` because another client has read
+    it. `name` is the index name. `outcome` holds:
 
-    `outcome` describes the page that was just read. Its six values are:
     1. The cursor's new position, or None after the last page.
     2. The number of rows returned.
-    3. The index's version on each shard. If one changes later, the prefetched rows are stale.
-    4. False to reset the prefetch size, which otherwise grows with the rows read. It is False if
-       the index has changed or a prefetch has failed.
+    3. The index's version on each shard, as of the start of the read.
+    4. Whether to keep prefetching: False if the index has changed or a prefetch has failed.
     5. The average row size in bytes.
-    6. The rows prefetched for later pages (`Batch.rest`).
+    6. The rows prefetched for later pages, from `Batch.rest`.
     """
     index, _, cursor = _find(ctx, name, cursor_id, is_reading=True)
     if cursor is None or cursor.mark != start:

@@ -126,10 +126,10 @@ class Plan:
         return layout
 
     def needed(self, steps_done: int, outputs: Iterable[Name]) -> set[Name]:
-        """Return the names of the columns that are still needed after the first `steps_done` steps.
+        """Return the names of the columns still needed after the first `steps_done` steps.
 
-        These are the inputs of the remaining steps, plus `outputs`. If a GROUPBY remains, only the
-        inputs up to and including that step count, because it replaces all columns.
+        These are the inputs of the remaining steps, plus the columns of the reply, `outputs`.
+        Nothing after a GROUPBY counts, because GROUPBY replaces all columns.
         """
         names: set[Name] = set()
         for step in self.steps[steps_done:]:
@@ -146,15 +146,15 @@ class Plan:
         return SEARCH.on_timeout != "FAIL" and self.cursor is None and self.COMMAND == Plan.COMMAND
 
     def best_scores(self) -> int | None:
-        """Return N if the pipeline starts by keeping only the N highest-scoring rows, or else None.
+        """Return N if the pipeline starts by keeping only the N highest-scoring rows.
 
-        A shard uses N to skip documents whose raw scores are too low. That is unsafe if the query's
-        SCORER normalizes scores, which can turn different raw scores into a tie. So the result is
-        None in that case too.
+        A shard can then skip the documents whose scores are too low. Return None for any other
+        pipeline, or if the query's SCORER normalizes the scores.
         """
         step = next(iter(self.steps), None)
         if not isinstance(step, Arrange) or step.keys != [(SCORE, True)]:
             return None
+        # Shards compare raw scores, but normalization can turn different raw scores into a tie.
         return None if self.options.scorer in NORMALIZING_SCORERS else step.end
 
     def _take_query(self, arguments: Arguments) -> bytes:

@@ -1,9 +1,14 @@
 """Implements the REDUCE functions of FT.AGGREGATE's GROUPBY, such as COUNT and SUM.
 
-A reducer's state is its partial result for all groups: an array of group numbers, with parallel
-columns of values. The states from different chunks of rows and from different shards are
-concatenated, and `condense` shortens a state without changing the result. Sums are exact, so they
-do not depend on how the rows were split.
+Rows arrive in chunks and from several shards, so a reducer works in three stages:
+
+1. `start` turns a chunk of rows into a partial result for all groups, called a state. A state is a
+   column of group numbers, plus parallel columns of values.
+2. States are merged by concatenating them. `condense` then shrinks the merged state. For example,
+   MIN keeps only the lowest value of each group.
+3. `result` computes each group's final value.
+
+Sums are exact, so they do not depend on how the rows were split.
 """
 
 from __future__ import annotations
@@ -47,17 +52,16 @@ State: TypeAlias = Sequence[Any]
 class Reducer(NamedTuple):
     """The functions that compute one REDUCE clause, such as SUM, for all groups at once.
 
-    `start` turns rows into a state: a partial result, stored as parallel columns. `condense`
-    shrinks a state without changing its result, and `result` computes the final column. Both
-    `condense` and `result` are called as `f(group_count, *state)`.
+    They pass a partial result (a state) from `start` through `condense` to `result`.
     """
 
     properties: Sequence[bytes]
     start: Callable[[Table, Rows], State]
     """Builds the initial state from a table and each row's group number."""
     condense: Callable[..., State]
+    """Takes `(group_count, *state)`, and returns a smaller state with the same result."""
     result: Callable[..., Column]
-    """Computes the final column from a condensed state."""
+    """Takes `(group_count, *state)` for a condensed state, and returns a value per group."""
 
 
 def parse_reducer(name: bytes, args: list[bytes]) -> Reducer:
@@ -132,11 +136,10 @@ def _select(rows: Rows, *state: Any) -> State:
 
 
 def _first_column(count: int, groups: Rows, values: Column, *others: Column) -> Column:
-    """Return `values` as a reducer's final result, with null in place of missing values.
+    """Return `values`, which has one value per group, with null in place of missing values.
 
-    This is the last step of reducers such as COUNT and MIN, which have nothing left to compute.
-    `values` must hold one value per group, in group order. The other parameters are unused; the
-    last steps of all reducers share this signature.
+    This is the `Reducer.result` function of reducers such as COUNT and MIN, which have nothing left
+    to compute. It ignores its other arguments.
     """
     return with_nulls(values)
 
@@ -262,9 +265,8 @@ def _sample(
 ) -> State:
     """Keep a random sample of up to `size` values per group, for RANDOM_SAMPLE.
 
-    `groups` holds each value's group number. Each value gets a random priority, unless `priorities`
-    is given, and the lowest priorities win. Return the groups, values and priorities that are kept.
-    `count`, the number of groups, is unused.
+    Each value gets a random priority, and the lowest priorities win. `groups`, `values` and
+    `priorities` are parallel columns. Return the same three columns for the values that are kept.
     """
     if priorities is None:
         priorities = as_numbers(array("I", random.randbytes(groups.itemsize * len(groups))))

@@ -1,8 +1,11 @@
-"""Coordinates aggregations and cursor reads that take several round trips to the shards.
+"""Coordinates the aggregations and cursor reads that take several round trips to the shards.
 
-This module does no I/O. For each round trip, a generator yields the name and arguments of a
-function in aggregate/operations. The caller runs that function on the shards, and passes the list
-of results back with the generator's `send`.
+This module does no I/O. Each command is a generator, with one `yield` per round trip:
+
+    results = yield "load", args, keys, names
+
+Here the generator's caller runs the operation "load" (see aggregate/operations) on the shards. It
+then sends back a list with each shard's result.
 """
 
 from __future__ import annotations
@@ -59,8 +62,8 @@ ALTERNATIVES = re.compile(rb"[|~*%]|w'")
 def needs_survey(plan: Plan) -> bool:
     """Whether to collect scoring statistics from all shards before running the query.
 
-    This costs a round trip, but lets each shard compute final scores, and so send fewer rows to the
-    worker. The query's result is the same either way.
+    This is only an optimization. It costs a round trip, but each shard can then compute final
+    scores and send fewer rows.
     """
     if not plan.adds_scores or len(plan.query) > limits.QUERY_BYTES_MAX or KNN.search(plan.query):
         return False
@@ -113,11 +116,9 @@ def keep(
 ) -> Steps[int]:
     """Open a cursor for the query in `args`, and return its ID.
 
-    If `after` is None, the cursor stores the remaining rows of `result`, from index `start` on.
-
-    Otherwise it stores no rows. Each read reruns the query and resumes after the last key returned,
-    which at first is `after`. Such reads use `shards`, the shard count, to estimate how many rows
-    to request from each shard.
+    If `after` is None, the cursor stores the rows of `result` from index `start` on. Otherwise it
+    stores no rows, and the next read reruns the query to continue after the key `after`. `shards`
+    is the number of shards.
     """
     total, table, outputs, _ = result
     names = [name for name in (KEYS, *outputs.values()) if name in table.columns]
@@ -166,10 +167,9 @@ def read(index: bytes, cursor_id: int, count: int, resp: int) -> Steps[bytes]:
 
 
 def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
-    """Fetch a cursor's next `count` rows, and return them encoded in RESP version `resp`.
+    """Fetch a cursor's next `count` rows from the shards, encoded in RESP version `resp`.
 
-    `page` has the cursor's query and position. Rows whose documents no longer exist are omitted.
-    This generator yields the requests to send to the shards.
+    `page` holds the cursor's query and position. Rows whose documents are gone are left out.
     """
     (command, _, *rest), total, outputs, shards = unpack(page.query)
     args, start = [command, index, *rest], page.mark
@@ -193,13 +193,10 @@ def _batch(index: bytes, page: Page, count: int, resp: int) -> Steps[Batch]:
 
 
 def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
-    """Prefetch a cursor's next rows by running `steps`, a generator from `_batch`.
+    """Run `steps`, a generator from `_batch`, as a prefetch. Return None if it fails.
 
-    Return the rows as a Batch, or None if the prefetch fails. Errors are not raised, because they
+    A prefetch has a lower memory limit than a normal read. Its errors are not raised, because they
     may come from rows that the client has not asked for yet.
-
-    Each shard may use only AHEAD_LOAD_BYTES_MAX of memory for a prefetch, less than for a normal
-    read.
     """
     try:
         name, args, *rest = next(steps)
@@ -216,12 +213,12 @@ def _ahead(steps: Steps[Batch]) -> Steps[Batch | None]:
 
 
 def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Table]:
-    """Fetch the next `count` rows, ordered by document key and starting after the key `after`.
+    """Fetch a query's next `count` rows in key order, starting after the key `after`.
 
-    The result may have more rows, or fewer if no more are left. Each shard is first asked only for
-    its likely share of `count`. If the keys are spread too unevenly for that, the query is repeated
-    with the full count.
+    The result may have extra rows. It has fewer only if no more are left.
     """
+    # First ask each shard only for its likely share of the rows. If the keys turn out to be spread
+    # too unevenly, ask again for the full count.
     share = count // shards + SHARE_DEVIATIONS * isqrt(count // shards + 1)
     if share < count or shards == 1:
         share = min(share, count)
@@ -235,10 +232,10 @@ def _rows_after(plan: Plan, after: bytes, count: int, shards: int) -> Steps[Tabl
 
 
 def load(args: list[bytes], table: Table, names: Iterable[Name]) -> Steps[Table]:
-    """Return `table` with the columns in `names`, fetching the missing ones from the shards.
+    """Fetch the columns in `names` that `table` lacks from the shards, and return the new table.
 
-    `args` is the query's command. A row is dropped if its document no longer exists, or if the user
-    may not read that document.
+    `args` is the query command. Rows are dropped if their documents are gone or forbidden to the
+    user.
     """
     lacking = [name for name in names if name not in table.columns]
     parts = yield "load", args, to_list(table[KEYS]), lacking

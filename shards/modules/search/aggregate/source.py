@@ -58,21 +58,17 @@ def survey(view: View, plan: Plan) -> Any:
 def shard_part(view: View, plan: Plan, resp: int, *request: Any) -> Part:
     """Run this shard's part of an FT.AGGREGATE, and return rows or groups for the worker to merge.
 
-    The shard runs the query, and then the pipeline up to the first step that needs results from
-    other shards. `request` holds the fields of a `merge.Request`, which the worker sent. Raises
-    CommandError.
+    The shard runs the query, and then as much of the pipeline as it can without the other shards.
+    `request` holds the fields of a `merge.Request`. Raises CommandError.
     """
     return _Source(view, plan, Request(*request)).part(resp)
 
 
 def _matches(view: View, plan: Plan, request: Request) -> Matches:
-    """Return the documents on this shard that match the query.
-
-    For a cursor's later pages, the matches are cached where possible. The query is then evaluated
-    only on documents that were added or changed after the cache was last updated.
-    """
+    """Return the documents on this shard that match the query."""
     if request.after is None or plan.adds_scores or _is_large(plan.args):
         return Matches(view, plan.query, plan.options)
+    # For a cursor's later pages, reuse the earlier matches, and test only new or changed documents.
     known = view.index.match_cache.get((SEARCH.version, *plan.args[2:]))
     untested = view.visible - known.tested
     found = Matches(replace(view, visible=untested), plan.query if untested else b"", plan.options)
@@ -182,10 +178,10 @@ class _Source:
         return step.candidates(joined(tables))
 
     def _chunks(self, ids: BitMap, reduce: Callable[[Table], T]) -> Iterator[T]:
-        """Load the documents `ids` a chunk at a time, and yield `reduce(table)` for each chunk.
+        """Load the documents `ids` in chunks, and yield `reduce(table)` for each chunk.
 
-        `table` holds the chunk's rows after this shard's APPLY and FILTER steps. At least one
-        result is yielded, even if `ids` is empty.
+        This shard's APPLY and FILTER steps are run on each table first. An empty `ids` counts as
+        one empty chunk.
         """
         listed, start = ids.to_array(), 0
         while True:

@@ -75,10 +75,10 @@ class Arrange:
         return [name for name, _ in self.keys]
 
     def candidates(self, table: Table) -> Table:
-        """Return the rows of `table` that could end up on the requested page.
+        """Return the rows of a partial result, such as one shard's, that could be on the page.
 
-        `table` has only some of the query's rows, such as one shard's. The result is its first
-        `self.end` rows in sort order. A table with no more rows than that is returned unchanged.
+        For example, with `LIMIT 20 10`, these are the first 30 rows in sort order. The result is
+        not necessarily sorted.
         """
         if self.end is None or table.length <= self.end:
             return table

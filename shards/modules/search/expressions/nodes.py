@@ -1,10 +1,11 @@
 """Defines and evaluates the syntax tree nodes of an APPLY or FILTER expression.
 
-A node takes a Frame (a set of rows), and returns a column, or one value for all rows.
+A node is a function that evaluates many rows at once. It takes the rows as a Frame. It returns a
+column with a value for each row, or a single value that holds for all of them.
 
-Evaluating many rows at once must not cause errors that row-by-row evaluation would avoid. So a node
-is never given an empty frame, and a short-circuited operand, such as `b` in `a && b`, is evaluated
-only for the rows that need it.
+A node is evaluated only for the rows that need it, because other rows could raise spurious errors.
+For example, in `exists(@a) && @a > 1`, the comparison sees only the rows that have `@a`. If there
+are no such rows, it is not evaluated at all.
 """
 
 from __future__ import annotations
@@ -56,13 +57,10 @@ def column_of(node: Node, frame: Frame) -> Column:
 
 
 def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) -> Any:
-    """Apply `function` to each row of the operands, which are columns or constants.
+    """Call `function` for each row of `operands`, which are columns or constants.
 
-    Return a column, or one value if all operands are constants.
-
-    There are two shortcuts. Numeric operands use the vectorized operation `name` instead of
-    `function`, if there is one (see arrays/arithmetic). Otherwise, if only one operand is a column,
-    `function` is called only once per distinct value.
+    Return a column, or a single value if all operands are constants. `name` is the function's name,
+    such as b"+", and is used to look up a faster version for numbers.
     """
     budget.check()
     varying = [one for one in operands if isinstance(one, COLUMN_TYPES)]
@@ -74,7 +72,7 @@ def apply(name: bytes, function: Function, operands: list[Any], budget: Budget) 
             with suppress(OverflowError):
                 return calculate(name, *numbers)
     codes = None
-    if len(varying) == 1:
+    if len(varying) == 1:  # call `function` only once per distinct value
         codes, firsts = distinct(varying[0], is_exact=True)
         operands = [take(one, firsts) if one is varying[0] else one for one in operands]
     inputs = [to_list(one) if isinstance(one, COLUMN_TYPES) else repeat(one) for one in operands]

@@ -95,11 +95,10 @@ LEVEL_OF = {token: level for level, operators in enumerate(LEVELS) for token in 
 
 
 class Expression:
-    """A compiled expression. Parsing and evaluation raise CommandError.
+    """A compiled APPLY or FILTER expression. Parsing and evaluation raise CommandError.
 
-    Reading a missing property is an error. `lenient`, which FT.CREATE's FILTER uses, makes two
-    exceptions: a comparison with a missing property is false, and a missing property counts as
-    false when it is an operand of `&&` or `||`.
+    Reading a missing property is normally an error. With `lenient`, as in FT.CREATE's FILTER, `@a >
+    1` is just false if `@a` is missing. So is `@a` itself, as an operand of `&&` or `||`.
     """
 
     def __init__(

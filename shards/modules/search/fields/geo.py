@@ -51,8 +51,9 @@ class GeoIndex(PointIndex):
     ) -> BitMap:
         """Return the documents in `among` that have a position within `metres` of `centre`.
 
-        `check` is called periodically, and may raise to stop a query that has timed out. O(log N +
-        M) for M positions in the surrounding geohash cells
+        `check` is called periodically, and may raise to stop a query that has timed out.
+
+        O(log N + M) for M positions in the surrounding geohash cells
         """
         shape = geohash.Shape(*centre, metres, 0, 1, False)
         areas = shape.areas()

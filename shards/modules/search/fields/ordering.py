@@ -53,19 +53,18 @@ def first_by_field(
 def first_by_values(
     values: list[Any], keys: list[bytes], ids: BitMap, count: int, descending: bool
 ) -> Rows:
-    """Sort the document `ids` by `values`, and return the first `count` IDs.
+    """Sort the documents `ids` by `values`, and return the first `count`. O(ids + count log count)
 
-    `values` has one item per ID, in ID order; None sorts last. Ties are broken by the document's
-    key name, `keys[id]`. O(ids + count log count)
+    `values` is parallel to `ids`, and None sorts last. Ties are ordered by key name, `keys[id]`.
     """
     return _first(values, keys, ids.to_array(), count, descending)
 
 
 def leaders(field: Any, keys: list[bytes], ids: BitMap, count: int, descending: bool) -> bytes:
-    """Return the sort values and keys of this shard's first `count` matches, as MessagePack.
+    """Sort the documents `ids` by `field`, and return the values and keys of the first `count`.
 
-    The matching documents `ids` are sorted by `field`. `keys` gives the key for each document ID.
-    The function `page_keys` later merges the results of all shards.
+    The result is serialized for `page_keys`, which merges the results of all shards. `keys` maps a
+    document ID to its key name.
     """
     first = first_by_field(field, keys, ids, count, descending)
     column = sort_column(field, first)

@@ -43,10 +43,10 @@ class TextIndex:
         self.sort_keys = SortKeys()
 
     def prepare(self, values: list[Any], language: str | None = None) -> Prepared:
-        """Tokenize a document's values for this field, in preparation for `add`.
+        """Split a document's values for this field into words, and return the input for `add`.
 
-        Return (a list of words per value, the language, the sort key or None). `language` overrides
-        the index's default. Raises ValueError for JSON values other than strings.
+        `language` overrides the index's default. Raises ValueError if the values are not strings,
+        or are too large.
         """
         field = self.field
         texts = within_limit([as_text(value) for value in scalars(values)])

@@ -103,10 +103,9 @@ def open_index(
     """Return a view of an index that reflects every write so far. Raises CommandError.
 
     If the index is still being built, finish the build first, or fail after `timeout()` seconds.
-    This is rare, because workers normally delay queries until the build ends.
 
-    `fields()`, if given, returns the fields that the caller will read. Fields added by FT.ALTER may
-    still be unindexed, but they are waited for only if the caller will read one.
+    `fields()` returns the names of the fields that the caller will read. If it is given, there is
+    no wait for other fields that FT.ALTER is still indexing.
     """
     index = find_index(ctx, name)
     gate = ctx.runner.gate
@@ -114,6 +113,7 @@ def open_index(
         raise CommandError(ON_ONE_NODE)
     follower = ctx.search.follower
     if not follower.catch_up(index, 0):
+        # This is rare: workers normally delay queries until the index has been built.
         needs_pending = fields is None or not index.unready().isdisjoint(fields())
         if not follower.catch_up(index, timeout(), needs_pending=needs_pending):
             raise CommandError(INDEX_NOT_READY)
@@ -133,10 +133,10 @@ def visible_documents(ctx: Context, name: bytes, index: Index) -> BitMap:
 
 
 def without_documents(view: View, args: list[bytes]) -> tuple[View, list[bytes]]:
-    """Return an empty view of the index, and `args` with the timeout disabled.
+    """Return a view of an empty copy of the index, and `args` with the timeout turned off.
 
-    A shard whose query has timed out reruns it with this view and these arguments. That gives a
-    well-formed empty result, which can be merged with the results of the other shards.
+    After a timeout, a shard reruns its query with these, to get an empty result in the usual
+    format.
     """
     from shards.modules.search.index.index import Index
 

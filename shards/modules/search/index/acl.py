@@ -68,11 +68,11 @@ ALL_KEYS: Final = KeyPatterns(None)
 def permitted_keys(
     ctx: Context, access: int, commands: Collection[str] = (), index: bytes = b""
 ) -> KeyPatterns:
-    """Return the user's ACL key patterns that grant any of the `access` bits (READ, WRITE).
+    """Return the current user's ACL key patterns that grant `access`.
 
-    By default the patterns come from all of the user's ACL selectors, as in Redis. If `commands` is
-    given, they come only from the selectors that permit one of those commands on the index named
-    `index`. Callers pass `commands` when they read or delete documents.
+    `access` is READ, WRITE, or `READ | WRITE` for either. As in Redis, all of the user's ACL
+    selectors count by default. With `commands`, a selector counts only if it permits one of those
+    commands on `index`. Pass `commands` when reading or deleting documents.
     """
     user = ctx.runner.user
     accounts = ctx.scripts.accounts if user and ctx.scripts is not None else None

@@ -147,16 +147,16 @@ class Catalog:
         self._mask_version = None
 
     def flushed(self) -> None:
-        """Drop all search indexes after a flush of database 0, unless only this shard was flushed.
+        """Drop all search indexes, after database 0 was flushed.
 
-        In cluster mode, a client can flush one shard by connecting to that shard's port. In that
-        case, keep the indexes, and write their definitions to the AOF again so that they survive a
-        replay.
+        If the flush came through this shard's own cluster port, keep them, since the other shards
+        do.
         """
         if not is_at_shard_port(self._ctx):
             self._save_for_rollback()
             self.restore([])
             return
+        # Replaying the flush from the AOF would drop the indexes, so log their definitions again.
         with self._ctx.effects.only(TO_AOF):
             for command in self.commands():
                 self._ctx.propagate(command, 0)
@@ -254,10 +254,9 @@ class Catalog:
     # Background work
 
     def run_slice(self, seconds: float) -> bool:
-        """Do one time slice of background work, between commands. Return whether work remains.
+        """Do a little background work, such as indexing keys. Return whether work remains.
 
-        The work includes indexing, freeing dropped indexes and linking vectors into HNSW graphs. It
-        runs in several phases, each of which may take about `seconds`.
+        Each kind of work may take about `seconds`, so the whole call can take a few times that.
         """
         has_more = self.follower.run_slice(seconds)
         touched, until = self.follower.touched, monotonic() + seconds
@@ -363,11 +362,10 @@ class Catalog:
         return self._sizes[index] + cursors
 
     def build_mask(self) -> int:
-        """Return a Bloom filter, as an integer, of the indexes and fields that are not ready yet.
+        """Return a Bloom filter of the index names, aliases and fields that cannot be queried yet.
 
-        An index is not ready while it is being built, or while it is behind on removing expired
-        hash fields. Each such index is added under its name and all its aliases. Workers delay any
-        query whose index or fields are in the filter.
+        Workers delay the queries that match this filter. For example, an index is in it while it is
+        being built.
         """
         version = self.follower.builds_version, self.follower.is_replaced
         if version != self._mask_version:

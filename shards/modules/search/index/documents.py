@@ -24,10 +24,10 @@ def find_json(keyspace: Keyspace, key: bytes) -> Document | None:
 def read_values(
     keyspace: Keyspace, definition: Definition, key: bytes, identifiers: Iterable[bytes]
 ) -> dict[bytes, list[Any]] | None:
-    """Return {identifier: values} for the given hash fields or JSON paths of a key.
+    """Read the hash fields or JSON paths `identifiers` of a key, as {identifier: values}.
 
-    Return None if the key is missing, or is not of the type that the index covers. Raises
-    CommandError for a path that is invalid, or too costly for this document.
+    Return None if the key is missing, or has the wrong type for the index. Raises CommandError if a
+    JSON path is invalid or too expensive.
     """
     if not definition.on_json:
         return hash_values(keyspace, key, identifiers)

@@ -53,17 +53,14 @@ class FieldExpiries:
         return key
 
     def backlog_after_ms(self) -> int:
-        """Return the Unix time in ms after which queries must wait for reindexing. O(log N)
+        """Return the Unix time in ms after which queries must wait for background reindexing.
 
-        A hash must be reindexed when one of its fields expires. A query can reindex up to
-        OVERDUE_KEYS_MAX such hashes itself, so the result is the time when that limit will be
-        exceeded. It is NEVER if too few hashes have field TTLs.
-
-        If more than 2 * OVERDUE_KEYS_MAX hashes will need reindexing at that time, return a time
-        NOTICE_MS earlier, so that no query is in flight when their fields expire.
+        That is when more than OVERDUE_KEYS_MAX hashes will have an expired field, which is too many
+        for a query to reindex itself. Return NEVER if there are not that many. O(log N)
         """
         if len(self.by_key) <= OVERDUE_KEYS_MAX:
             return NEVER
         time_ms: int = self._queue[OVERDUE_KEYS_MAX][0]
+        # If many hashes expire together, start early, so that no query is in flight by then.
         is_mass_expiry = self._queue.bisect_left((time_ms + 1,)) > 2 * OVERDUE_KEYS_MAX
         return time_ms - NOTICE_MS if is_mass_expiry else time_ms

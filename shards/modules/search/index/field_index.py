@@ -27,10 +27,10 @@ class FieldIndex(Protocol):
     """
 
     def prepare(self, values: list[Any]) -> Any:
-        """Convert a hash field's value, or a JSON path's matches, to the form that `add` takes.
+        """Parse a document's values for this field into the input for `add`, changing nothing.
 
-        This does not change the index. Return None if there is nothing to index. Raise ValueError
-        or CommandError to reject the whole document.
+        `values` holds a hash field's value, or a JSON path's matches. Return None if there is
+        nothing to index. Raise ValueError or CommandError to reject the whole document.
         """
 
     def add(self, doc_id: int, prepared: Any) -> None:

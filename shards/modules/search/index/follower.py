@@ -1,8 +1,8 @@
 """Keeps a shard's search indexes in sync with its keyspace.
 
-There is one operation, `_refresh`, which reads a key's current value and updates the indexes. It is
-applied to changed keys, keys whose expiry is due, and keys found by a scan. It is idempotent, and
-its result does not depend on which commands changed the key.
+The indexes do not interpret write commands. Instead, `_refresh` reads a key's current value and
+updates the indexes to match. It is called when a key has changed, when it has expired, and when
+the scan that builds an index finds it. Refreshing a key twice does no harm.
 """
 
 from __future__ import annotations
@@ -193,11 +193,10 @@ class Follower:
     # Slot migration, in which keys arrive and leave without change events
 
     def set_migrating(self, slots: Iterable[int]) -> None:
-        """Set the slots that are migrating to or from this shard, replacing the previous set.
+        """Set which slots are migrating to or from this shard, so that their keys stay indexed.
 
-        Documents in these slots stay indexed during the migration, even while this shard does not
-        serve them. Any slot in `slots` that this shard does not serve must be empty when this is
-        called.
+        Normally only the slots that the shard serves are indexed. For an incoming slot, call this
+        before its first key arrives.
         """
         was_migrating, self._migrating = self._migrating != NO_SLOTS, NO_SLOTS
         if was_migrating:
@@ -216,10 +215,10 @@ class Follower:
             self._on_work()
 
     def slots_changed(self, before: bytes | None, after: bytes | None) -> None:
-        """Update the indexes when the slots that this shard serves change from `before` to `after`.
+        """Index the keys in the slots that this shard has gained, and hide those in slots it lost.
 
-        Both are masks with one byte per slot, or None for all slots. Keys in gained slots get
-        indexed, and documents in lost slots are hidden. O(documents), vectorized
+        `before` and `after` have one byte per slot, nonzero if the shard serves that slot. None
+        means all slots. O(documents), vectorized
         """
         if not self._indexes or (old := slot_bits(before)) == (new := slot_bits(after)):
             return
@@ -245,10 +244,10 @@ class Follower:
             self.builds_version += 1
 
     def _hide_foreign(self, served: bytes | None) -> None:
-        """Make queries skip the documents in slots that this shard does not serve.
+        """Hide the documents in slots that this shard does not serve, and schedule their removal.
 
-        `served` is a mask with one byte per slot, or None for all slots. The skipped documents are
-        also scheduled for removal from the index, unless their slots are being migrated.
+        Documents in migrating slots are only hidden. `served` has one byte per slot, or is None for
+        all slots.
         """
         kept = (slot_bits(served) | slot_bits(self._migrating)).to_bytes(SLOTS)
         for index in self._indexes:
@@ -278,9 +277,7 @@ class Follower:
     def is_usable(self, index: Index) -> bool:
         """Whether queries can use an index without waiting for background indexing.
 
-        They must wait while the index is being built or is due for a rebuild, or while it has a
-        backlog of expired hash fields. Filling the fields that FT.ALTER added does not count as a
-        build.
+        A query may still have to wait if it reads a field that FT.ALTER has just added.
         """
         if self._changed.is_replaced or index in self.lagging:
             return False
@@ -320,11 +317,10 @@ class Follower:
     def catch_up(
         self, index: Index, seconds: float = float("inf"), *, needs_pending: bool = True
     ) -> bool:
-        """Bring an index up to date for a query. Return False if time runs out first.
+        """Bring an index up to date for a query. Return False if that takes more than `seconds`.
 
-        First apply all outstanding writes, with no time limit. Then spend up to `seconds`
-        reindexing hashes whose fields have expired, and finishing the index's build. With
-        `needs_pending=False`, the fields that FT.ALTER has added are left unbuilt.
+        Recent writes are always indexed, and do not count towards that limit. Pass
+        `needs_pending=False` if the query reads none of the fields that FT.ALTER is still indexing.
         """
         now_ms = self._keyspace.now_ms
         if self._changed.keys or self._changed.is_replaced:
@@ -471,11 +467,10 @@ class Follower:
         return True
 
     def _rewind(self) -> None:
-        """Reindex the keys whose expired data is still live at the current command's time.
+        """Reindex the keys and hash fields that are live again because the time has gone back.
 
         Commands can run out of timestamp order. For example, a command at time 10 drops a key that
-        expires at 9 from the indexes. If the next command has time 8, it must find that key again.
-        The same applies to hash fields.
+        expired at 9 from the indexes. If the next command has time 8, it must still find that key.
         """
         self._last_hidden_ms = now_ms = self._keyspace.now_ms
         for key in [key for key, time_ms in self._hidden_at.items() if time_ms > now_ms]:
@@ -579,23 +574,23 @@ class Follower:
             self._expiries.update(key, expiry, covering)
 
     def _field_expiry(self, index: Index, key: bytes, any_field_ms: int) -> int:
-        """Return the next expiry time among the fields of the hash `key` that `index` uses.
+        """Return when a field expiry in the hash `key` can next affect `index`, or 0 if never.
 
-        Return 0 if none of them has a TTL. If the hash has none of those fields, return
-        `any_field_ms`, the next expiry of any of its fields: that expiry could delete the whole
-        hash.
+        `any_field_ms` is the earliest expiry time among all the hash's fields.
         """
         definition = index.definition
         fields = *definition.identifiers, *definition.filter_inputs.values()
         time_ms = 0 if definition.on_json else fields_expiry(self._keyspace, key, fields)
+        # None means that the hash has no field that the index uses. Any expiry matters then,
+        # because it could delete the whole hash.
         return any_field_ms if time_ms is None else time_ms
 
     def _update(self, index: Index, key: bytes, deadline_ms: int) -> bool:
         """Reindex a key in one index. `deadline_ms` is the key's expiry time, or NEVER.
 
-        Return whether the caller should track the expiry of the key's hash fields. The result is
-        False only if the key is found to be missing, or of a type that the index does not cover. It
-        is True even if the index's FILTER excludes the key, or indexing fails.
+        Return False if the key turns out to be missing, or to have the wrong type for the index.
+        Otherwise return True, even if the key was not indexed: a later field expiry could change
+        that.
         """
         if not passes_filter(self._keyspace, index.definition, key):
             index.delete(key)

@@ -118,13 +118,10 @@ class Index:
     def put(
         self, key: bytes, document: Mapping[bytes, list[Any]], deadline_ms: int = NEVER
     ) -> int | None:
-        """Index a document, given as {hash field or JSON path: values}, and return its ID.
+        """Add or update a document, given as {hash field or JSON path: values}. Return its ID.
 
-        `deadline_ms` is the key's expiry time. Unchanged fields are not reindexed.
-
-        If a value is invalid for its field, remove any earlier version of the document and return
-        None. The exception is a field that FT.ALTER has added and is still indexing. An invalid
-        value there does not remove an already indexed document until `complete_fields` is called.
+        `deadline_ms` is the key's expiry time. If a value is invalid for its field, remove the
+        document from the index and return None.
         """
         doc_id = self.ids.get(key)
         language = self._language(document) if self.definition.language_field else None
@@ -135,7 +132,7 @@ class Index:
             has_language = language and declared.type == "TEXT"
             inputs: list[Any] = [values, language] if has_language else [values]
             new = fingerprint(inputs) if values else ABSENT
-            if new == (ABSENT if doc_id is None else fingerprints[doc_id]):
+            if new == (ABSENT if doc_id is None else fingerprints[doc_id]):  # unchanged
                 continue
             try:
                 prepared = field.prepare(*inputs) if values else None
@@ -143,6 +140,8 @@ class Index:
                 if doc_id is None or declared.name not in self.pending:
                     self.reject(key, error, declared.name)
                     return None
+                # FT.ALTER is still indexing this field. Keep the document until `complete_fields`
+                # is called.
                 if not is_doomed:
                     self._count_failure(key, error, declared.name)
                 is_doomed, new, prepared = True, ABSENT, None
@@ -208,10 +207,10 @@ class Index:
             self.failed[name] = self.failed.get(name, (0,))[0] + 1, reason, key
 
     def unready(self) -> set[bytes]:
-        """Return the names of the fields added by FT.ALTER that are not fully indexed yet.
+        """Return the names of the fields that FT.ALTER has added and is still indexing.
 
-        The set also includes ANY_FIELD, to cover queries that may read any field. If one of the new
-        fields is TEXT, it includes ANY_TEXT_FIELD too, to cover queries on all TEXT fields.
+        The set also has the wildcard ANY_FIELD, which matches queries that may read any field. If a
+        new field is TEXT, it has ANY_TEXT_FIELD too.
         """
         types = {field.type for field in self.definition.fields if field.name in self.pending}
         return {*self.pending, ANY_FIELD, *([ANY_TEXT_FIELD] if "TEXT" in types else [])}
@@ -226,15 +225,14 @@ class Index:
         self._doomed.clear()
 
     def discard(self, key: bytes, now_ms: int, *, is_one_of_many: bool) -> None:
-        """Remove a key's document from query results.
+        """Remove a key's document from query results, by deleting it now or hiding it until later.
 
-        The document is normally deleted at once. To keep mass deletions cheap, it is only hidden
-        now and deleted later if the key has expired or `is_one_of_many` is true. That flag means
-        that many other changed keys are waiting to be indexed.
+        Pass `is_one_of_many` if many other changed keys are waiting to be indexed.
         """
         doc_id = self.ids.get(key)
         if doc_id is None or doc_id in self.masked:
             return
+        # Hiding is cheaper than deleting, which matters when many keys expire or go at once.
         if is_one_of_many or self.deadlines.get(doc_id) < now_ms:
             self.deadlines.set(doc_id, NEVER)
             self.masked.add(doc_id)
@@ -267,9 +265,8 @@ class Index:
     def visible(self, now_ms: int) -> BitMap:
         """Return the IDs of the documents that queries may see at `now_ms`.
 
-        This excludes documents that have expired, await background removal, or are in slots that
-        the shard does not serve. If nothing is excluded, the result is `self.live` itself, not a
-        copy.
+        This leaves out documents that have expired, await removal, or are in slots that the shard
+        does not serve. If there are none, the result is `self.live` itself, not a copy.
         """
         if self.deadlines.earliest >= now_ms and not (self.masked or self.foreign):
             return self.live

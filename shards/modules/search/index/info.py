@@ -138,11 +138,10 @@ def merge(descriptions: list[bytes]) -> bytes:
 
 
 def describe_errors(parts: list[dict[str, Any]], attribute: bytes | None) -> dict[str, Any]:
-    """Merge the shards' indexing failures into the error fields of FT.INFO.
+    """Return the "Index Errors" section of FT.INFO for one attribute, or the whole index if None.
 
-    `parts` has each shard's data from `describe`. Only the failures of the field `attribute` count,
-    or those of the whole index if it is None. The counts are summed. The last error and its key
-    come from the first shard that has one.
+    `parts` holds each shard's data from `describe`. The "last" error is that of the first shard
+    that has one.
     """
     failed = [part["failed"][attribute] for part in parts if attribute in part["failed"]]
     reason, key = next((last for _, last in failed if last), (NOT_AVAILABLE, NOT_AVAILABLE))

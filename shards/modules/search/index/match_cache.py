@@ -27,11 +27,9 @@ class Known:
     matches: BitMap = field(default_factory=BitMap)
 
     def update(self, visible: BitMap, new_matches: BitMap) -> BitMap:
-        """Add `new_matches` to the cached matches of a query, and return all current matches.
+        """Update the cache for the documents that are now `visible`, and return all their matches.
 
-        `visible` is the set of documents that queries can currently see. The caller must have run
-        the query on `visible - self.tested`, and passes the result as `new_matches`. Cached matches
-        that are no longer visible are dropped, and `self.tested` becomes `visible`.
+        `new_matches` must be the result of running the query on `visible - self.tested`.
         """
         self.matches = (self.matches & self.tested & visible) | new_matches
         self.tested = visible.copy()

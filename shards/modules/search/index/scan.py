@@ -25,10 +25,9 @@ UNFINISHED: Final = 0.99
 def matching_keys(
     keyspace: Keyspace, prefixes: tuple[bytes, ...], slots: bytes | None
 ) -> Iterator[tuple[int, list[bytes]]]:
-    """Scan the keyspace in pages. Yield (number of keys scanned, matching keys) for each page.
+    """Scan for keys with one of `prefixes`. For each page, yield (keys scanned, matching keys).
 
-    A key matches if it starts with one of `prefixes`. `slots` is a mask of the slots to scan, with
-    one byte per slot, or None for all.
+    `slots` has one byte per slot, nonzero for the slots to scan. None means all slots.
     """
     known, lengths = set(prefixes), set(map(len, prefixes))
     for first, last in ranges_in(slots):
@@ -47,10 +46,10 @@ def matching_keys(
 
 
 class Scan:
-    """An incremental scan that finds the keys with the prefixes of the given `indexes`.
+    """An incremental scan for the keys that start with the prefixes of `indexes`.
 
-    The keyspace may change between steps. `gained` is a mask of the slots to scan, with one byte
-    per slot. If it is None, all slots are scanned.
+    Keys may change between its steps. `gained` has one byte per slot, nonzero for the slots to
+    scan. None means all slots.
     """
 
     def __init__(

@@ -1,8 +1,7 @@
-"""Caches which documents of an index may be read under each set of ACL key patterns.
+"""Caches which documents of an index each set of ACL key patterns permits.
 
-Adding a document only appends its ID to a list of recent additions (the log). A cached result
-catches up with that log when it is next read, so the cost of a write does not depend on the number
-of cached results.
+A write does not update the cached sets, so its cost does not depend on how many there are. It only
+appends the new document's ID to a log. When a set is next read, it catches up with that log.
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ A subset that is further behind is cheaper to rebuild.
 
 
 class Subsets:
-    """An LRU cache that maps a predicate on keys to a bitmap of the documents that satisfy it.
+    """An LRU cache of which documents pass a test on their key, such as a user's ACL patterns.
 
-    `live` is the index's bitmap of document IDs, and `keys` is its list of keys by ID. The index
-    keeps both up to date.
+    `live` holds the index's document IDs, and `keys` maps an ID to its key. The index keeps both up
+    to date.
     """
 
     def __init__(self, live: BitMap, keys: list[bytes]) -> None:

@@ -18,21 +18,21 @@ EXACT_INTEGER_MAX = 2**53
 
 
 def field_value(view: View, doc_id: int, name: bytes) -> list[bytes | float | None]:
-    """Load a field of a document. Return [value], or [] if the field is missing.
+    """Return a document's value for `name` as [value], or [] if it has none.
 
-    `name` is an attribute, a hash field or a JSON path. For a JSON path, only the first match is
-    used. NUMERIC attributes, JSON numbers and JSON booleans are floats, and a JSON null is None.
+    `name` is an attribute, a hash field or a JSON path, whose first match is used. NUMERIC
+    attributes, JSON numbers and JSON booleans become floats. A JSON null becomes None.
     """
     loaded = _load(view, doc_id, name, as_array=False)
     return [text if number is None else number for text, number in loaded]
 
 
 def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes | None]:
-    """Load a field as the text that FT.SEARCH returns: [text], or [] if the field is missing.
+    """Return a document's value for `name` as FT.SEARCH shows it: [text], or [] if it has none.
 
-    `name` is an attribute, a hash field or a JSON path. The text is None for a JSON null. Unlike in
-    Redis, a number loses no digits.
+    `name` is an attribute, a hash field or a JSON path. A JSON null becomes None.
     """
+    # Unlike in Redis, a number loses no digits.
     return [
         text
         if number is None or abs(number) >= EXACT_INTEGER_MAX
@@ -44,10 +44,10 @@ def field_text(view: View, doc_id: int, name: bytes, dialect: int) -> list[bytes
 def _load(
     view: View, doc_id: int, name: bytes, *, as_array: bool
 ) -> list[tuple[bytes | None, float | None]]:
-    """Return a list with one (text, number) pair for a document's field, or [] if it is missing.
+    """Return a document's value for `name` as [(text, number)], or [] if it has none.
 
-    `number` is the field's numeric value, or None if it is not numeric. With `as_array`, the text
-    of a JSON path is a JSON array of all its matches.
+    `number` is None if the value is not numeric. With `as_array`, a JSON path gives a JSON array of
+    all its matches, instead of the first match.
     """
     definition = view.index.definition
     declared = definition.field(name)

@@ -44,10 +44,11 @@ class Fragment:
 def with_context(
     bounds: Sequence[int], fragment: Fragment, length: int, lowest: int, highest: int
 ) -> range:
-    """Return the byte range of a SUMMARIZE fragment, widened by the words around it.
+    """Return the byte range of a SUMMARIZE fragment, extended by the words around it.
 
-    `bounds` holds the start and end offset of every word in the text, and `length` is SUMMARIZE's
-    LEN. The added words lie strictly between the offsets `lowest` and `highest`.
+    `length` is SUMMARIZE's LEN option, which sets how many words to add. No word is added beyond
+    the byte offsets `lowest` and `highest`. `bounds` lists the start and end offset of each word in
+    the text.
     """
     first, last = 2 * fragment.hits[0], 2 * fragment.hits[-1] + 1
     start, end = bounds[first], bounds[last]

@@ -34,14 +34,11 @@ def term_text(text: bytes | nodes.Pattern | nodes.Fuzzy) -> bytes:
 
 
 def range_text(node: nodes.Range) -> bytes:
-    """Format a numeric range for FT.EXPLAIN.
-
-    The parser stores an exclusive bound such as `< 5` as the inclusive `<= 4.999999999999999`. To
-    undo that, this considers both forms of each bound, and writes the one whose number has fewer
-    digits.
-    """
+    """Format a numeric range for FT.EXPLAIN, such as `1.000000 <= @price < 5.000000`."""
 
     def shorter(bound: float, outwards: float) -> tuple[float, bytes]:
+        # The parser stores `< 5` as `<= 4.999999999999999`. To undo that, pick the form of the
+        # bound that has fewer digits.
         excluded = math.nextafter(bound, outwards)
         return (excluded, b"<") if len(repr(excluded)) < len(repr(bound)) else (bound, b"<=")
 

@@ -1,10 +1,11 @@
 """Parses the FT.SEARCH query language by recursive descent.
 
-In dialect 2, `-`, `~` and `@field:` bind tightest, then intersection, then `|`.
+Operator precedence depends on the query's DIALECT. From tightest to loosest, it is:
 
-In dialect 1, consecutive plain words are one operand, and `|` binds tighter than intersection.
-Also, `-` and `~` cover several operands, so `-a b` means `-(a b)`. The scope of `-` ends at the
-next `-`, `~` or quote. The scope of `~` ends at the next `~`.
+- Dialect 2: the prefixes `-`, `~` and `@field:`, then intersection, then `|`.
+- Dialect 1: consecutive plain words, then `|`, then any other intersection.
+
+In dialect 1, `-` and `~` also cover several operands, so `-a b` means `-(a b)`.
 """
 
 from __future__ import annotations
@@ -112,11 +113,10 @@ class Parser(Scanner):
         return union(choices)
 
     def scope(self, operator: bytes, fields: Fields) -> nodes.Node:
-        """Parse the operands that follow a `-` or `~` operator. Return their intersection.
+        """Parse the operands that a `-` or `~` covers in dialect 1, and return their intersection.
 
-        In dialect 1, these operators apply to several operands: `-a b` means `-(a b)`. The operands
-        of `-` stop at the next `-`, `~` or quote. The operands of `~` stop at the next `~`.
-        `fields` are the fields to search.
+        For example, `-a b` means `-(a b)`. A `-` reaches up to the next `-`, `~` or double quote. A
+        `~` reaches up to the next `~`.
         """
         operands = [self.operand(fields)]
         while self.skip_separators() not in SCOPE_ENDS[operator] or NEGATIVE_NUMBER.match(
@@ -268,10 +268,10 @@ class Parser(Scanner):
         verbatim: bool = False,
         is_kept: bool = False,
     ) -> nodes.Node:
-        """Build the node of a full-text term. Raises CommandError if the query has too many terms.
+        """Return the node for a full-text term. Raises CommandError if there are too many.
 
-        `verbatim` turns off stemming and synonyms for the term. With `is_kept`, the term stays in
-        the query even if it is a stop word.
+        `verbatim` turns off stemming and synonyms. `is_kept` keeps the term even if it is a stop
+        word.
         """
         self.text_terms += 1
         if self.text_terms > limits.TEXT_TERMS_MAX:

@@ -51,8 +51,7 @@ def wildcard(scanner: Scanner, quoted: bytes) -> bytes | nodes.Pattern:
 def tag(scanner: Scanner) -> bytes | nodes.Pattern:
     """Parse one tag of `{a | b}`. Return its text, or a Pattern if it has wildcards.
 
-    A stray `*`, such as one in the middle of an unquoted tag, is an error. Otherwise it could make
-    a filter match more than was intended.
+    A misplaced `*`, as in `{a*b}`, is an error, so that a filter cannot match more than intended.
     """
     if found := scanner.match(QUOTED_TAG, b"w*'\""):
         before, text, after = found[1], found[2][1:-1], found[3]
