@@ -53,11 +53,10 @@ if hypothesis.settings().derandomize:
 
 
 class NativeBlocks:
-    """Fails the run if a test leaks native memory blocks, which `make asan` counts.
+    """A pytest plugin that fails the run if a test leaks native memory, under `make asan`.
 
-    Release builds do not count them. This is a plugin because it must check after all of a test's
-    fixtures are torn down. Blocks held by a fixture of a wider scope would be reported too, so such
-    fixtures must not hold native data structures.
+    It compares the number of allocated blocks before a test and after its teardown. A module or
+    session fixture must therefore not hold native data structures, which would look like a leak.
     """
 
     def __init__(self) -> None:
@@ -280,10 +279,9 @@ def ours_only() -> None:
 
 @pytest.fixture(scope="module", autouse=True)
 def no_linked_keys() -> None:
-    """Reset the process-wide record of linked keys, so that it does not leak between test files.
+    """Before each test file, forget which keys were linked by time series compaction rules.
 
-    Two keys are linked if a command on one may also use the other. For example, a time series is
-    linked to the destinations of its compaction rules.
+    That record is global to the process, so it would otherwise carry over from earlier files.
     """
     if links := sys.modules.get("protocol.links"):
         links.renew_marks()

@@ -1,8 +1,10 @@
-"""Delivers pub/sub messages to the clients that are connected directly to a shard's own port.
+"""Delivers pub/sub messages to clients that connect directly to a shard, in cluster mode.
 
-Like a worker process, the port has a connection to every shard (an in-memory one to its own shard).
-It sends subscriptions and receives published messages over these connections (protocol/envelope).
-Keyspace events come only from its own shard, as on a Redis Cluster node.
+A message can be published on any shard. So this shard opens a connection to every shard, sends it
+the clients' subscriptions, and receives the matching messages. These connections use the same
+protocol as an I/O worker's (protocol/envelope). The one to this shard itself is in memory.
+
+As on a Redis Cluster node, the clients get only this shard's keyspace events.
 """
 
 from __future__ import annotations
@@ -47,11 +49,11 @@ class Hearing:
     def send_subscriptions(
         self, shard: int, number: int, entries: bytes, since_ns: int = 0
     ) -> None:
-        """Tell a shard about changes to pub/sub subscriptions, which are encoded in `entries`.
+        """Send `shard` the pub/sub subscription changes that are encoded in `entries`.
 
-        `number` is the request ID for the shard to acknowledge, or 0 for no acknowledgement.
-        `since_ns` is the monotonic time of the client's SUBSCRIBE, or 0 if unknown. If it is given,
-        the shard also delivers the messages that the client has missed since then.
+        Unless `number` is 0, the shard acknowledges them with that number. Unless `since_ns` is 0,
+        it also delivers the messages published since that monotonic time, when the client
+        subscribed.
         """
         epoch, link = self.links[shard]
         link.post(subscribe_message(epoch, number, entries, since_ns))

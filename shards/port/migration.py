@@ -1,8 +1,11 @@
-"""Runs MIGRATE for clients on a shard's own port. The shard keeps serving while keys are sent.
+"""Runs MIGRATE for clients that connect directly to a shard, in cluster mode.
 
-The keys are locked before they are read, and stay locked until the transferred ones are deleted.
-With COPY they are read atomically and not locked. If the target is another shard of this server and
-the slot is migrating to it, a worker process moves the keys (router/worker/commands/key_moves.py).
+The shard keeps serving clients during the transfer, so the keys must be protected from writes. It
+locks them, sends them to the target, deletes those that arrived, and then unlocks them. With COPY,
+nothing is deleted, so it just reads all the keys at once.
+
+If the slot is migrating to another shard of this same server, an I/O worker moves the keys instead
+(router/worker/commands/key_moves.py).
 """
 
 from __future__ import annotations
@@ -29,11 +32,7 @@ NULL = b"$-1\r\n"
 class LockedKeys:
     """Locks, reads and deletes the keys that one MIGRATE command sends from this shard.
 
-    `migrate` in sessions/cluster/targets uses this object as its `Source` of keys. `call` runs a
-    command on this shard. `copy` is true for MIGRATE's COPY option.
-
-    Inside an EXEC, `record` collects the transaction's writes; otherwise it is None. An EXEC has
-    already locked the whole shard, so this object then takes no locks.
+    Pass it to `migrate` as the source of the keys, and call `release` afterwards.
     """
 
     def __init__(
@@ -47,8 +46,9 @@ class LockedKeys:
     ) -> None:
         self.host = host
         self.executor = executor
-        self.call = call
-        self.record = record
+        self.call = call  # runs a command on this shard
+        self.record = record  # collects the writes of the enclosing EXEC, if any
+        # COPY deletes nothing, and an EXEC has already locked the whole shard.
         self.locks = not copy and record is None
         self.ticket: Any = None  # shards.execution.state.locks.Ticket
 

@@ -1,8 +1,8 @@
-"""Serves cluster-aware clients on a shard's own TCP port, without a worker process in between.
+"""Serves cluster-aware clients on a shard's own TCP port, bypassing the I/O workers.
 
-The router (the control process) binds the listening sockets, and hands them to `ShardPort`.
-Commands run in the shard's only thread, through a `LocalDispatcher`. Those that only the router can
-answer, such as CONFIG and INFO, are forwarded to it.
+The router (the server's control process) binds the listening sockets and hands them to the shard.
+The shard then accepts clients and runs their commands in its only thread. It forwards server-wide
+commands, such as CONFIG and INFO, to the router.
 """
 
 from __future__ import annotations
@@ -56,11 +56,10 @@ Replies are immediate here, so polling again is cheaper than a loop iteration.
 def without(
     ranges: Sequence[tuple[int, int, int]], dropped: bytes, node: int
 ) -> list[tuple[int, int, int]]:
-    """Return the slot `ranges` without the slots that `node` regards as unassigned. O(slots)
+    """Return the slot `ranges` minus the slots that cluster node `node` has unassigned.
 
-    Each range is (first, last, owner). `dropped` marks the slots that were unassigned on `node`,
-    for example by CLUSTER DELSLOTS. It has one byte per slot, as described in
-    `SlotAssignment.mask`.
+    Each range is (first slot, last slot, owner). `dropped` has one byte per slot, and marks those
+    that were unassigned by a command such as CLUSTER DELSLOTS. O(slots)
     """
     found = []
     for first, last, owner in ranges:
@@ -158,12 +157,12 @@ class ShardPort(Barriers):
         self.refresh()
 
     def _close_connections_to(self, port_offset: int) -> None:
-        """Close the client connections to `port + port_offset` and `tls-port + port_offset`.
+        """Close this shard's client connections on ports that now belong to a new cluster node.
 
-        This shard inherited those connections from a removed node, and a new node now reuses the
-        ports. A client that is redirected to the new node would otherwise reuse its old connection,
-        reach this shard again, and get MOVED forever.
+        Those ports are the configured `port` and `tls-port`, each plus `port_offset`.
         """
+        # This shard inherited the connections from a removed node that had those ports. A client
+        # that is redirected to the new node would reuse its connection, and get MOVED forever.
         bases = self.cluster.settings["port"], self.cluster.settings["tls-port"]
         ports = tuple(f":{base + port_offset}" for base in bases if base)
         for session in list(sessions_of(self.dispatcher)):
@@ -184,9 +183,9 @@ class ShardPort(Barriers):
     def set_open_slots(self, states: Sequence[Sequence[int]]) -> None:
         """Record which slots CLUSTER SETSLOT has marked as migrating or importing.
 
-        Each of `states` is (node, slot, peer, is_migrating), where `node` and `peer` are shard
-        indexes. If `is_migrating` is true, `node` is migrating the slot to `peer`. Otherwise it is
-        importing the slot from `peer`.
+        Each state is (shard, slot, other shard, is_migrating). For example, (0, 42, 1, True) means
+        that shard 0 is migrating slot 42 to shard 1. With False, it is importing the slot from
+        shard 1.
         """
         self.cluster.set_open(states)
         gives = {(slot, node) for node, slot, peer, gives in states if gives and peer == self.index}
@@ -335,10 +334,10 @@ class ShardPort(Barriers):
 
 
 async def execute(port: ShardPort, session: Session, exec_args: list[bytes]) -> bytes:
-    """Run an EXEC that the shard cannot handle alone, and return its raw reply.
+    """Run an EXEC that needs another process's help, and return its raw reply.
 
-    For example, a queued admin command has to be sent to the router. The whole shard stays locked
-    until the EXEC ends. Raises CommandError.
+    For example, a queued CONFIG SET must be forwarded to the control process. The whole shard stays
+    locked until the EXEC ends. Raises CommandError.
     """
     async with port.alone():
         refusal = port.dispatcher.refusal_of_exec(session)

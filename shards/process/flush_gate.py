@@ -20,10 +20,9 @@ FLUSHED_SECONDS_MAX = 1.0
 
 
 class FlushGate:
-    """Delays replies after FLUSHALL until a snapshot of the now empty dataset is saved.
+    """Delays replies after FLUSHALL until the empty dataset is saved as a snapshot.
 
-    This keeps a restart from undoing an acknowledged FLUSHALL. It applies only to a server with one
-    shard; with several, the worker delays the reply instead.
+    Otherwise, a crash could bring back the keys after the client was told that they are gone.
     """
 
     def __init__(
@@ -50,7 +49,8 @@ class FlushGate:
 
     def flushed(self) -> None:
         self.router.notify({"op": "flushed", "changes": self.keyspace.changes})
-        # In a transaction the worker waits instead, because nothing can be saved until it ends.
+        # With several shards, the worker delays the reply instead. It also does so in a
+        # transaction, because nothing can be saved until that ends.
         is_alone = len(self.boot.topology.shards) == 1 and self.runner.context.transaction is None
         if is_alone and self.values["save"] and not self.values["appendonly"]:
             held = list(self.appendonly.links.items())

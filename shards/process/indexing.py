@@ -44,10 +44,10 @@ class Indexing:
         self._runner.context.on_search = self._adopt
 
     async def load(self, waits: Callable[[], bool]) -> None:
-        """Build the search indexes from the loaded keys, and wait until they are complete.
+        """Build the search indexes from the keys that were loaded at startup.
 
-        `waits()` says whether the caller still wants to wait. Once it is False, return early and
-        leave the rest to be built in the background.
+        Return when the indexes are complete, or as soon as `waits()` is False. Any remaining work
+        is then done in the background.
         """
         self._has_all_keys = True
         catalog, started = self._catalog, time.monotonic()

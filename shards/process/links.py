@@ -1,7 +1,8 @@
-"""Manages a shard's connections to every worker and, in cluster mode, to the other shards.
+"""Manages a shard's connections to the server's other processes.
 
-Workers are the processes that hold client connections. In cluster mode, each shard also accepts
-clients on a port of its own, and connects to the other shards on behalf of those clients.
+Every I/O worker connects to every shard, to send it the commands of the worker's clients. In
+cluster mode, a shard also has clients of its own. It then connects to every other shard, to receive
+pub/sub messages for those clients.
 """
 
 from __future__ import annotations
@@ -82,10 +83,10 @@ class ShardLinks:
             self.loop.call_later(MEMBERS_SECONDS, self.scheduler.serve_all)
 
     def link_all(self, topology: Topology) -> None:
-        """Listen for a connection from each worker in `topology`, and disconnect removed peers.
+        """Listen for each I/O worker in `topology`, and disconnect processes no longer in it.
 
-        If shards have their own client ports (cluster mode), also listen for connections from the
-        other shards. They subscribe to this shard's pub/sub messages on behalf of their clients.
+        In cluster mode, also listen for the other shards, which connect to receive pub/sub
+        messages.
         """
         present = {worker for worker, _ in topology.workers}
         present.update(PORTS + shard for shard, _, _ in topology.shards)
@@ -121,13 +122,12 @@ class ShardLinks:
         hearing.install(self.boot.topology)
 
     def _connect_port(self, shard: int, epoch: int) -> SocketLink:
-        """Open and return a link on which this shard receives pub/sub messages from `shard`.
+        """Connect to another shard, to receive pub/sub messages for this shard's own clients.
 
-        The messages are for clients connected to this shard's own port, in cluster mode. `epoch` is
-        a number that changes whenever `shard` restarts. The link is a single connection, whereas a
-        link between a worker and a shard has a second one for large values.
+        `epoch` is the number of times that `shard` has started.
         """
         index, own_epoch = PORTS + self.boot.index, self.boot.epoch
+        # Unlike a worker's link, this has no second connection for large values.
         link = ZmtpLink(link_path(self.boot.directory, shard, epoch, index, own_epoch), False)
         assert self.port is not None
         self.loop.add_reader(link.fileno(), self.port.hearing.look, shard)
@@ -138,14 +138,13 @@ class ShardLinks:
         link.close()
 
     def _link(self, worker: int, epoch: int, turn: int = 0) -> None:
-        """Open the sockets that a worker connects to, and close its previous ones.
+        """Open the sockets that an I/O worker connects to, replacing any that it already has.
 
-        Messages in flight on the old sockets are lost. `epoch` identifies the worker's current
-        process. `turn` is 0 for that process's first connection, and goes up with each
-        reconnection. Repeating the call for a first connection does nothing.
+        Messages in flight on the replaced sockets are lost. `epoch` is the number of times that the
+        worker has started, and `turn` the number of times that it has reconnected since.
         """
         if known := self._epoch_of(worker):
-            if known == epoch and not turn:
+            if known == epoch and not turn:  # a repeated call for the first connection
                 return
             self._unlink(worker)
         directory, index, own_epoch = self.boot.directory, self.boot.index, self.boot.epoch
@@ -212,17 +211,15 @@ class ShardLinks:
         self.scheduler.serve_ready()  # requests may have waited for its batches or locks
 
     def _fence(self, worker: int, epoch: int, parts: list[Any]) -> list[tuple[int, int, int]]:
-        """Disconnect a dead worker, and return the transactions that it left open.
+        """Disconnect a dead I/O worker, and return the transactions that it left open.
 
-        A transaction is returned as (ID, commit number, time in ms). The commit number is 0 if it
-        has not committed. `epoch` is the worker's restart counter, which tells the dead process
-        from its replacement.
+        `epoch` is its start count, which tells it apart from its replacement. `parts` are the
+        commits and writes found in its log. They are applied here unless they have already arrived.
 
-        `parts` are the commits and writes that the worker logged before sending them. It may have
-        died in between, so this shard first runs or queues any that never arrived.
+        Each transaction is returned as (ID, commit number or 0 if uncommitted, time in ms).
         """
         self.executor.catch_up()
-        self.executor.adopt(parts)
+        self.executor.adopt(parts)  # it may have died between logging and sending them
         if self._epoch_of(worker) == epoch:
             self._unlink(worker)
         left = self.executor.open_transactions(coordinator(worker, epoch))

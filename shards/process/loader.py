@@ -99,10 +99,10 @@ class Loader:
         return self._final_progress if self.loading is None else self.loading.progress()
 
     def expire_loaded(self) -> None:
-        """Delete the loaded keys that had already expired, and propagate the DELs to replicas.
+        """Delete the expired keys that were loaded from a snapshot, and send DELs to replicas.
 
-        This runs only if the server starts from a snapshot and continues that snapshot's
-        replication stream. Replicas that reconnect with a partial resync still have those keys.
+        This applies only when a restarted server continues its previous replication stream. Its
+        replicas can then resume without a full sync, so they still have those keys.
         """
         resumes = self.boot.epoch == 1 and stream_path(self.boot.directory).exists()
         if resumes and not self.values["appendonly"]:
@@ -112,11 +112,10 @@ class Loader:
                 self.saving.expired += count
 
     async def join(self) -> bool:
-        """Prepare this shard to join a running server. Return False if creating its AOF fails.
+        """Prepare this new shard to join a running server, before the other shards learn of it.
 
-        It copies the function libraries and search index definitions from the other shards, and
-        starts its AOF if `appendonly` is on. This runs before the other shards learn of the new
-        one.
+        Copy their function libraries and search index definitions, and start an AOF if `appendonly`
+        is on. Return False if the AOF cannot be created.
         """
         await self._fetch_libraries()
         if self.values["appendonly"]:
@@ -221,11 +220,9 @@ class Loader:
         return shards > 1 and len(slot_files.read_slot_map(self.files.root) or ()) != shards
 
     async def _store_slot_map(self) -> None:
-        """Write the current slot map to the AOF directory, even if no slot has ever moved.
-
-        Every backup of that directory then has a slot map. Otherwise, unpacking a backup over the
-        directory could leave a newer slot map in place.
-        """
+        """Write a file in the AOF directory that records which shard owns each slot."""
+        # It is written even if no slot has ever moved, so that every backup contains one.
+        # Otherwise, unpacking a backup over the directory could leave a newer map in place.
         topology, path = self.boot.topology, self.files.root / slot_files.SLOT_MAP
         text = slot_files.slot_map(layout.ranges_of(topology.slots, len(topology.shards)))
         with contextlib.suppress(OSError):  # the first slot move retries

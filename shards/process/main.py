@@ -327,12 +327,9 @@ class ShardProcess:
         self.census.before_reply()
 
     def _answer_outside(self, message: messages.ToChild) -> Any:
-        """Handle a control message that arrives while no script is running, and return the reply.
-
-        First, finish any cross-shard BLMOVE or similar command whose element has been sent here but
-        not yet pushed. Its client may already have the reply, so the control message must see the
-        element in its new list.
-        """
+        """Handle a control message that arrives while no script is running. Return the reply."""
+        # First push any element that a cross-shard BLMOVE or similar command has sent here. Its
+        # client may already have the reply, so the message must see the element in its new list.
         self.executor.receive_deliveries()
         return self._on_control(message)
 
@@ -389,7 +386,7 @@ class ShardProcess:
                 for text, is_evictable in message["scripts"]:
                     self.runner.context.scripts.scripts.add(text, is_evictable)
                 return True
-            case "load-scripts":
+            case "load-scripts":  # SCRIPT LOAD or FLUSH, shared across a sentinel group
                 return self._load_scripts(message["texts"], flush=message["flush"])
             case "purge":
                 trim_memory()
@@ -489,11 +486,9 @@ class ShardProcess:
         return self.port.cluster.moved(slot, owner, session)
 
     def _load_scripts(self, texts: list[bytes], *, flush: bool) -> list[tuple[bytes, bytes]]:
-        """Cache the scripts `texts` on this shard, after emptying the cache if `flush` is set.
+        """Add the Lua scripts `texts` to the script cache, after emptying it if `flush` is set.
 
-        The router requests this in a sentinel group, where SCRIPT LOAD and SCRIPT FLUSH apply to
-        all servers. Return one pair per script: (SHA1, b"") if it was loaded, or (b"", error) if it
-        failed.
+        Return a pair for each script: (SHA1, b"") on success, or (b"", error message) on failure.
         """
         host, results = self.runner.context.scripts, []
         if flush:
@@ -523,11 +518,11 @@ class ShardProcess:
         self._set_open_slots(states, closing)
 
     def _set_open_slots(self, states: Sequence[Sequence[int]], closing: int) -> None:
-        """Apply CLUSTER SETSLOT: set which slots are migrating or importing.
+        """Record which slots CLUSTER SETSLOT has marked as migrating or importing.
 
-        Each of `states` is (shard, slot, peer, is_migrating). If `is_migrating`, the shard is
-        migrating the slot to the node `peer`; otherwise it is importing the slot from there.
-        `closing` is a slot whose migration is being undone by moving its keys back, or -1 for none.
+        Each state is (shard, slot, other shard, is_migrating), where False means importing.
+        `closing` is a slot whose keys are moving back because its migration was cancelled, or -1
+        for none.
         """
         self.moving.open(
             {slot: bool(gives) for node, slot, _, gives in states if node == self.boot.index}

@@ -1,9 +1,12 @@
 """Collects a shard's memory statistics for INFO and MEMORY STATS.
 
-Frequent polling must not delay clients, however large the dataset. Querying malloc visits every
-free chunk, so it is done only before the first key is stored. Later reports add the keyspace's own
-`used_memory` counter to that baseline. The sizes of the hash tables (one per slot) are cached, so
-that measuring them takes at most about 2% of the shard's time.
+Frequent polling must not delay clients, however large the dataset. Two measurements are too slow to
+repeat for each report:
+
+- Asking malloc for its statistics visits every free chunk. So it is asked only while the shard is
+  empty, and reports add the keyspace's own `used_memory` counter to that baseline.
+- Measuring the hash tables visits one table per slot. The result is cached for long enough that
+  this takes at most about 2% of the shard's time.
 """
 
 from __future__ import annotations
@@ -22,16 +25,12 @@ REST: Final = 50
 
 
 class Index(NamedTuple):
-    """The memory used by one database's index of all keys, or of the keys with a TTL.
-
-    `table_bytes` is the part of `total_bytes` that is in hash tables. The `rehashing_*` fields
-    cover the old tables that are still being rehashed.
-    """
+    """The memory overhead of one database's key lookup tables, or of its expiry tables."""
 
     total_bytes: int
-    table_bytes: int
-    rehashing_bytes: int
-    rehashing_tables: int
+    table_bytes: int  # the part of the total that is in hash tables
+    rehashing_bytes: int  # the size of the old tables that are still being rehashed
+    rehashing_tables: int  # the number of those tables
 
 
 class MemoryStats:

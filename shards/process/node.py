@@ -1,7 +1,8 @@
 """Connects a shard to the Redis Cluster that this server has joined.
 
-It is used with `cluster-member server`, where all the shards together form one cluster node. The
-shard follows changes of the cluster's slot map, and relays pub/sub to and from other nodes.
+With `cluster-member server`, the whole server is one cluster node, and a separate process speaks
+the cluster bus protocol. A shard reaches that process through the router (the control process). It
+learns of slot changes this way, and exchanges pub/sub messages with the other nodes.
 """
 
 from __future__ import annotations
@@ -31,12 +32,10 @@ logger = logging.getLogger("shardis")
 
 
 class ShardNode:
-    """Connects a shard to the cluster bus process, by way of the router.
+    """Handles a shard's traffic with other cluster nodes: slot changes and pub/sub.
 
-    The shard sends its pub/sub messages to the router, which forwards them to other nodes. The
-    shard treats the router like a worker with subscribers. So a message is sent only after earlier
-    writes are in the AOF, and never if its transaction rolls back. Messages are dropped if the
-    router falls too far behind.
+    Outgoing pub/sub messages go through the router (the control process), and are dropped if it
+    falls too far behind.
     """
 
     def __init__(
@@ -59,6 +58,8 @@ class ShardNode:
         self._gate.declares_writes = self._declares_writes
         runner.set_gate(self._gate)
         scripts.join_cluster(Cluster.of_server(settings))
+        # Treat the router like a worker with subscribers. A message is then sent only after
+        # earlier writes are in the AOF, and never if its transaction rolls back.
         self._link = MemoryLink("bus", self._relay)
         logged = appendonly.wrap(self._link)
         self._number = executor.add_links(logged, MemoryLink("bus-bulk"))

@@ -1,11 +1,11 @@
 """Returns the memory of deleted keys to the operating system, in the background.
 
-It watches the shard's *slack*: resident memory that holds no data. When the slack has grown enough,
-it runs a *sweep*, which releases the heap's free pages. If too much slack remains, it defragments
-the keys and sweeps again.
+1. Once a second, measure the *slack*: resident memory that holds no data.
+2. If the slack has grown enough, *sweep* the heap, which releases its free pages.
+3. If too much slack remains, defragment the keys and sweep again.
 
-Only growth since the last sweep counts, because some slack can never be released, such as the
-interpreter's memory and partly used pages.
+Step 2 looks at the growth since the last sweep, because some slack can never be released, such as
+the interpreter's memory and partly used pages.
 """
 
 from __future__ import annotations

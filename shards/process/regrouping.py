@@ -1,7 +1,10 @@
-"""Reassigns keys to slots when the key group rules change on a running one-shard server.
+"""Moves keys to their new slots when the key groups change on a running one-shard server.
 
-A key group rule keeps keys with a given prefix together, as if they had a hash tag. The router
-coordinates the change (router/control/topology/key_groups).
+A key group is a rule that puts all keys with a given prefix in one slot, as a hash tag would.
+Changing the rules therefore changes the slots of existing keys.
+
+The router (router/control/topology/key_groups) sends the shard the new rules, and then asks for one
+short step of work at a time until all keys have moved.
 """
 
 from __future__ import annotations
@@ -23,10 +26,9 @@ DOCUMENTS_PER_STEP: Final = 5000
 
 
 class Regrouping:
-    """Moves a shard's keys to their new slots when the key groups (prefix rules) change.
+    """Moves a shard's keys to new slots when the rules that group keys by prefix change.
 
-    The callback `record_groups` writes the new rules to the AOF manifest. A shard that starts
-    during a change has nothing to move, because it loads its keys under the new rules.
+    `record_groups` is called first, to save the new rules in the AOF manifest.
     """
 
     def __init__(
@@ -35,6 +37,7 @@ class Regrouping:
         self._locks = executor.locks
         self._context = executor.runner.context
         self._record_groups = record_groups
+        # A shard that starts during a change has no steps: it loads its keys under the new rules.
         self._steps: Iterator[int | None] = iter(())
 
     def answer(self, message: messages.Regrouping) -> Any:
@@ -53,13 +56,13 @@ class Regrouping:
         return ""
 
     def _relink(self) -> Iterator[int | None]:
-        """Reassign keys and indexed documents to slots, after the key group rules have changed.
+        """Move keys and search index entries to the slots that the new key group rules assign.
 
-        This works in short steps. It yields None after each step, and finally the number of keys
-        moved. No key is moved until all commands that were routed with the old rules have run.
+        Yield None after each short step, and finally the number of keys moved.
         """
         replica = self._context.replica
-        # Locks and the staged keys of a full sync may have the old slots.
+        # Wait for the commands that were routed with the old rules, and for any full sync. Their
+        # locks and staged keys may have the old slots.
         while self._locks.tickets or (replica is not None and replica.is_staging):
             yield None
         relinker = Relinker(self._context.keyspace)

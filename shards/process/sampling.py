@@ -31,10 +31,9 @@ class Sampling:
         self._pause = 0.0
 
     def answer(self, message: TakeSample) -> dict[str, Any]:
-        """Return the requests sampled since the last call, and a random sample of stored keys.
+        """Return the requests sampled since the last call, and `message["keys"]` random keys.
 
-        `message["keys"]` is how many keys to sample. The first call starts sampling requests in the
-        background. Sampling stops by itself when the calls stop.
+        The first call starts sampling in the background. It stops soon after the calls do.
         """
         self._bursts_left = BURSTS_MAX
         self._pause = message["tick"] / BURSTS_PER_TICK

@@ -1,8 +1,11 @@
-"""Applies the primary's data in one shard: batches of replicated commands, and full syncs.
+"""Applies a primary's data to one shard of a replica: replicated commands and full syncs.
 
-The router (the control process) begins and commits a full sync
-(router/control/replication/sync_target). The replicator process, which is connected to the primary,
-sends the keys. They stay invisible until all shards commit together.
+A full sync replaces the data of all shards together:
+
+1. The router (router/control/replication/sync_target) tells each shard to begin.
+2. The replicator, the process that is connected to the primary, sends each shard its keys. The
+   shard loads them into staging databases, which clients cannot see.
+3. The router tells all shards to commit, and the staging databases replace the live ones.
 """
 
 from __future__ import annotations
@@ -75,11 +78,9 @@ class ShardReplica:
     def apply_pieces(self, length: int, *, is_ordered: bool) -> Outcome:
         """Run the replicated commands that `add_piece` has buffered, `length` bytes in all.
 
-        Return (replies, deferred messages, errors of failed commands); see `run_replicated`. With
-        `is_ordered`, keyspace events and pub/sub messages are deferred, so that the caller can
-        publish them in order. Otherwise they are published at once.
-
-        Raises CommandError if the buffer's size is not `length`.
+        Return (replies, messages, errors). With `is_ordered`, keyspace events and pub/sub messages
+        are not published, but returned in `messages` so that the caller can order them. Raises
+        CommandError if the buffer's size is not `length`.
         """
         part, self._large_part = self._large_part, Assembly()
         if len(part) != length:
@@ -87,14 +88,13 @@ class ShardReplica:
         return run_replicated(self._runner, part, is_ordered)
 
     def stage(self, piece: bytes, *, is_last: bool) -> bool:
-        """Buffer a chunk of a full sync's data, and load the buffer if `is_last` is set.
+        """Receive a chunk of a full sync, and return whether loading has paused midway.
 
-        The data arrives as a series of small RDB files, and `is_last` marks a file's last chunk.
-        The keys go into staging databases, which clients cannot see until the sync commits.
+        The sync arrives as a series of small RDB files. `is_last` marks a file's last chunk, which
+        causes the file to be loaded. Loading can pause inside a large value. To resume it, call
+        `stage(b"", is_last=True)`.
 
-        Return True if loading paused partway through a large value, and False otherwise. To resume,
-        call `stage(b"", is_last=True)`. Raises CommandError if the data is invalid or the sync was
-        aborted; in the latter case, the error is LOADING.
+        Raises CommandError if the data is invalid, or with LOADING if the sync was aborted.
         """
         if self._staging is None:
             raise CommandError(LOADING)

@@ -1,6 +1,8 @@
-"""Python wrappers for collections: one view class per type, created by `open(ctx, key)`.
+"""Gives Python command handlers access to stored lists, sets and other collections.
 
-A view looks its key up on every call, so it holds no native pointer that a change could invalidate.
-A missing key is an empty collection. The key is created with its first element and deleted with its
-last.
+Each type has a view class. For example, `ListView.open(ctx, key)` returns a view of a list. A
+missing key looks like an empty collection. Adding the first element creates the key, and removing
+the last one deletes it.
+
+A view looks its key up on every call, so it never holds a pointer that a write could invalidate.
 """

@@ -1,9 +1,10 @@
-"""How the cluster bus process passes slot changes on to the rest of its node.
+"""Tests how the cluster bus process passes slot changes on to the rest of its node.
 
-It either updates the shared routing table itself, or asks the router to apply the change.
+It writes a simple change directly to the routing table in shared memory. Any other change goes
+through the router (the node's control process), which may be slow to apply it.
 
-The node may serve keys only while it has a lease, which the bus keeps extending. If the node loses
-a slot, the bus stops extending the lease until that change has been applied.
+The node may serve keys only while the bus keeps renewing its *lease*. When the node loses a slot,
+the bus stops renewing until that change has been applied.
 """
 
 from __future__ import annotations
@@ -40,8 +41,7 @@ def test_only_a_lost_slot_stops_the_lease_of_a_slow_server(
 ) -> None:
     """A node that is slow to apply slot changes keeps serving, unless it has lost a slot.
 
-    A node may serve keys only while it has a lease, which the cluster bus keeps renewing.
-    Regression: any resharding in the cluster made a busy node reply CLUSTERDOWN.
+    Otherwise, any resharding in the cluster would make a busy node reply CLUSTERDOWN.
     """
     world = CheckedWorld(3, 1)
     state = world.members[member].state
@@ -158,10 +158,10 @@ def test_the_bus_publishes_nothing_while_the_router_may_be_publishing() -> None:
 
 @pytest.mark.parametrize("action", ["IMPORTING {1}", "NODE {0}"])
 def test_a_slot_comes_back_through_the_router_while_its_keys_are_deleted(action: str) -> None:
-    """A node gets a lost slot back while it is still deleting that slot's old keys.
+    """If a node regains a slot while deleting its old keys, the router applies the change.
 
-    The cluster bus process must leave this change to the router, rather than apply it directly.
-    Otherwise a stalled worker could still send an UNLINK for an old key, and delete a later write.
+    If the cluster bus applied it directly, the slot would accept writes at once. A delayed UNLINK
+    of an old key could then delete a new value.
     """
 
     async def scenario() -> None:

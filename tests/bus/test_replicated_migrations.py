@@ -19,10 +19,10 @@ def fleet() -> Iterator[Fleet]:
 
 
 def launch(fleet: Fleet, release: str, *options: str) -> tuple[Member, ...]:
-    """Start and return a slot migration's source and target, and a shardis node.
+    """Start two primaries that run `release`, and a shardis node with `options`.
 
-    The source and target are primaries that run `release` of Redis or Valkey. The source owns the
-    lower slots and has a few keys. `options` are for the shardis node.
+    Return (source, target, shardis node). The primaries form a cluster, in which the source owns
+    the lower slots and has a few keys to migrate.
     """
     source, target, ours = fleet.launch(Member(release), Member(release), Member(OURS, *options))
     fleet.join(source, target)
@@ -89,16 +89,14 @@ def test_a_promotion_drops_an_unfinished_import(
 
 
 def test_a_replica_restarts_after_a_sync_during_an_import(fleet: Fleet) -> None:
-    """A replica can restart after a full sync from a Valkey primary that is importing slots.
-
-    Without persistence, a replica normally keeps the sync's RDB file as dump.rdb. It must not keep
-    this one, because startup refuses a file that was saved during a slot import.
-    """
+    """A replica can restart after a full sync from a Valkey primary that is importing slots."""
     source, target, ours = launch(fleet, "valkey9", "--appendonly", "no", "--save", "")
     assert source.ask("DEBUG SLOTMIGRATION PREVENT-PAUSE 1") == "OK"
     migrate(source, target, SLOT_OF_C)
     fleet.until(lambda: target.ask("CLUSTER GETSLOTMIGRATIONS"))
     replicate(fleet, (target, ours))
+    # Without persistence, a replica normally keeps the sync's RDB file as dump.rdb. It must not
+    # keep this one, because startup refuses a file that was saved during a slot import.
     ours.crash()
     ours.start()
     fleet.until(lambda: keys(ours) == 2)

@@ -1,8 +1,10 @@
-"""Run containers' commands as processes, in network namespaces with no outside route.
+"""Simulates containers for the deployment tests, without a container runtime.
 
-Each namespace acts as a host with two addresses. It is reached at a stable one, like a Kubernetes
-Service. It connects from one that can change, like a pod. Names resolve through a private
-/etc/hosts, and mount paths are rewritten to test folders.
+A container's command runs as an ordinary process, in a network namespace with no outside route.
+Host names resolve through a private /etc/hosts, and mount paths are rewritten to test folders.
+
+To imitate Kubernetes, a namespace can have two addresses. It accepts connections on a stable one,
+like a Service. Its outgoing connections come from one that can change, like a pod's.
 """
 
 import contextlib

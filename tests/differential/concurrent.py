@@ -1,13 +1,15 @@
 """Run several clients in a fixed interleaving on shardis and on Redis, and compare the replies.
 
-A program is a list of steps. In each step, one client sends a pipeline or closes its connection. A
-step ends when every client has all its replies or is blocked, as shown by CLIENT LIST on a control
-connection. Both servers are therefore idle before the next step, which makes the run deterministic.
-The oracle (redis-server) goes first. Our server must then send each client the same bytes, and
-leave the same clients blocked, within a generous timeout.
+A *program* is a list of steps. In each step, one client sends a pipeline or disconnects:
 
-While a client is blocked on the oracle, steps in which it would send commands are skipped. The args
-`@0`, `@1`, ... stand for the IDs of the clients.
+1. Send the step to both servers.
+2. Wait until every client of Redis (the *oracle*) has its replies or is blocked, according to
+   CLIENT LIST.
+3. Require shardis to send each client the same bytes and leave the same clients blocked, within a
+   generous timeout.
+
+Both servers are thus idle before the next step, which makes the run deterministic. A step is
+skipped if it would send commands from a blocked client.
 """
 
 from __future__ import annotations
@@ -33,12 +35,12 @@ Args = tuple[bytes, ...]
 class Step:
     """One client's action: send `commands` as a pipeline, or disconnect if there are none.
 
-    A step normally ends once the client has its replies or is blocked. With `awaits`, it waits for
-    the replies even if the client blocks, which suits commands with a short timeout.
+    The arguments `@0`, `@1`, ... are replaced with the IDs of those clients.
     """
 
     client: int
     commands: tuple[Args, ...] = ()
+    # Wait for the replies even if the client blocks. This is for commands with a short timeout.
     awaits: bool = False
 
     def __str__(self) -> str:

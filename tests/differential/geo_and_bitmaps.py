@@ -9,11 +9,12 @@ INTEGERS = ("0", "1", "-1", "2", "7", "-9", "100", "9223372036854775807", "-9223
 
 
 def position(random: Random, member: str | None = None) -> list[str]:
-    """Draw a [longitude, latitude] pair, which is sometimes invalid.
+    """Return a random [longitude, latitude], which is sometimes invalid.
 
     For GEOADD, pass the `member` being added, so that no two members get the same position.
-    Otherwise they would tie on distance, and a Redis search with COUNT orders ties arbitrarily.
     """
+    # Each of these is reserved for one member. Members at the same position would tie on distance,
+    # and a Redis search with COUNT orders ties arbitrarily.
     fixed = [["11.1", "51"], ["-.5", "5."], ["1e1", "0x1p3"], ["-0", "12.3456789012345678"]]
     return random.choice(
         [

@@ -1,11 +1,12 @@
-"""Shared parts of the command grammars: the RNG, pools of args, and deliberate mistakes.
+"""Building blocks for generating random commands to send to both shardis and Redis.
 
-The pools are small, so that commands often share keys. Each module in families/ registers its
-generators in a `Family`. A generator returns one command, or a few that belong together. About one
-command in sixteen is then corrupted by dropping, adding or replacing an argument.
+1. Each module in families/ registers generator functions in a `Family`, such as the list commands.
+2. A generator returns one command, or a few that belong together. It picks their arguments with
+   `Draw`, from pools so small that commands often share keys.
+3. `finish` corrupts about one command in sixteen, by dropping, adding or replacing an argument.
 
-No reply may depend on timing. Relative expiry times are therefore far in the future (`is_unfit`
-rejects near ones), and a key that is set with a past expiry time is looked up immediately.
+No reply may depend on timing. So TTLs are long, and a key that is given a past expiry time is
+looked up immediately, which deletes it on both servers.
 """
 
 from __future__ import annotations
@@ -244,17 +245,10 @@ def is_beyond_int(argument: bytes) -> bool:
 
 
 def is_unfit(args: tuple[bytes, ...]) -> bool:
-    """Return whether a command must not be sent, because it cannot be compared reliably.
+    """Return whether a random command is unsuitable for comparing shardis with Redis.
 
-    This covers:
-
-    - timing-dependent TTLs: those under 30 s, and GT or LT with a TTL close to the key's own;
-    - sleeps, pauses, and commands that might block for long;
-    - a NUL byte in a client name (Redis 7.2 accepts it) or in a CONFIG name (Redis truncates it);
-    - CLIENT LIST without a filter;
-    - SPOP of some of a set's members, and SORT in hash table order;
-    - an LSET index that does not fit in a C int;
-    - counts that would exhaust memory.
+    That is so if its result depends on timing, chance or a Redis quirk, or if it could stall a
+    server or exhaust its memory. For example, `EXPIRE key 1` is unsuitable.
     """
     name = args[0].upper()
     upper = [arg.upper() for arg in args]
@@ -265,7 +259,7 @@ def is_unfit(args: tuple[bytes, ...]) -> bool:
     if name == b"DEBUG" and len(args) > 2 and upper[1] == b"SLEEP":
         return args[2] not in (b"0", b"0.0", b"0.001")
     if name in (b"CLIENT", b"CONFIG", b"HELLO") and any(b"\0" in arg for arg in args):
-        return True
+        return True  # Redis 7.2 accepts a NUL in a client name, and cuts a CONFIG name at it
     if upper == [b"CLIENT", b"LIST"]:
         return True
     if upper[:2] == [b"CLIENT", b"PAUSE"] and any(
@@ -279,11 +273,11 @@ def is_unfit(args: tuple[bytes, ...]) -> bool:
     if name in (b"EXPIRE", b"PEXPIRE") and len(args) > 2 and {b"GT", b"LT"} & set(upper[3:]):
         seconds = args[2].removesuffix(b"000") if name == b"PEXPIRE" else args[2]
         if args[2] in FAR_SECONDS or seconds in FAR_SECONDS:
-            return True
+            return True  # the key may have nearly the same TTL, so timing would decide
     if name in (b"SORT", b"SORT_RO") and _keeps_order(upper):
         return True
     if name == b"HRANDFIELD" and len(args) > 2 and re.fullmatch(rb"-\d{4,}", args[2]):
-        return True
+        return True  # the reply could exhaust memory
     limits: list[tuple[int, int]] = []  # (index of the TTL argument, smallest TTL allowed)
     if name in (b"PSETEX", b"PEXPIRE"):
         limits.append((2, 30_000))
@@ -304,6 +298,7 @@ def _keeps_order(words: list[bytes]) -> bool:
 
 
 def _is_unfit_chance(name: bytes, args: tuple[bytes, ...]) -> bool:
+    """Return whether SRANDMEMBER asks for a huge reply, or SPOP would pop only some members."""
     if name == b"SRANDMEMBER":
         return len(args) > 2 and re.fullmatch(rb"-\d{4,}", args[2]) is not None
     if args[1].startswith(b"pop:"):  # the members of these keys are never compared

@@ -1,8 +1,10 @@
-"""Generate random programs in which several clients use transactions and blocking commands.
+"""Generates random multi-client tests of transactions and blocking commands.
 
-A program is a list of steps, fully determined by its seed. In each step, one client sends commands
-or disconnects. There are few keys, so that clients interact. No reply depends on randomness or
-timing: a step that blocks with a short timeout also waits for its reply.
+Each test (a *program*) is a list of steps, fully determined by its seed. In each step, one client
+sends commands or disconnects. There are few keys, so that the clients affect each other.
+
+No reply may depend on chance or timing. So when a command blocks with a short timeout, the next
+step waits for its reply.
 """
 
 from __future__ import annotations

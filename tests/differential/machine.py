@@ -1,12 +1,12 @@
-"""Send the same bytes to our server and to the oracle (redis-server), and compare the raw replies.
+"""Send the same random commands to shardis and Redis (the *oracle*), and compare the raw replies.
 
-A case is a list of steps, generated from a seed. A step sends a pipeline on one of two connections,
-possibly split into several writes. It reads all the replies before the next step starts, so the run
-is deterministic. A case that shows a difference is shrunk, and printed as a test to paste into
-test_reproductions.py.
+1. `steps` generates a test *case* from a seed. Each step is a pipeline for one of two connections.
+2. `Machine` runs the case on both servers. It reads all of a step's replies before it starts the
+   next step, so the run is deterministic.
+3. If a reply differs, `minimise` shrinks the case.
+4. `reproduction` formats the result as a test to paste into test_reproductions.py.
 
-`Machine` runs the cases. With `accounts=True`, it also compares how each command changes the two
-servers' counters, such as keyspace hits and misses. See `Account`.
+With `accounts=True`, a `Machine` also compares counters, such as keyspace hits, after each command.
 """
 
 from __future__ import annotations
@@ -102,19 +102,13 @@ MULTI_CHANCE = 0.15
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A pipeline sent on one connection.
-
-    `cuts` is the seed for splitting the bytes into writes, or 0 for a single write. After the
-    replies, the test sleeps for `pause_ms` to let keys expire.
-
-    If `iterate` is set, the only command is a SCAN without its cursor. The test fills in the
-    cursor, and repeats the command until the scan is complete.
-    """
+    """One step of a test case: a pipeline of commands to send on one connection."""
 
     connection: int
     commands: tuple[Command, ...]
-    cuts: int = 0
-    pause_ms: int = 0
+    cuts: int = 0  # the seed for splitting the bytes into several writes, or 0 for one write
+    pause_ms: int = 0  # how long to sleep after the replies, to let keys expire
+    # If set, the only command is a SCAN without its cursor, which is repeated until the scan ends.
     iterate: bool = False
 
 
@@ -190,10 +184,9 @@ def steps(
 ) -> list[Step]:
     """Generate a test case of about `commands` random commands from `seed`.
 
-    Commands come from all families by weight, or mainly from the family `mostly`.
-
-    With `expired`, they often access expired keys. Run such a case on a `Machine` with
-    `accounts=True`. That disables active expiry, so an expired key stays until it is accessed.
+    If `mostly` is given, most commands come from that family, such as the list commands. With
+    `expired`, they often access expired keys. Run such a case with `Machine(accounts=True)`, which
+    turns off active expiry.
     """
     draw = Draw(seed)
     case: list[Step] = []
@@ -465,18 +458,16 @@ class Machine:
     def _change(
         self, server: Server, probed: Sequence[bytes], command: Command | None = None
     ) -> bytes:
-        """Return, as text, how `server`'s counters have changed since the previous call.
+        """Describe how `server`'s counters, such as keyspace hits, changed since the last call.
 
-        The counters (see `Account`) are parsed from `probed`, the replies to INFO and DBSIZE.
-        `command` is the command that just ran, if any. Redis versions count the writes of some
-        commands differently. For those commands, the change in rdb_changes_since_last_save is
-        reported as 0.
+        `probed` holds its latest replies to INFO and DBSIZE. `command` is the command that just
+        ran.
         """
         account = Account.of(*probed)
         change = account.since(self._last.get(server, account))
         self._last[server] = account
         if command is not None and self._counts_changes_differently(command):
-            change = change._replace(changes=0)
+            change = change._replace(changes=0)  # its dirty count depends on the Redis version
         return change.shown()
 
     def _counts_changes_differently(self, command: Command) -> bool:
@@ -486,15 +477,11 @@ class Machine:
         return command.name == b"XREADGROUP" and self.ours.configuration.extra != AS_72
 
     def _spoils_accounts(self, command: Command) -> bool:
-        """Return whether to skip `command` because it could make the servers' stats differ.
-
-        If `self.accounts` is set, counters such as keyspace hits and expired keys are compared
-        after each command. Commands that access random keys or may enable active expiry are then
-        skipped. If it is not set, return False.
-        """
+        """Return whether to skip `command` because it would upset the comparison of counters."""
         if not self.accounts:
             return False
         words = [word.upper() for word in command.args[:2]]
+        # These access unpredictable keys, or may turn on active expiry.
         return command.name in (b"RANDOMKEY", b"SCAN") or words == [b"DEBUG", b"SET-ACTIVE-EXPIRE"]
 
     def _knows(self, server: Server, directive: bytes) -> bool:
@@ -662,12 +649,7 @@ def cut_points(length: int, seed: int) -> list[int]:
 
 
 def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[Step]:
-    """Return a shorter `case` in which our reply still differs from Redis's as in `found`.
-
-    The difference must be in a command of the same name, and Redis's reply must keep its RESP type.
-    Otherwise shrinking could drift to an unrelated Redis bug. For example, it could drop the HSCAN
-    that keeps Redis's SORT from failing on a stale errno.
-    """
+    """Shrink a failing test case, keeping a difference like `found` between the servers."""
     machine.reply_seconds = SHRINK_REPLY_SECONDS
 
     def fails(trial: Sequence[Step]) -> bool:
@@ -675,6 +657,8 @@ def minimise(machine: Machine, case: Sequence[Step], found: Difference) -> list[
             difference = machine.run(trial)
         except (OSError, OracleEndedError):
             return False  # a server that can't be reached is another failure
+        # Require the same command and the same type of reply from Redis, or shrinking could drift
+        # to a Redis bug. For example, without the HSCAN before it, SORT can fail on a stale errno.
         return (
             difference is not None
             and difference.command.name == found.command.name

@@ -1,7 +1,9 @@
-"""Generate commands that reach parser errors, by dropping, repeating or replacing arguments.
+"""Generates slightly malformed commands, to exercise the errors of argument parsers.
 
-Each starts from a template of a valid command. The templates avoid commands whose replies or
-keyspace events depend on the clock, randomness or hash order.
+Each command starts as a valid template, such as `SET k t NX GET`, whose one-letter placeholders are
+filled from POOLS. Arguments are then dropped, repeated or replaced at random.
+
+No template has a reply or keyspace event that depends on the clock, randomness or hash order.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""The allowed differences between our replies and the oracle's, each with its reason.
+"""Lists every allowed difference between shardis's replies and Redis's, with its reason.
 
-The differential tests tolerate no difference that is not listed here. Normalizers run only when the
-raw replies differ. Each takes an `Exchange`, and returns both replies reduced to the parts that
-must be equal, or None if it does not apply. The reduced replies are compared again, and are passed
-on to the remaining normalizers if they still differ.
+Each difference is a *normalizer*: a function that takes a command and both replies, and removes the
+parts that may differ. For example, the one for KEYS sorts the keys. A normalizer returns None if it
+does not apply to the command.
 
-`since_72` marks a behavior that changed in Redis 7.2. Such a normalizer is skipped when the oracle
-is Redis 7.2.
+When two raw replies differ, `equal` passes them through the normalizers in turn until they match.
+If they never do, the test fails.
 """
 
 from __future__ import annotations
@@ -482,10 +481,9 @@ def equally_far(exchange: Exchange) -> Pair | None:
 
 @normaliser("7.2 writes doubles in their shortest form, 7.0 with 17 digits", since_72=True)
 def shortest_doubles(exchange: Exchange) -> Pair | None:
-    """Return both replies with doubles rounded to 13 digits, and with -0 changed to 0.
+    """For a sorted set or geo command, round doubles to 13 digits and change -0 to 0.
 
-    Redis 7.0 and 7.2 format doubles differently. Redis 7.2 also stores -0 as 0 in a listpack, and
-    rounds geo distances. Return None if the command is not a sorted set or geo command.
+    Return None for other commands.
     """
     if not exchange.name.startswith((b"Z", b"BZ", b"GEO")):
         return None
@@ -494,6 +492,7 @@ def shortest_doubles(exchange: Exchange) -> Pair | None:
         if node.kind in "*~" and node.value is not None:
             return Node(node.kind, [reduce(child) for child in node.value])
         if node.kind in "$," and re.fullmatch(rb"-?[\d.]+(e[+-]\d+)?|-0", node.value or b""):
+            # Redis 7.2 also rounds geo distances, and stores -0 as 0 in a listpack.
             return Node(node.kind, b"%.13g" % (float(node.value) + 0.0))
         return node
 
@@ -653,11 +652,9 @@ STREAM_CLOCK_MS = 20_000  # longer than any case takes
 
 @normaliser("consumers of groups exist since any call in 7.2, and keep two times", since_72=True)
 def consumers_without_entries(exchange: Exchange) -> Pair | None:
-    """Return both servers' replies, without the stream consumer details that Redis 7.2 changed.
+    """Remove the stream consumer details that differ between Redis 7.0 and 7.2.
 
-    Consumers with no pending entries are dropped, because Redis 7.0 does not create a consumer that
-    claims nothing. Times are dropped too, because `idle` in 7.0 means what `inactive` does in 7.2.
-    Return None for commands other than XINFO and XGROUP CREATECONSUMER.
+    This applies to the replies of XINFO and XGROUP CREATECONSUMER. Return None for other commands.
     """
     if exchange.name == b"XGROUP" and exchange.subcommand == b"CREATECONSUMER":
         return both(exchange, lambda raw: b"created or not" if is_integer(raw) else raw)
@@ -669,6 +666,8 @@ def consumers_without_entries(exchange: Exchange) -> Pair | None:
         for child in node.value:
             facts = mapped(child)
             count = facts.get(b"pending", NEAR) if b"idle" in facts else facts[b"pel-count"]
+            # Drop consumers with no pending entries: 7.0 does not create one that claims nothing.
+            # Drop the times too: `idle` in 7.0 means what `inactive` does in 7.2.
             if count.value != b"0":
                 names = [name for name in (b"name", b"pending", b"pel-count") if name in facts]
                 words = [word for name in names for word in (Node("$", name), facts[name])]

@@ -12,16 +12,15 @@ Item = TypeVar("Item")
 def shrink(
     items: Sequence[Item], fails: Callable[[list[Item]], bool], *, seconds: float = 30.0
 ) -> list[Item]:
-    """Return a failing subsequence of `items` from which no single item can be removed.
+    """Remove as many of `items` as possible while `fails` stays true for the rest.
 
-    `fails(items)` must be true. If `seconds` run out, return the shortest failing list so far.
-
-    The search removes chunks of items, halving the chunk size from half the list down to one. It
-    repeats a size as long as that removes anything. This takes about n log n trials if the failure
-    needs few items, and n squared at worst.
+    `fails(items)` must be true. In the result, no single item can be removed, unless the time limit
+    `seconds` ended the search. It takes about n log n calls of `fails` if the failure needs few
+    items, and n squared at worst.
     """
     kept = list(items)
     deadline = time.monotonic() + seconds
+    # Try removing chunks of this length. Halve it whenever a whole pass removes nothing.
     length = max(1, len(kept) // 2)
     while True:
         removed = False

@@ -1,12 +1,12 @@
-"""Compare ACL replies with Redis 7.2's, byte for byte, for the command sequences in SCRIPTS.
+"""ACL commands get the same replies as in Redis 7.2, byte for byte.
 
-Redis 7.0 words nearly all of these replies differently, so 7.2's replies are recorded in
-tests/data. If the reference server (SHARDIS_ORACLE) is Redis 7.2, the tests also check the
-recording against it. After changing SCRIPTS, regenerate the recording:
+The expected replies to SCRIPTS come from a recording in tests/data, because the installed Redis may
+be 7.0, which words nearly all of them differently. If SHARDIS_ORACLE is the path of a Redis 7.2,
+the recording is checked against it too. After changing SCRIPTS, record them again:
 
     SHARDIS_ORACLE=... python -m tests.differential.test_acl
 
-Random rules and commands are in test_acl_fuzz.py.
+test_acl_fuzz.py tests random rules and commands.
 """
 
 from __future__ import annotations

@@ -97,12 +97,11 @@ def all_of(client: RespClient, calls: list[list[str]]) -> list[bytes]:
 
 
 def verdict(reply: bytes, exact: bool) -> object:
-    """Return an ACL DRYRUN reply in a form that can be compared between servers.
+    """Reduce an ACL DRYRUN denial to the command, key or channel that was denied.
 
-    Redis 7.0 words its denials differently. So unless `exact` is true, a denial is reduced to the
-    command, key or channel that was denied.
+    Return other replies unchanged, and all replies if `exact` is set.
     """
-    found = None if exact else REASON.search(reply)
+    found = None if exact else REASON.search(reply)  # Redis 7.0 words denials differently
     return found.groups() if found else reply
 
 

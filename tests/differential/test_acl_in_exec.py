@@ -19,10 +19,10 @@ CHANGES = {
 
 
 def outcome(port, user, change, a, b):
-    """Log in as `user`, and run three MULTI blocks that each include the command `change`.
+    """Log in as `user`, and run transactions that change the client's permissions midway.
 
-    `change` alters the client's own permissions. The commands after it use the keys `a` and `b`.
-    For each block, return the replies to those commands, and then the values of both keys.
+    In each one, the command `change` is followed by commands on the keys `a` and `b`. Return the
+    replies to those commands, and the values of both keys after each transaction.
     """
     script = "return redis.pcall('SET', ARGV[1], 'script')"
     later = [("SET", a, 1), ("SET", b, 2), ("INCR", a), ("MGET", a, b), ("PUBLISH", "c", "m")]

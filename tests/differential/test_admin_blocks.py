@@ -88,22 +88,20 @@ class Side:
         self.admin.pipeline(map(self.words, lines))
 
     def stop_saving(self, saves: int) -> None:
-        """Turn the AOF off, and wait until all saves and rewrites have finished.
+        """Turn the AOF off, and wait until no save or AOF rewrite is running or scheduled.
 
-        `saves` is the value that `rdb_saves` in INFO must reach first. A save that was still
-        running would change the reply to a later BGSAVE.
+        Also wait for INFO's `rdb_saves` to reach `saves`.
         """
         self.ask("CONFIG SET appendonly no")
         until(lambda: self.field("persistence", "rdb_saves") >= saves)
         until(lambda: not re.search(rb"(progress|scheduled):1", self.ask("INFO persistence")))
 
     def observe(self, lines: list[str], *, paused: bool, replica: bool) -> list[Any]:
-        """Run the commands `lines` in a MULTI block, and return replies to compare between servers.
+        """Run the commands `lines` in a transaction, and return what clients see of it.
 
-        The result has the block's replies, the replies to other clients' writes, and the replies to
-        a few state queries such as ROLE. The other clients normally write after the block. If
-        `paused`, they send their writes first, and a CLIENT PAUSE holds them back. If `replica`,
-        the server is made a replica before the block.
+        That is the EXEC reply, the server's state afterwards, and the replies to other clients'
+        writes. With `paused`, those writes are sent before the transaction and held by CLIENT
+        PAUSE. With `replica`, the server is made a replica first.
         """
         saves = self.field("persistence", "rdb_saves") + 1 if "BGSAVE" in lines else 0
         with contextlib.ExitStack() as stack:
@@ -128,7 +126,7 @@ class Side:
             seen.append(self.ask("MGET a b"))
         self.reset()
         if LOG in lines or "BGSAVE" in lines:
-            self.stop_saving(saves)
+            self.stop_saving(saves)  # a running save would change the reply to a later BGSAVE
         if "FAILOVER" in lines:
             until(lambda: self.field("replication", "connected_slaves") == 0)
         return seen

@@ -1,7 +1,9 @@
-"""Compare a shard's cluster port with Redis in cluster mode: CLUSTER replies and random commands.
+"""In cluster mode, a shard replies on its own port as a Redis Cluster node does.
 
-Node IDs and ports are replaced by node numbers. The tests ignore what varies between runs of Redis:
-the order of nodes, ping times, bus message counts, and when a node learns its peers' epochs.
+The tests send both servers CLUSTER subcommands, scripts and random commands. Before replies are
+compared, node IDs and ports are replaced with placeholders such as `id0`. Whatever varies between
+runs of Redis is ignored: node order, ping times, bus message counts, and when a node learns its
+peers' epochs.
 """
 
 from __future__ import annotations
@@ -141,11 +143,7 @@ def test_a_node_answers_as_one_of_redis(
 def test_hostnames_are_announced_as_by_redis(
     call: tuple[str, ...], oracles: list[Oracle], server_pool: ServerPool
 ) -> None:
-    """CLUSTER SLOTS and SHARDS show hostnames and endpoint types as Redis does.
-
-    Only the queried node's own entry is compared. A CONFIG SET applies to all our shards at once,
-    whereas Redis's other nodes learn of it by gossip.
-    """
+    """CLUSTER SLOTS and SHARDS show hostnames and endpoint types as Redis does."""
     ours = server_pool.get(Configuration(shards=SHARDS, extra=MODE))
     reset = {"cluster-announce-hostname": "", "cluster-preferred-endpoint-type": "ip"}
     cases = [
@@ -156,6 +154,8 @@ def test_hostnames_are_announced_as_by_redis(
         {"cluster-preferred-endpoint-type": "hostname"},
     ]
 
+    # Compare only the queried node's own entry. CONFIG SET applies to all our shards at once,
+    # whereas Redis's other nodes learn of it by gossip.
     def own_part(server: Server, resp: int) -> str:
         raw = client_call(server, resp, *call)
         parsed = parse(raw)
@@ -220,10 +220,9 @@ def test_replies_at_a_shard_port_equal_those_of_redis(
 
 
 def script(text: str, *rest: str, flags: str | None = None) -> tuple[str, ...]:
-    """Build an EVAL. `rest` is numkeys, keys and args, and `flags` go in a `#!lua` line.
+    """Build an EVAL of the Lua code `text`. `rest` is numkeys, the keys and the arguments.
 
-    The tests send these scripts to cluster node 0. That node owns the keys "b" (slot 3300) and "f"
-    (slot 3168), but not the key "a".
+    If `flags` is given, the script starts with the line `#!lua <flags>`.
     """
     return "EVAL", text if flags is None else f"#!lua {flags}\n{text}", *rest
 
@@ -236,6 +235,7 @@ redis.register_function{function_name='crosses', callback=set, flags={'allow-cro
 redis.register_function{function_name='alone', callback=set, flags={'no-cluster'}}
 redis.register_function{function_name='reads', callback=set, flags={'no-writes'}}
 """
+# These go to node 0, which owns the keys "b" (slot 3300) and "f" (slot 3168), but not "a".
 SCRIPTS: list[tuple[str, ...]] = [
     script("return redis.call('SET', KEYS[1], 1)", "1", "b"),
     script("return redis.call('SET', KEYS[1], 1)", "1", "a"),

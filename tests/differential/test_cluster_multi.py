@@ -1,7 +1,7 @@
-"""MULTI, EXEC and WATCH on a shard's cluster port reply as a Redis Cluster node does.
+"""In cluster mode, a shard handles MULTI, EXEC and WATCH as a Redis Cluster node does.
 
-A single-shard server is compared with a Redis node that owns all slots. A separate test uses three
-shards, and checks that a key on another shard gets a MOVED error.
+Most tests compare a one-shard server with a Redis node that owns all slots. The last one uses three
+shards, to check that another shard's key gets a MOVED error.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Concurrent clients get the same replies as from Redis, in transactions and blocking commands.
 
-Each test case is a random "program": a fixed interleaving of several clients' commands. If the
-reference server is Redis 7.0, stream reads, consumer groups and INFO are not compared.
+Each test generates *programs*: random sequences of steps, in each of which one client sends
+commands or disconnects. It runs the steps in the same order on both servers. With Redis 7.0, stream
+reads, consumer groups and INFO are not compared.
 
 Environment:
   SHARDIS_PROGRAMS       number of programs per configuration

@@ -1,11 +1,8 @@
-"""Compare configuration with Redis: CONFIG GET, SET and REWRITE, invalid files, and options.
+"""Config files, command line options and CONFIG GET, SET and REWRITE behave as in Redis.
 
-Most tests call the router's `Config` class directly, without starting a server. The last one uses a
-real connection.
-
-shardis normally rejects some settings that it does not implement (router/config/no_effect.py). The
-comparisons make it accept them. If the reference server is Redis 7.0, they skip whatever changed in
-7.2.
+Most tests compare a running redis-server with our `Config` class, without starting shardis. They
+make the class accept the unimplemented settings that it normally rejects
+(router/config/no_effect.py). With Redis 7.0, they skip whatever changed in 7.2.
 """
 
 from __future__ import annotations
@@ -272,11 +269,8 @@ def run(command: list[str], directory: Path, text: bytes = b"") -> tuple[int, li
 
 
 def _without_version(text: str) -> list[str]:
-    """Return the lines of a server's output about its first config error, minus the Redis version.
-
-    Redis stops at the first bad line. Shardis also prints hints and further errors, which are
-    dropped here so that the two outputs can be compared.
-    """
+    """Return the lines of `text` that report the first config error, without the version."""
+    # Redis stops at the first bad line, so drop the hints and further errors that shardis prints.
     text = re.split(
         r"\n(?:Did you mean |This line is in |\nReading the config|\nFatal error)", text
     )[0]

@@ -1,16 +1,16 @@
 """Send the same random commands to shardis and Redis, and require equal replies.
 
-A normal test run mixes all command families. `make soak` also runs 200,000 commands per family,
-with one and three shards, in RESP2 and RESP3. That takes about two minutes per family, or half an
-hour in total. To soak one family and print its stats:
+The commands are grouped in *families*, such as lists or streams. A normal run mixes all families.
+`make soak` also runs 200,000 commands of each family, which takes about two minutes per family and
+half an hour in all. To soak one family and print its stats:
 
     make soak TESTS=tests/differential ARGS="-k lists -s"
 
 Environment:
-  SHARDIS_DIFF_COMMANDS  commands per configuration and RESP version, when families are mixed
+  SHARDIS_DIFF_COMMANDS  commands per server configuration and RESP version, in a normal run
   SHARDIS_SOAK_COMMANDS  commands per family in the soak
   SHARDIS_DIFF_SEED      the seed, any string; the same seed sends the same bytes
-  SHARDIS_ORACLE         path of a Redis 7.2, which allows fewer differences than 7.0
+  SHARDIS_ORACLE         path of the reference redis-server; 7.2 is compared more strictly than 7.0
 
 See normalise.py for the allowed differences, and machine.py for how the comparison works.
 """
@@ -58,11 +58,8 @@ def run_case(
 ) -> Counter[str]:
     """Run the random commands of `seed` on shardis and Redis, and fail on any difference.
 
-    Return the number of commands per command family. If `family` is given, most commands come from
-    it. With `expired`, they often access expired keys.
-
-    If redis-server crashes, return no counts, and list the seed in the test summary. A difference
-    that does not recur with a fresh redis-server also fails the test, with a message that says so.
+    If `family` is given, most commands come from it. With `expired`, they often access expired
+    keys. Return the number of commands run per family, or no counts if Redis crashed.
     """
     case = steps(seed, mostly=family, expired=expired)
     try:

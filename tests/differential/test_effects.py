@@ -1,10 +1,8 @@
-"""Compare the side effects of commands with Redis: keyspace events and the replication stream.
+"""Commands produce the same keyspace events and replication stream as in Redis.
 
-Subscribers, replicas and the AOF must see the same effects as with Redis, in the same order. The
-tests run random commands from the grammars in families/ on a shard's executor, and record the
-effects. They send the same commands to redis-server, and read its events and replication stream.
-
-Only the differences listed in `DIFFERENCES` are allowed.
+Each test runs the same commands, mostly random ones, on an in-process shard and on redis-server.
+For each command, it compares what a subscriber would receive, and what would go to replicas and the
+AOF. Contents and order must match, apart from the exceptions in `DIFFERENCES`.
 """
 
 from __future__ import annotations
@@ -114,11 +112,7 @@ class Shard:
 
 
 def is_for_a_shard(args: Sequence[bytes]) -> bool:
-    """Return whether a shard can run this command without a worker, to compare it with Redis.
-
-    It must be a command that workers forward to shards, have a valid arity, and not be in LEFT_OUT.
-    As a special case, SELECT of database 0, 1, 2 or 15 also qualifies.
-    """
+    """Return whether this command can be tested on a lone shard, without a full server."""
     name = args[0].upper()
     if name in LEFT_OUT:
         return False
@@ -322,11 +316,9 @@ def witness(oracle_server: Oracle) -> Iterator[Witness]:
 
 
 def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]]) -> list[str]:
-    """Run the commands on an in-process shard and on Redis, and describe each difference.
+    """Run the commands on a shard and on Redis, and describe each difference in their effects.
 
-    `witness` runs them on Redis, and collects its keyspace events and replication stream. This
-    function also asserts that the shard's debug check (`Contract`) found no violation, such as
-    changing a key without calling `before_change`.
+    The effects are keyspace events and replicated commands. `witness` collects those of Redis.
     """
     shard, oracle_is_72 = Shard(), is_72(oracle)
     found = []
@@ -334,7 +326,7 @@ def compare(witness: Witness, oracle: Oracle, commands: list[tuple[bytes, ...]])
         ours = shard.run(args)
         if text := differ(args, ours, theirs, is_72=oracle_is_72):
             found.append(f"{[arg[:60] for arg in args]}{text}")
-    assert shard.broken == []
+    assert shard.broken == []  # no command changed a key without reporting it
     return found
 
 

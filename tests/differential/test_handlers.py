@@ -1,12 +1,12 @@
-"""Compare the command handlers of an in-process shard with a live redis-server, byte for byte.
+"""Random commands get the same replies from an in-process shard as from Redis, byte for byte.
 
-Both sides get the same random commands, in RESP2 and RESP3. Args come from small pools, so that
-keys collide, types are wrong and options conflict. Expiry times are either long past or far in the
-future, so no key expires by itself during a test. TTLs are far apart from each other, so the result
-of EXPIRE with GT or LT does not depend on timing.
+Arguments come from small pools, so that keys collide, types are wrong and options conflict. The
+tests use both RESP2 and RESP3. The function `normal` defines the allowed differences.
 
-The function `normal` defines all allowed differences. SHARDIS_ORACLE selects the redis-server.
-Failure messages include the seed.
+No reply may depend on timing. Expiry times are long past or far in the future, so no key expires
+during a test. They are also far apart, so EXPIRE with GT or LT has a predictable result.
+
+SHARDIS_ORACLE is the path of the redis-server to use. Failure messages include the seed.
 """
 
 from __future__ import annotations

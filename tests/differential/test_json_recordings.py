@@ -1,14 +1,15 @@
-"""Compares our JSON commands with replies that were recorded from valkey-json.
+"""Replays JSON commands that were recorded on valkey-json, and compares our replies.
 
-The commands come from json_calls.random_call. JSON.MERGE is left out, because valkey-json lacks it.
+Where valkey-json and Redis 8 disagree, we follow Redis. If only a reply's format differs,
+`as_in_redis` converts it. If the behavior differs (see DIFFERENCES), the command is not compared,
+and our document is reset to the recorded one.
 
-Each line of the recording is [command, arguments after the key, reply]. If the command changed the
-document, the new document is a fourth item. A blank line starts a new command sequence. Strings in
-replies keep their RESP type byte, and errors keep only their code.
+The recording has one command per line, and a blank line between independent sequences:
 
-Where valkey-json and Redis 8 differ, we follow Redis. `as_in_redis` converts replies that differ
-only in format. DIFFERENCES lists the cases that differ in behavior. After such a case, our document
-is reset to the recorded one.
+    [command, arguments after the key, reply, new document if it changed]
+
+Strings in a reply keep their RESP type byte, and errors keep only their code. The commands came
+from json_calls.random_call. JSON.MERGE is left out, because valkey-json lacks it.
 """
 
 from __future__ import annotations

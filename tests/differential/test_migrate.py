@@ -1,7 +1,9 @@
-"""Compare MIGRATE with Redis: its replies, and the data left on both sides, for all types.
+"""MIGRATE gives the same replies as in Redis, and leaves the same data on source and target.
 
-The target is a dedicated redis-server. The source is our main port, a shard's cluster port, or the
-oracle. In the scripts, {port} is the target's port, and {nobody} is a port with no listener.
+Each command sequence runs with shardis as the source, and again with Redis as the source. shardis
+is tested on its main port and on a shard's cluster port. The target is a separate redis-server.
+
+In the commands, {port} stands for the target's port, and {nobody} for a port with no listener.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Compares FT.* and JSON.* replies with recordings of RediSearch 2.10.5 and RedisJSON 2.8.3.
+"""Replays commands recorded on RediSearch 2.10.5 and RedisJSON 2.8.3, and compares our replies.
 
-Each line of the recording is [command, reply]. Most commands are random. Search scores were
-recorded with one query per document (INKEYS). Otherwise RediSearch 2.10.5 can leave some terms of
-an OR query out of a score.
+Each line of the recording is [command, reply]. Most commands were generated at random.
+
+Search scores were recorded for one document at a time, with INKEYS. With several documents, that
+RediSearch version can leave some terms of an OR query out of a score.
 """
 
 import json

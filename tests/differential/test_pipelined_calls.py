@@ -1,7 +1,7 @@
-"""Run random scripts and transactions on shardis and on Redis, and compare the results.
+"""Random scripts and transactions on keys of several shards behave as in Redis.
 
-The replies, the data, the keyspace events and the command stats must all match. The keys span
-several shards, so the tests cover requests that a worker runs, rather than a single shard.
+No single shard can run such a request, so an I/O worker runs it and sends each command to the right
+shard. The replies, the data, the keyspace events and the command stats must all match Redis's.
 """
 
 import re

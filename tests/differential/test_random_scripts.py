@@ -1,8 +1,10 @@
 """Small random Lua scripts give the same replies as in Redis, byte for byte, including errors.
 
-The grammar has values of all types, operators that may not apply to them, loops, library functions,
-and commands whose results are used further. It avoids fractional numbers as command args, which
-Redis 7.0 and 7.2 format differently. Replies with memory addresses are not compared.
+The scripts mix values of all types with operators, loops, library functions and `redis.call`, so
+some of them fail with type errors.
+
+They never pass a fractional number to a command, because Redis 7.0 and 7.2 format it differently.
+Replies that contain a memory address are not compared.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Redis loads our RDB files, and we load Redis's. DEBUG DIGEST verifies the data.
 
-With a Redis 7.0 oracle, some keys are left out. Its RDB version 10 has neither listpack sets nor
-consumers' active times, and its digest formats fractional scores differently.
+With Redis 7.0, three kinds of keys are left out. It cannot load our listpack sets or our streams,
+and it computes a different digest for sorted sets with fractional or huge scores.
 """
 
 from __future__ import annotations

@@ -199,10 +199,10 @@ def test_a_large_geo_set_is_stored_into_the_last_of_two_keys(targets, oracle, se
 def test_scan_with_a_type_counts_each_key_as_one_hit(
     shards: int, machine_for: Callable[..., Machine]
 ) -> None:
-    """SCAN with TYPE counts each key as one keyspace hit, even if the key is scanned twice.
+    """A full SCAN with TYPE counts one keyspace hit per key, as in Redis.
 
-    The shards can find more keys than fit into one reply. The next SCAN call then scans the
-    leftover keys again.
+    The shards can find more keys than fit in one reply. The next call then visits the surplus keys
+    again, and must not count them twice.
     """
     pairs = [word for number in range(60) for word in (b"key%d" % number, b"v")]
     case = (

@@ -121,8 +121,8 @@ def counters(client):
 def compare(oracle, calls, resp, limits):
     """Run `calls` on an in-process shard and on Redis, and assert that the replies match.
 
-    `limits` has the encoding limits to set on both. Return how much each of the INFO fields in
-    `COUNTERS` grew, as (ours, Redis's).
+    `limits` are config settings for both, such as list-max-listpack-size. Return how much the dirty
+    count, keyspace hits and keyspace misses grew, as (our three numbers, Redis's).
     """
     shard = Shard()
     shard.keyspace.set_limits(limits)

@@ -151,9 +151,8 @@ def play(
 ) -> list[list[bytes]]:
     """Run the (client number, command) steps in `script`, and return what the clients received.
 
-    The result holds raw bytes, indexed as [step][client]. `expected` is the result from Redis. If
-    it is given, each step waits for as many bytes as Redis sent. Extra bytes that arrive late show
-    up in a later step.
+    `result[step][client]` holds the raw bytes. When testing shardis, pass Redis's result as
+    `expected`, so that each step knows how many bytes to wait for.
     """
     server.flush()
     clients = [server.client(resp=resp) for _ in range(1 + max(client for client, _ in script))]
@@ -176,6 +175,7 @@ def play(
             got = [client.read_until_quiet(0.001 if expected else 0.01) for client in clients]
             got[number] = reply + got[number]
             if expected is not None:
+                # Any extra bytes that arrive late show up in a later step.
                 for client, theirs in enumerate(expected[at]):
                     deadline = time.monotonic() + 2
                     while len(got[client]) < len(theirs) and time.monotonic() < deadline:

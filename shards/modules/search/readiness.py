@@ -1,7 +1,8 @@
-"""Finds the fields that a query reads, so that the query can wait until they are indexed.
+"""Finds the fields that a search query reads, so that it can wait until they are indexed.
 
-The wait is needed because fields added by FT.ALTER are indexed in the background. Any process may
-import this module, not only shards.
+A field added by FT.ALTER is indexed in the background. Only queries that read it have to wait.
+
+Any process may import this module, not only shards.
 """
 
 from __future__ import annotations
@@ -36,14 +37,13 @@ def open_query(ctx: Context, args: list[bytes]) -> View:
 
 
 def as_query(args: list[bytes]) -> list[bytes]:
-    """Return the FT.SEARCH or FT.AGGREGATE command that reads the same fields as `args`.
+    """Convert a search command to an FT.SEARCH or FT.AGGREGATE that reads the same fields.
 
-    For FT.PROFILE, that is the query being profiled. Two other commands are converted:
+        FT.PROFILE index SEARCH QUERY text  ->  FT.SEARCH index text
+        FT.TAGVALS index field              ->  FT.SEARCH index * SORTBY field
+        FT.CURSOR READ index ...            ->  FT.AGGREGATE index *
 
-        FT.TAGVALS index field    ->  FT.SEARCH index * SORTBY field
-        FT.CURSOR READ index ...  ->  FT.AGGREGATE index *
-
-    Any other command is returned unchanged. Raises CommandError.
+    Other commands are returned unchanged. Raises CommandError for a malformed FT.PROFILE.
     """
     if args[0] == b"FT.TAGVALS":
         return [b"FT.SEARCH", args[1], b"*", b"SORTBY", args[2]]

@@ -52,14 +52,14 @@ def default_options(ctx: Context) -> Options:
 
 
 def parse_options(args: list[bytes], base: Options) -> tuple[Options, list[bytes] | None]:
-    """Parse a series' options, with defaults from `base`, and return (options, labels).
+    """Parse the options of a command such as TS.CREATE, and return (options, labels).
 
-    The labels are alternating names and values, or None without LABELS. As in Redis, an option is
-    recognized anywhere, even among the labels, and unknown arguments are skipped. Raises
-    CommandError.
+    Options that are not given keep their values from `base`. The labels are [name, value, ...], or
+    None if there is no LABELS option. Raises CommandError.
     """
     if not args:
         return base, None
+    # As in Redis, an option counts anywhere, even among the labels. Unknown words are ignored.
     words = [arg.upper() for arg in args]
 
     def after(name: bytes, distance: int = 1) -> bytes | None:

@@ -1,18 +1,22 @@
-"""Gives a TS.* handler access to its series' compaction source and destinations, on any shard.
+"""Lets a TS.* command reach the other series in its compaction rules, on any shard.
 
-Those series are called *peers*. A series' *links* are its own record of its source and rules.
+For example, TS.ADD may also have to write to a rule's destination, which another shard owns.
 
-A handler reads its peers' links with `links_of`. To write to a peer, it emits an internal
-single-key command, called an *output*. There are three cases:
+Each series stores its *links*: the key of its source, and its own rules. The series that they name
+are its *peers*. A handler never opens a peer. It reads a peer's links with `links_of`, and writes
+to a peer by passing an internal single-key command (an *output*) to `deliver`.
 
-- A worker coordinates the command (SHARDIS.LINKED). It supplies the links, and sends each output
-  to the right shard.
-- All keys are on this shard. The shard reads the links and runs the outputs itself.
+The two functions work in one of three ways:
+
+- On a one-shard server, or a cluster node that has all the series, the shard reads the links and
+  runs the outputs itself.
+- If an I/O worker has wrapped the command in SHARDIS.LINKED, the worker supplies the links and
+  sends each output to the right shard.
 - Otherwise, the command is refused before it changes anything. If it is part of a script or a
-  batch, the worker then runs that request across shards.
+  batch, the worker then reruns that request across shards.
 
-Replicas get the client's command, and update the peers themselves. Each shard's AOF gets only the
-changes to its own keys, in a form that does not update peers when it is replayed.
+Replicas get the client's command, and update the peers themselves. A shard's AOF records only the
+changes to that shard's keys, so replaying it never updates a peer.
 """
 
 from __future__ import annotations
@@ -53,14 +57,11 @@ _plans: list[Plan] = []  # holds the running command's Plan while inside SHARDIS
 
 
 def run_planned(ctx: Context, args: Args, reply: Reply) -> None:
-    """Handle SHARDIS.LINKED: run a TS.* command whose compaction rules may span shards.
+    """Run the TS.* command that is wrapped in the SHARDIS.LINKED request `args`.
 
-    A series' compaction source and destinations may be on other shards, so the worker passes the
-    rules of those series in `args`. If the command needs a series that was not passed, the reply
-    lists the missing keys instead of a result.
-
-    This function does not write to the source or the destinations. It adds those writes to the
-    reply, and the worker sends them to the right shards.
+    The command's compaction rules may involve series on other shards. It reads their rules from
+    `args`, and its writes to them go into `reply` for the caller to run. `rule_commands.linked`
+    describes both formats.
     """
     end = 3 + 2 * int(args[2])
     command, inner = args[end:], Reply(reply.resp)
@@ -87,11 +88,10 @@ def is_here(ctx: Context, key: bytes) -> bool:
 
 
 def is_unplanned(ctx: Context) -> bool:
-    """Whether a worker sent the running command without locking any related series.
+    """Whether an I/O worker sent the running TS.* command as a plain single-key command.
 
-    Related series are the source and destinations of a series' compaction rules. A worker sends a
-    command this way if it knows of no rules on the series. The command then must not access related
-    series.
+    Such a command must not access its series' compaction source or destinations, because the worker
+    has not locked them.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return False
@@ -100,15 +100,14 @@ def is_unplanned(ctx: Context) -> bool:
 
 
 def admit(ctx: Context, keys: Iterable[bytes]) -> None:
-    """Check that the running TS.* command may access `keys`, which may be on other shards.
+    """Check that the running TS.* command may access the other time series `keys`.
 
-    `keys` are the series that compaction rules link to the command's own series. If access is not
-    allowed, raise CommandError. In a script or a batch of commands, raise NeedKeys instead, so that
-    the worker reruns the request across shards.
+    They may be on other shards. If access is not allowed, raise CommandError. Inside a script or a
+    batch of commands, raise NeedKeys instead, which has the request rerun across shards.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return
-    if is_unplanned(ctx):
+    if is_unplanned(ctx):  # the worker knew of no rule when it sent the command
         raise CommandError(JUST_LINKED)
     if not ctx.cluster:
         raise NeedKeys([])
@@ -123,10 +122,10 @@ def admit_links(ctx: Context, links: bytes) -> None:
 
 
 def local_links(ctx: Context, key: bytes) -> bytes:
-    """Return a series' compaction source and rules, as serialized by `Links.pack`.
+    """Return the compaction source and rules of a series on this shard, serialized.
 
-    The lookup does not count as an access to the key. Return NO_SERIES if the key is missing or
-    belongs to another shard, and OTHER_TYPE if it holds another type.
+    Return NO_SERIES if this shard has no such key, and OTHER_TYPE if it is not a time series. The
+    lookup does not count as an access to the key.
     """
     from shards.modules.timeseries.view import SeriesView
 
@@ -138,13 +137,12 @@ def local_links(ctx: Context, key: bytes) -> bytes:
 
 
 def links_of(ctx: Context, keys: list[bytes]) -> list[bytes]:
-    """Return each time series' links to other series, as serialized by `Links.pack`.
+    """Return the serialized compaction source and rules of each series, on any shard.
 
-    A series' links are its own compaction rules, and the series that is compacted into it. A
-    missing key gives NO_SERIES, and a key of another type gives OTHER_TYPE.
+    A missing key gives NO_SERIES, and a key of another type gives OTHER_TYPE.
 
-    The keys may be on any shard. Call this before changing anything, because it may raise NeedKeys.
-    The worker then fetches the links and retries the command.
+    Call this before changing anything. It may raise NeedKeys, and the command then runs again from
+    the start, once the data has been fetched from the other shards.
     """
     if not keys:
         return []
@@ -204,29 +202,26 @@ def run_output(ctx: Context, args: Args) -> None:
 
 
 def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
-    """Propagate the write command `args`, and update the series' compaction destinations.
+    """Finish a TS.* write: send it to replicas and the AOF, and apply its compactions.
 
-    `outputs` lists the internal commands that update the destinations. The AOF gets `args` wrapped
-    in SHARDIS.LINKED, so that replaying `args` does not repeat those updates. Replicas get plain
-    `args`.
-
-    If `outputs` is None, nothing is updated, and the AOF gets plain `args` too.
+    `args` is the write command. `outputs` are the internal commands that update the destinations of
+    the series' compaction rules, or None if the write cannot affect them.
     """
     if outputs is None:
         ctx.propagate(args)
         return
     if ctx.logs:
         replicate(ctx, args)
+        # The outputs log their own changes. The wrapper keeps an AOF replay from repeating them.
         log_locally(ctx, [b"SHARDIS.LINKED", args[1], b"0", *args])
     deliver(ctx, outputs)
 
 
 def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:
-    """Return the commands that update compaction rules after series `old` is renamed to `new`.
+    """Return the commands that reconnect a series' compaction rules after a rename.
 
-    `links` is the series' compaction source and rules from before the rename, serialized by
-    `Links.pack`. The first command restores them on `new`. The others tell the source and
-    destination series the new name.
+    `links` holds the series' serialized source and rules from when it was named `old`. The first
+    command stores them on `new`. The others tell the source and each destination the new name.
     """
     told = ([b"SHARDIS.TS.RENAMED", peer, old, new] for peer in Links.unpack(links).peers)
     return [[b"SHARDIS.TS.LINK", new, links, b""], *told]

@@ -165,12 +165,12 @@ def _wants_latest(args: list[bytes]) -> bool:
 
 
 def _with_latest(name: bytes, args: list[bytes], resp: int) -> Exchange:
-    """Run a multi-series query with LATEST across the shards, and return its reply.
+    """Run a query such as TS.MRANGE with LATEST on all shards, and return its reply.
 
-    LATEST needs each compacted series' unfinished bucket. That bucket is stored in the source
-    series' compaction rule, possibly on another shard. So this first finds the source series and
-    fetches their rules, and then runs the query.
+    This generator yields each request for the shards, and receives their replies.
     """
+    # LATEST needs each compacted series' unfinished bucket. That is stored in a rule of its source
+    # series, which may be on another shard. So first find the sources and fetch their rules.
     replies = yield [b"SHARDIS.TS.SOURCES", name, *args[1:]], False
     links: dict[bytes, bytes] = {}
     if sources := set(chain.from_iterable(map(_load, replies))):
@@ -230,10 +230,10 @@ def sources(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.PEERS", arity=-2, **INTERNAL)
 def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return the source key and compaction rules of each given time series. O(keys)
+    """Reply with the compaction source and rules of each given series on this shard.
 
-    The reply is a marshalled dict of {key: serialized source key and rules}. Keys that are not on
-    this shard are left out, and a key of another type maps to OTHER_TYPE.
+    The reply is {key: result of `peers.local_links`}, serialized with `marshal`. Keys that this
+    shard does not have are left out. O(keys)
     """
     found = ((key, peers.local_links(ctx, key)) for key in args[1:])
     reply.bulk(marshal.dumps({key: links for key, links in found if links != peers.NO_SERIES}))
@@ -241,11 +241,10 @@ def peers_(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.TS.LATEST", arity=-4, **INTERNAL)
 def latest(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Return this shard's results for a multi-series query with the LATEST option.
+    """Reply with this shard's results for a query such as TS.MRANGE with LATEST.
 
-    `args[1]` maps source series to their compaction rules. A source may be on another shard, so the
-    map was collected from all shards with SHARDIS.TS.PEERS. `args[2:]` is the query, such as
-    TS.MRANGE with its arguments.
+    `args[2:]` is the query. LATEST needs the compaction rules of source series that may be on other
+    shards, so `args[1]` supplies them: it is the merged replies to SHARDIS.TS.PEERS.
     """
     links = marshal.loads(args[1])
     part = _query(ctx, args[2], args[3:], reply.resp, lambda key: links.get(key, b""))

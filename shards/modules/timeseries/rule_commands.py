@@ -59,11 +59,10 @@ def _parse_rule(args: list[bytes]) -> Rule:
 
 
 def _relink(ctx: Context, args: list[bytes], ours: Links, theirs: Links, event: bytes) -> None:
-    """Update both series after a compaction rule is created or deleted, and replicate `args`.
+    """Apply the TS.CREATERULE or TS.DELETERULE in `args` to both series, and replicate it.
 
-    A `Links` value holds a series' compaction rules and the key of its source. `ours` is the new
-    value for the source series, `args[1]`, and `theirs` is the new value for the destination,
-    `args[2]`. Each series publishes the keyspace `event`, with the suffix `:src` or `:dest`.
+    `ours` is stored in the rule's source series, and `theirs` in its destination. The two series
+    publish the keyspace events `<event>:src` and `<event>:dest`.
     """
     peers.replicate(ctx, args)
     creation.set_links(ctx, args[1], _open(ctx, args[1]), ours.pack())
@@ -112,12 +111,13 @@ def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def linked(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Run a TS.* command whose compaction rules may involve series on other shards.
 
-    The command cannot read those series, so the caller passes their *links*: the names of each
-    one's compaction source and destinations. Writes to them are returned for the caller to run.
+    The command cannot access those series. So the caller passes in their compaction sources and
+    rules (their *links*), and gets back the writes to run on them:
 
-    Arguments: the key, a count N, N pairs of (other key, its encoded links), and then the command.
+        SHARDIS.LINKED key count [other-key links ...] command [arg ...]
 
     The reply is one of:
+
     - The command's raw reply, if it writes to no other series.
     - [raw reply, key, write, ...], where each write is a command encoded in MessagePack.
     - ["", key, ...], if the caller must retry with the links of these keys.
@@ -145,10 +145,10 @@ def rules(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 @command("SHARDIS.DELIVER", arity=-3, flags=WRITES, keys=Keys(1, -1, 2, flags="RW update"))
 def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Apply writes that compaction rules have derived from a command on another time series.
+    """Run writes that a command on another series caused through its compaction rules.
 
-    The arguments are pairs of a key and a msgpack-encoded command. The worker runs the original
-    command with SHARDIS.LINKED, and gets these commands in the reply.
+    The arguments are pairs of a key and a MessagePack-encoded command, as returned by
+    SHARDIS.LINKED.
     """
     for packed in args[2::2]:
         peers.run_output(ctx, msgpack.unpackb(packed))
@@ -158,11 +158,10 @@ def deliver(ctx: Context, args: list[bytes], reply: Reply) -> None:
 @command("SHARDIS.WINDOWS", arity=-2, flags=READS, keys=Keys(1, -1, flags="RO access"))
 @native_only
 def windows() -> None:
-    """Tell the workers the time range of the compaction bucket that each series is filling.
+    """Publish the time range of each series' current compaction bucket to the I/O workers.
 
-    Appending a sample within that range changes no other series, so a worker can send the append
-    without a transaction. The ranges are kept in shared memory; see protocol/link_windows.pxd.
-    O(keys x databases)
+    A sample appended within that range changes no other series, so a worker can send it without a
+    transaction. The ranges are in shared memory (protocol/link_windows.pxd). O(keys x databases)
     """
 
 
@@ -202,11 +201,11 @@ def _destination(ctx: Context, args: list[bytes]) -> SeriesView | None:
 
 @command("SHARDIS.TS.PUT", arity=6, flags=WRITES, keys=CHANGED)
 def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
-    """Store one time bucket's aggregate in a compaction rule's destination series.
+    """Store a bucket's aggregate in a compaction rule's destination. Costs as much as TS.ADD.
 
-    The arguments are the destination key, the source key, the timestamp, the value, and a word:
-    `closed` for a bucket that has just ended, or `revised` for an earlier one that has changed.
-    Costs as much as TS.ADD.
+        SHARDIS.TS.PUT destination source timestamp value closed|revised
+
+    `closed` means that the bucket has just ended, and `revised` that an earlier bucket has changed.
     """
     series, is_closed = _destination(ctx, args), args[5] == b"closed"
     if series and series.put(int(args[3]), float(args[4]), may_be_expired=not is_closed):
@@ -219,8 +218,7 @@ def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def cut(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a time range from a compaction rule's destination. Costs as much as TS.DEL.
 
-    Arguments: the destination key, the rule's source key, and the first and last timestamp. Nothing
-    is deleted unless the destination still has that source.
+    Arguments: the destination key, the source key, and the first and last timestamp.
     """
     series = _destination(ctx, args)
     if series and series.delete(int(args[3]), int(args[4])):

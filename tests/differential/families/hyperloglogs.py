@@ -1,8 +1,7 @@
-"""Generates random HyperLogLog commands, on keys that no other command family uses.
+"""Generates random HyperLogLog commands, and GETs that compare the values' raw bytes.
 
-The keys are separate because other commands could corrupt a value. PFADD fails on a corrupt value,
-and leaves partial changes in Redis but none in shardis. Values are read with GET, to compare the
-bytes of the sparse and dense encodings.
+No other command generator uses these keys, because a string command could corrupt a value. PFADD
+fails on a corrupt value, and then leaves partial changes in Redis but none in shardis.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Grammar of the list commands.
+"""Generates random list commands.
 
-The limits are sometimes set very low, so that even small lists become quicklists, and their nodes
-split and merge. OBJECT ENCODING and DEBUG OBJECT show whether both servers did the same.
+The listpack size limit is sometimes set very low, so that even small lists become quicklists whose
+nodes split and merge. OBJECT ENCODING and DEBUG OBJECT show whether both servers did the same.
 
-Blocking commands get a timeout of one millisecond or an invalid one, so they always reply at once.
+Blocking commands get a 1 ms timeout or an invalid one, so they never hold up a test.
 """
 
 from __future__ import annotations

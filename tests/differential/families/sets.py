@@ -1,8 +1,8 @@
-"""Grammar of the set commands.
+"""Generates random set commands.
 
-SPOP removes different members on the two servers. Partial pops therefore use dedicated keys, which
-are refilled each time, and whose members are never compared. On other keys, SPOP removes all
-members or none.
+SPOP picks different members on shardis and Redis, so their sets would diverge. On most keys, it
+therefore pops all members or none. Partial pops use only POPPED_KEYS, which are refilled each time
+and whose members are never compared.
 """
 
 from __future__ import annotations
@@ -120,14 +120,11 @@ def combine(draw: Draw) -> list[Args]:
 
 @SETS.command(weight=3)
 def combine_and_store(draw: Draw) -> list[Args]:
-    """Draw a SINTERSTORE, SUNIONSTORE or SDIFFSTORE, and commands that read its result.
-
-    When these include OBJECT ENCODING, set-max-intset-entries is first reset to its default. With a
-    low limit, the result's encoding would depend on the order in which members are added, and that
-    order differs between the servers.
-    """
+    """Draw a SINTERSTORE, SUNIONSTORE or SDIFFSTORE, and commands that read its result."""
     name = draw.choice([b"SINTERSTORE", b"SUNIONSTORE", b"SDIFFSTORE"])
     target = draw.choice(STORED_SETS)
+    # With a low limit, the result's encoding would depend on the order in which members are added,
+    # which differs between the servers. So restore the default before OBJECT ENCODING.
     reset = [b"CONFIG", b"SET", b"set-max-intset-entries", b"512"]
     if draw.chance(0.3):
         return [[name, target, *sources(draw)], [b"SMEMBERS", target]]

@@ -1,8 +1,8 @@
 """Generates random SORT commands, and the commands that set up their data.
 
-The sorted keys can have any type, and other commands' generators sometimes use the same keys.
-Elements come from a short list and are mostly numbers, so SORT usually succeeds. Keys such as `w_1`
-are created too, for BY and GET patterns such as `w_*` to find.
+The keys to sort can have any type, and are shared with other command generators. Their elements are
+mostly numbers, so SORT usually succeeds. Keys such as `w_1` are also created, so that BY and GET
+patterns such as `w_*` find something.
 """
 
 from __future__ import annotations

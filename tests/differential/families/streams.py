@@ -1,8 +1,9 @@
 """Generates random stream commands.
 
-IDs are small, so that commands often refer to the same entries. An `XADD key *` is always preceded
-by an XADD with an ID in the year 2128. The server then just increments that ID, so the result does
-not depend on the clock.
+Entry IDs are small, so that commands often refer to the same entries.
+
+`XADD key *` normally takes its ID from the clock, which would differ between servers. So it always
+follows an XADD with an ID in the year 2128, and the server just increments that ID.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""Grammar of the sorted set commands.
+"""Generates random sorted set commands.
 
-There are few members, so that commands often share them. Occasionally a command adds many members
-or a long one, or changes an encoding limit, so that listpacks become skip lists.
+Members come from a short list, so that commands often refer to the same ones. To turn listpacks
+into skip lists, a command occasionally adds many members or a long one, or lowers a size limit.
 
-Lexicographic ranges are used only on sorted sets whose scores are all equal. With mixed scores, a
-skip list's reply is arbitrary.
+Lexicographic ranges are used only on sets whose scores are all equal, because the result is
+otherwise unspecified.
 """
 
 from __future__ import annotations

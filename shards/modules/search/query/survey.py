@@ -1,13 +1,13 @@
-"""Decides whether an FT.SEARCH is cheaper with several round trips to the shards than with one.
+"""Decides whether extra round trips to the shards would make an FT.SEARCH cheaper.
 
-This runs in the I/O worker that holds the client's connection.
+Normally, the I/O worker sends the query to all shards once, and merges their matches. Two optional
+round trips can reduce what the shards return:
 
-An extra first round trip (the survey) can collect term statistics from all shards. Without them, a
-shard cannot compute final scores, and must return every match that could rank highest. That means
-tens of matches for a one-term query, but thousands for a union of ten terms.
-
-An extra last round trip can load only the documents of the requested page. Without it, a query with
-a large offset also loads the documents of all earlier pages.
+- Before ranking, a *survey* collects term statistics from all shards. Without them, a shard cannot
+  compute final scores, and must return every match that might rank high enough. That is tens of
+  matches for a one-term query, but thousands for a union of ten terms.
+- After ranking, a last round trip loads only the documents of the requested page. Without it, a
+  query with a large offset also loads the documents of all earlier pages.
 """
 
 from __future__ import annotations
@@ -39,11 +39,10 @@ def loads_late(args: list[bytes]) -> bool:
 
 
 def needs_survey(args: list[bytes]) -> bool:
-    """Whether an FT.SEARCH should first collect statistics or sort values from all shards.
+    """Whether an FT.SEARCH is worth an extra round trip to collect stats from all shards.
 
-    This costs a round trip, but each shard can then return fewer candidate matches. It pays off if
-    the LIMIT offset is large, or if the results are ranked by score and the query ORs many terms,
-    as in `a|b|c|...`.
+    The stats let each shard return fewer candidates. That pays off with a large LIMIT offset, or
+    when ranking a union of many terms by score, as in `a|b|c|d`.
     """
     if len(args[2]) > QUERY_BYTES_MAX:
         return False
@@ -61,11 +60,10 @@ def needs_survey(args: list[bytes]) -> bool:
 
 
 def scored_terms(node: nodes.Node) -> int:
-    """Count the words and tags in a query, other than those in a negation or a KNN filter.
+    """Count the words and tags in a query, except those in a negation or a KNN filter.
 
-    From SURVEYED_TERMS_MIN terms on, it pays to collect term statistics from all shards first (see
-    `needs_survey`). A pattern such as `foo*` can match many words, so one pattern counts as
-    SURVEYED_TERMS_MIN terms.
+    For example, `red|green -blue` has two. A pattern such as `foo*` can match many words, so it
+    counts as SURVEYED_TERMS_MIN terms.
     """
     texts: list[object] = []
     for leaf in nodes.leaves(node):

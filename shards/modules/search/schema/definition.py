@@ -120,16 +120,12 @@ class Definition:
 
     @cached_property
     def filter_inputs(self) -> dict[bytes, bytes]:
-        """Map each `@name` in the FILTER expression to the hash field or JSON path it reads.
-
-        If a name is not in the schema, a hash index reads the hash field of that name, and a JSON
-        index omits it from the result.
-        """
+        """The hash field or JSON path that each `@name` in the FILTER expression reads."""
         inputs = {}
         for name in self.condition.properties if self.condition else ():
             if (field := self.field(name)) is not None:
                 inputs[name] = field.identifier
-            elif not self.on_json:
+            elif not self.on_json:  # a hash field can be used without being in the schema
                 inputs[name] = name
         return inputs
 

@@ -84,11 +84,11 @@ def expanded(commands: Iterable[list[bytes]]) -> Iterator[list[bytes]]:
 
 
 def _snapshot_commands(version: int, payload: bytes) -> Iterator[list[bytes]]:
-    """Yield the commands that recreate the indexes in a Redis snapshot.
+    """Yield the commands that recreate the search indexes saved in a Redis snapshot.
 
-    An index that cannot be restored yields `FT._RESTOREIFNX SKIPPED name reason` instead. If the
-    encoding `version` is unknown, all indexes are skipped, and only their names are used.
+    For an index that cannot be restored, yield `FT._RESTOREIFNX SKIPPED name reason` instead.
     """
+    # With an unknown encoding, all indexes are skipped. They are decoded only for their names.
     unknown = (
         b"" if version in VERSIONS else unsupported(b"Index encoding version %d" % version).message
     )

@@ -80,13 +80,11 @@ class VectorIndex:
         deadline: Deadline,
         attributes: Mapping[str, bytes] | None = None,
     ) -> list[tuple[int, float]]:
-        """Return (document, distance) for the `k` documents in `allowed` nearest to `blob`.
+        """Return (document ID, distance) for the `k` documents nearest to the vector `blob`.
 
-        If `allowed` is None, all documents are allowed. `attributes` are the query's tuning
+        The result can exceed `k`, because it includes all ties for the last place. Only documents
+        in `allowed` are considered, or all if it is None. `attributes` are the query's tuning
         options, such as EF_RUNTIME.
-
-        Documents that tie with the k-th are included. The caller breaks ties by key, so that the
-        result does not depend on the shard count.
         """
         vector = self._query(blob)
         if attributes != self._attributes:
@@ -95,6 +93,7 @@ class VectorIndex:
         if k <= 0:
             return []
         probe = Probe(vector, k, math.inf, allowed, self._tuning, deadline)
+        # The caller breaks ties by key, so that the result does not depend on the shard count.
         return list(self._algorithm.search(probe).items())
 
     def within(

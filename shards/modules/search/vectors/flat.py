@@ -27,11 +27,11 @@ class Probe:
     deadline: Deadline
 
     def select(self, owners: Integers, distances: Distances) -> dict[int, float]:
-        """Return the documents that match the query, as {document: distance}, nearest first.
+        """Pick the query's results from candidate vectors, as {document ID: distance}.
 
-        `distances` has each candidate vector's distance, and `owners` its document ID. A document
-        with several vectors has the distance of its nearest one. A KNN query may get more than `k`
-        documents, because all that tie for the last place are included.
+        Candidate i belongs to the document `owners[i]`, and is `distances[i]` away from the query.
+        The results are ordered nearest first, and each document counts with its nearest vector. A
+        KNN query gets its `k` documents, plus any that tie for the last place.
         """
         if self.k is None:
             return nearest_owners(owners, distances, 0, self.radius)

@@ -14,6 +14,7 @@ from shards.modules.search.vectors.kernels import graph_metric
 from shards.modules.search.vectors.rows import DEAD, Rows, allowed_positions
 from shards.modules.search.vectors.space import Distances, Integers, Space
 
+# On 8,000 clustered vectors, recall was 0.85 with 10 candidates and 1.0 with 64.
 WIDTH_MIN = 64  # a narrower search loses recall and saves little of a query's total time
 WIDTH_MAX = 4096  # a traversal cannot be interrupted, so wider searches scan instead
 WIDTH_COST = 16  # one more candidate costs about as much as scanning this many rows
@@ -32,28 +33,24 @@ SCALARS = {
 
 
 class Graph:
-    """An HNSW graph of stored vectors, which are called rows.
+    """Stores vectors, and links them in an HNSW graph for approximate search.
 
-    A new row waits in a queue until it is inserted into the graph, so a search scans the queue too.
-    The graph only proposes candidates, whose distances are then computed as in a FLAT index. Its
-    nodes point into the rows' memory, so rows must stay in place until `unlink` frees the nodes.
+    A new vector is queued until `link_next` inserts it into the graph. Searches scan the queue too.
 
-    Searches still pass through a removed node until a new vector reuses it. Reuse breaks the paths
-    through that node, which can make other vectors unreachable. To repair this, each reuse advances
-    two round-robin sweeps over the rows:
-
-    - The repair sweep reinserts each row, unless it got a new vector since the previous pass.
-    - The lookup sweep, which is faster, searches for each row and reinserts it if it is not found.
+    A new vector reuses the node of a deleted one, if there is any. That breaks the paths through
+    the node, and can make other vectors unreachable. To repair the graph, call `repair_next` while
+    `repairs_due` is positive, and `look_up_next` while `lookups_due` is.
     """
 
     def __init__(self, space: Space) -> None:
         params = space.params
+        # The graph's nodes point into these rows, which must stay in place until `unlink`.
         self.rows = Rows(space)
-        self.unlinked = BitMap()
+        self.unlinked = BitMap()  # the rows that are queued for insertion
         self.repairs_due = 0
         self.lookups_due = 0
         self._hand = self._lookup_hand = 0
-        self._rewritten = BitMap()
+        self._rewritten = BitMap()  # rows reused since `repair_next` last visited them
         self._scalar = SCALARS[params.type]
         self._node_bytes = NODE_OVERHEAD_BYTES + 8 * params.m
         self._index = Index(
@@ -83,7 +80,7 @@ class Graph:
         self.rows.add(document, blobs)
         for row in self.rows.documents[document]:
             self.unlinked.add(row)
-            if row < count:
+            if row < count:  # it reuses a deleted vector's row and node
                 self._rewritten.add(row)
                 self.repairs_due = min(self.repairs_due + 1, count)
                 self.lookups_due = min(self.lookups_due + LOOKUPS_PER_REUSE, 2 * count)
@@ -98,7 +95,7 @@ class Graph:
                 self.unlinked.remove(row)
             else:
                 self._index.remove_one(row, False, 1)
-        self.rows.mark_dead(document)
+        self.rows.mark_dead(document)  # searches pass through the nodes until they are reused
 
     def link_next(self) -> None:
         """Insert one queued vector into the graph. O(EF_CONSTRUCTION log rows)."""
@@ -107,23 +104,21 @@ class Graph:
         self._index.add_many(key, vector, copy=False, threads=1, dtype=self._scalar)
 
     def repair_next(self) -> None:
-        """Queue the next stored vector (row) for reinsertion, to repair its links. O(1).
+        """Queue one vector for reinsertion into the graph, which gives it fresh links. O(1)
 
-        Successive calls cycle through all rows. A row that was overwritten since the previous cycle
-        is skipped, because the write already gives it new links.
+        Successive calls cycle through all stored vectors.
         """
         self.repairs_due -= 1
         row = self._hand = (self._hand + 1) % self.rows.count
-        if row in self._rewritten:
+        if row in self._rewritten:  # its new vector gets fresh links anyway
             self._rewritten.remove(row)
         elif self._index.remove_one(row, False, 1):
             self.unlinked.add(row)
 
     def look_up_next(self) -> None:
-        """Search for the next stored vector, to check that it is still reachable in the graph.
+        """Search for one stored vector, and queue it for reinsertion if it is not found.
 
-        If it is not, queue it for reinsertion. Successive calls cycle through all N vectors. O(log
-        N)
+        Successive calls cycle through all N vectors. O(log N)
         """
         self.lookups_due -= 1
         row = self._lookup_hand = (self._lookup_hand + 1) % self.rows.count
@@ -154,6 +149,7 @@ class Graph:
         if self.unlinked:
             waiting = np.asarray(self.unlinked.to_array(), np.int64)
             found = np.concatenate((found, self._allowed(waiting, probe)))
+        # The graph only proposes candidates. Their distances are computed as in a FLAT index.
         return rows.owners[found], rows.measure(found, probe.vector, probe.deadline)
 
     def check(self) -> None:

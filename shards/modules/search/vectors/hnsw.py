@@ -1,7 +1,8 @@
-"""Implements the HNSW vector index, which inserts new vectors into its graph in the background.
+"""Implements the HNSW vector index, and rebuilds its graph after many deletions.
 
-When more than half of the graph's vectors have been deleted, the rest gradually move to a new
-graph.
+A deleted vector keeps its memory until a new one reuses it. Once more than half of a graph's
+vectors are deleted, the graph is *retired*: its documents move to a new graph a few at a time, and
+then it is freed. Meanwhile, queries search both graphs.
 """
 
 from __future__ import annotations
@@ -19,14 +20,10 @@ LINKS_PER_QUERY_MAX = 16
 
 
 class Hnsw:
-    """The HNSW vector index, which inserts into its graph in the background.
+    """An approximate (HNSW) vector index, whose graph is built in the background.
 
-    Adding a vector only stores and queues it. `work` inserts the queued vectors into the graph, and
-    until then queries scan them.
-
-    When more than half of a graph's vectors have been deleted, the graph is retired, and its
-    documents move to a new graph a few at a time. Queries search both graphs. Both `work` and
-    `remove` move documents, so memory stays bounded even on a shard that is never idle.
+    `add` only stores and queues a vector, and `work` later inserts it into the graph. Queries also
+    scan the queue, so a new vector can be found at once.
     """
 
     def __init__(self, space: Space) -> None:
@@ -49,27 +46,21 @@ class Hnsw:
     def remove(self, document: int) -> None:
         """Remove a document's vectors from the index. O(vectors removed or moved)
 
-        After many deletions, the remaining vectors gradually move to a new graph. While that is in
-        progress, this also moves about MOVES_PER_REMOVAL vectors for each one that it removes. A
-        document's vectors always move together.
+        If the graph is being rebuilt, this also moves a few other documents to the new graph.
         """
         graph = self._current
         if self._retired and document in self._retired.rows.documents:
             graph = self._retired
         removed = len(graph.rows.documents[document])
         graph.remove(document)
+        # Advance the rebuild here too, so that memory stays bounded on a shard that is never idle.
         budget = removed * MOVES_PER_REMOVAL
         while budget > 0 and self._retired:
             budget -= self._drain(self._retired)
         self._retire_if_sparse()
 
     def work(self) -> bool:
-        """Do one step of background work on the graph, and return whether more remains.
-
-        In order of priority, a step inserts a queued vector, moves a document to the new graph
-        during a rebuild, or maintains the graph. Maintenance queues stored vectors for reinsertion,
-        to repair their links and keep them reachable.
-        """
+        """Do one step of building or repairing the graph. Return whether more work remains."""
         if self.backlog:
             self._current.link_next()
         elif self._retired:
@@ -117,10 +108,10 @@ class Hnsw:
             self._retired, self._current = self._current, Graph(self._space)
 
     def _drain(self, retired: Graph) -> int:
-        """Do one step of emptying `retired`, the old graph that the current one replaces.
+        """Move one document from the old graph `retired` to the current graph.
 
-        Move one document to the current graph or, if none is left, free one page of the old graph's
-        memory. Return the cost of the step, as an equivalent number of vectors moved.
+        If no document is left, free one page of the old graph's memory instead. Return the work
+        done, measured in vectors moved.
         """
         rows = retired.rows
         if rows.documents:

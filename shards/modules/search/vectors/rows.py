@@ -37,10 +37,9 @@ def allowed_positions(owners: Integers, allowed: AbstractBitMap) -> Integers:
 
 
 class Rows:
-    """Stores vectors as numbered rows, each of which belongs to a document.
+    """Stores vectors as numbered rows, and records which document each row belongs to.
 
-    The rows are in memory-mapped pages that never move. Growing therefore copies no vector, an HNSW
-    graph can point into the pages, and an unused page is returned to the OS.
+    Adding rows never moves the existing ones, so an HNSW graph can hold pointers to them.
     """
 
     def __init__(self, space: Space) -> None:
@@ -52,6 +51,7 @@ class Rows:
         self.page_rows = max(1, min(PAGE_BYTES_MAX // space.blob_bytes, PAGE_ROWS_MAX))
         self._gather_rows = max(1, min(GATHER_BYTES_MAX // space.blob_bytes, 4096))
         self._reads_in_place = space.params.type == "FLOAT32" and graph_metric("L2") != 0
+        # Memory-mapped, so that a page never moves, and goes back to the OS when it is freed.
         self._pages: list[mmap.mmap] = []
 
     @property
@@ -85,10 +85,9 @@ class Rows:
         return self.count - 1
 
     def remove(self, document: int) -> None:
-        """Remove a document's vectors, and fill each freed row with the last row in storage.
+        """Remove a document's vectors, and move the last rows into the gaps.
 
-        Moving a row also rebuilds the list of rows of the document that owns it. O(bytes removed +
-        total length of those lists)
+        O(bytes removed + number of vectors in the documents whose rows move)
         """
         moved: dict[int, dict[int, int]] = {}
         for row in sorted(self.documents.pop(document), reverse=True):
@@ -158,10 +157,10 @@ class Rows:
     def scan(
         self, query: Vectors, allowed: AbstractBitMap | None, deadline: Deadline
     ) -> tuple[Integers, Distances]:
-        """Compute the distance from `query` to every vector of the documents in `allowed`.
+        """Measure every vector's distance to `query`. Return (document IDs, distances).
 
-        Return two parallel arrays: each vector's document and its distance. If `allowed` is None,
-        all documents are allowed. O(the allowed rows) for a selective filter, and O(all rows)
+        Both arrays have one entry per vector. Unless `allowed` is None, only the vectors of those
+        documents are included. O(those vectors) if `allowed` is small, and O(all vectors)
         otherwise.
         """
         owners = self.owners[: self.count]

@@ -84,11 +84,12 @@ class Space:
         return self.validate(stored.tobytes())
 
     def measure(self, rows: Vectors, query: Vectors) -> Distances:
-        """Return the squared L2 distance, dot product or cosine distance of each row to `query`.
+        """Compare each vector in `rows` with `query`, and return the metric's raw values.
 
-        Pass the result to `distances` to get the values that RediSearch reports. Each row is
-        computed separately, so that its result does not depend on where it is in `rows`.
+        These are squared L2 distances, dot products or cosine distances. `distances` converts them
+        to the values that RediSearch reports.
         """
+        # The kernel handles each row separately, so its position does not affect its result.
         return np.asarray(self._kernel(rows, query, **self._options), np.float64).reshape(-1)
 
     def distances(self, measured: Distances) -> Distances:
