@@ -66,10 +66,10 @@ def random_command(rng):
 
 
 def comparable(command, raw, resp, approximately=float):
-    """Return the parts of a raw reply that must be equal on both servers.
+    """Return the parts of a raw reply that must be equal on shardis and Redis.
 
-    This drops what depends on the HNSW graph, on randomness or on the order of ties. Scores are
-    passed through `approximately`, since their rounding depends on the order of summation.
+    What depends on the HNSW graph, on randomness or on the order of ties is left out.
+    `approximately` wraps each VSIM score, so that the caller can allow for rounding errors.
     """
     if raw.startswith(b"-"):
         return raw.lower()  # Redis spells these commands in upper case
@@ -93,6 +93,7 @@ def comparable(command, raw, resp, approximately=float):
     assert scores == sorted(scores, reverse=True)
     if "TRUTH" not in command or 99 not in command:
         return raw[:1], len(rows)
+    # The rounding of a score depends on the order of summation.
     return raw[:1], {name: [approximately(float(score)), rest] for name, score, *rest in rows}
 
 

@@ -1,7 +1,7 @@
-"""Each command wakes the same blocked clients as in Redis, with the same replies.
+"""Tests that each command wakes the same blocked clients as in Redis, with the same replies.
 
-Redis 7.2 runs a woken client's command again. Earlier versions served such clients differently and
-in another order, so the oracle (SHARDIS_ORACLE) must be Redis 7.2.
+SHARDIS_ORACLE must name a Redis 7.2 binary to compare with. Earlier versions serve blocked clients
+differently, and in another order.
 """
 
 from __future__ import annotations

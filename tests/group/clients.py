@@ -1,10 +1,9 @@
-"""Clients that connect to the group's `primary-port` and record the outcome of each write.
+"""Clients that keep writing during failovers, to detect lost, repeated or partial writes.
 
-Every write appends a unique ID to a list, or to two lists in a transaction. Each writer has its own
-keys, so a stalled shard delays only some writers.
+Each write appends a unique ID to a list, or to two lists in a transaction. The client records
+whether it was acknowledged. `Clients.check` later compares these records with the lists.
 
-There are also blocking consumers. Half of them move jobs between two lists with BLMOVE. The other
-half wait in BRPOP, so that `Clients.probe` can check that no pushed item is lost.
+Other clients block in BLMOVE or BRPOP, to test that no pushed item is lost.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from tests.support.patience import until
 from tests.support.resp_client import RespClient, encode, parse
 
 PAUSE_SECONDS = 0.04
+# Each writer appends to its own lists, so that a stalled shard delays only some writers.
 TARGETS = [
     *([f"list:{number}"] for number in range(6)),
     ["pair:a", "pair:b"],
@@ -38,11 +38,11 @@ class Outcome(enum.Enum):
 
 
 def violations(outcomes, lists, may_lose):
-    """Yield a message for each way in which one client's writes were lost or wrongly applied.
+    """Yield error messages if one client's writes were lost or wrongly applied.
 
-    Each write appends a unique ID to every list of that client. `lists` has their final contents,
-    and `outcomes` maps each ID to its `Outcome`. With `may_lose`, acknowledged writes may be
-    missing unless WAIT confirmed them.
+    `outcomes` maps each ID that the client pushed to its `Outcome`. `lists` has the final contents
+    of the lists that it pushed them to. With `may_lose`, only the writes that WAIT confirmed have
+    to be present.
     """
     if any(other != lists[0] for other in lists):
         yield "a transaction ran in part"
@@ -162,10 +162,10 @@ class Clients(contextlib.ExitStack):
         self._is_paused = False
 
     def check(self, primary, may_lose):
-        """Assert that the primary has the clients' writes, with none lost, repeated or torn.
+        """Assert that no write on `primary` was lost, repeated or applied only in part.
 
-        The clients must be paused. With `may_lose`, acknowledged writes may be missing unless WAIT
-        confirmed them. The caller compares the replicas with the primary.
+        Call this inside `paused()`. With `may_lose`, only the writes that WAIT confirmed or an
+        earlier check found have to be present.
         """
         keys = [*itertools.chain(*TARGETS), "done"]
         with connect(primary.host) as client:

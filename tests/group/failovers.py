@@ -1,8 +1,11 @@
-"""Test steps that cause an unplanned failover.
+"""Test steps that cause an unplanned failover in a group of one primary and two replicas.
 
-A `@fault` is a general failure, such as a crash or a network partition. A `@schedule` is an exact
-sequence of failures that tests one rule in replication/election/rules.py, and is named after it. It
-loses acknowledged writes if that rule is disabled, and must lose none otherwise.
+There are two kinds of steps:
+
+- A `@fault` is a general failure, such as a crash or a network partition.
+- A `@schedule` is an exact sequence of failures that tests one safety rule of elections. It loses
+  acknowledged writes if that rule is disabled, and must lose none otherwise. It has the name of its
+  rule in replication/election/rules.py.
 
 At the start of a schedule, A is the primary, and B and C are the replicas.
 """
@@ -139,16 +142,18 @@ def await_event(run, event):
 
 @contextlib.contextmanager
 def during_election(run):
-    """Run the `with` block in the middle of an election that primary A has not noticed.
+    """Make the sentinels start a failover, and run the `with` block before it completes.
 
-    Replicas B and C have already reported their state to the sentinel that leads the election. C
-    will be promoted once A's lease (the time for which it may still serve reads) has expired.
+    During the block, the old primary A is unaware of the failover, and can still send writes to
+    replica B. Replica C gets none of them, but is about to be promoted.
     """
     a, (b, c) = run.primary, run.replicas
     with contextlib.ExitStack() as to_c, a.muted(b, FROM_SERVER), a.muted(c, FROM_SERVER):
         link_to_b = a.streaming(b)
         to_c.enter_context(a.streaming(c))
         await_event(run, "+elected-leader")
+        # Let B and C report their state to the leading sentinel. It promotes C only once A's lease,
+        # the time for which A may still serve reads, has expired.
         time.sleep(0.7)
         to_c.close()
         with link_to_b:
@@ -157,10 +162,10 @@ def during_election(run):
 
 @schedule
 def fence(run):
-    """Keep the old primary streaming writes to one replica during an election.
+    """Check that a replica stops acknowledging writes once it has joined an election.
 
-    That replica has already reported its state to the election's leader. It must not acknowledge
-    the new writes, because the other replica wins the election without them.
+    The old primary keeps sending writes to replica B, while replica C is promoted without them. Any
+    of these writes that B acknowledged would be lost.
     """
     with during_election(run):
         await_successor(run.replicas[1])
@@ -186,11 +191,11 @@ def quorum(run):
 
 @schedule
 def epoch_order(run):
-    """Check that an election prefers a newer epoch to a higher replication offset.
+    """Check that a server with the latest primary's writes beats one with a higher offset.
 
-    The primary A is cut off from its replicas, and receives a large write that they never get.
-    Replica B is promoted, takes writes and dies. Replica C, which has B's writes, must then win
-    against A.
+    1. The primary A is cut off from its replicas. A large write then puts its offset far ahead.
+    2. Replica B is promoted, replicates some writes to replica C, and dies.
+    3. A is reachable again. C must win the election against it, or B's writes are lost.
     """
     a = run.primary
     with a.cut_from(*run.replicas):
@@ -206,10 +211,12 @@ def epoch_order(run):
 
 @schedule
 def first_byte(run):
-    """Check that a replica cannot win an election just because it has begun to sync new data.
+    """Check that a replica does not count as up to date as soon as it starts to sync.
 
-    Replica C misses writes from the primary A. A freezes, and C starts to sync from the new primary
-    B. Then B dies and A resumes, so C competes with A while it still lacks those writes.
+    1. Replica C misses some writes of the primary A.
+    2. A freezes, and replica B is promoted. C starts to sync from B, over a slow link.
+    3. B dies before C has caught up, and A resumes.
+    4. A must win the election against C, or those writes are lost.
     """
     a, (b, c) = run.primary, run.replicas
     with c.throttled():
@@ -248,9 +255,9 @@ def abstain(run):
 def remember(run):
     """Check that a replica does not return to the old primary if it restarts mid-election.
 
-    By joining the election, replica B promises to stop replicating from the old primary. B then
-    restarts while the promotion of replica C is delayed. If B forgot its promise, it would
-    acknowledge new writes from the old primary, which C lacks.
+    1. Replica B joins an election, and so promises to stop replicating from the primary A.
+    2. B restarts while the promotion of replica C is delayed.
+    3. B must keep its promise. Otherwise it acknowledges new writes from A, which C lacks.
     """
     a, (b, c) = run.primary, run.replicas
     c.ask_sentinel("SET", "main", "quorum", 3)  # so that B's sentinel leads

@@ -63,11 +63,10 @@ class Histories(contextlib.ExitStack):
                         job(client, random, f"{threading.get_native_id()}:{next(self._ids)}")
 
     def _attempt(self, call, *arguments):
-        """Time `call()`, and return it as an Operation that holds its result.
+        """Run `call()`, and return an Operation with its start time, end time and result.
 
-        `arguments` fill the Operation's fields after `start` and `end`. If no reply arrives, `end`
-        is infinite. After an error reply, return None, since a refused command must have had no
-        effect.
+        `arguments` are the Operation's `name` and, optionally, its `value` and `expected`. If no
+        reply arrives, the end time is infinite. Return None if the reply is an error.
         """
         start = time.monotonic()
         try:
@@ -77,7 +76,7 @@ class Histories(contextlib.ExitStack):
             return Operation(start, math.inf, *arguments)
         except redis.ResponseError as error:
             self.errors[str(error).rpartition("error: ")[2][:40]] += 1
-            return None
+            return None  # a refused command must have had no effect
         return Operation(start, time.monotonic(), *arguments)._replace(result=result)
 
     def _record(self, key, call, *arguments):
@@ -119,12 +118,10 @@ class Histories(contextlib.ExitStack):
         self._record("queue", call, "pop", None, keys[1])
 
     def _lock(self, client, random, id):
-        """Try to acquire the key "lock" with SET NX, or release it if this thread already holds it.
-
-        `id` is the value to set, "<thread ID>:<unique number>". The prefix lets a thread recognize
-        its own lock, even if the reply to the SET that acquired it was lost.
-        """
+        """Try to lock by setting the key "lock" to `id`, or unlock if this thread holds it."""
         holder = self._record("lock", lambda: client.set("lock", id, nx=True, get=True), "cas", id)
+        # `id` starts with the thread ID, so a thread recognizes its own lock even if the reply to
+        # the SET that acquired it was lost.
         if holder is None or not holder.startswith(f"{threading.get_native_id()}:"):
             return
 

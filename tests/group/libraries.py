@@ -119,11 +119,12 @@ class Libraries(contextlib.ExitStack):
     def _await_jobs(self, client, enqueued, added):
         """Wait until the RQ jobs in `enqueued` and the BullMQ jobs in `added` have run.
 
-        RQ never runs a job if a worker dequeues it but misses the reply. Such a job is excused, as
-        long as it is still in RQ's intermediate queue or its started or failed registry.
+        An RQ job need not have run if a worker has dequeued it and RQ still keeps track of it.
         """
 
         def missing():
+            # RQ never runs a job if a worker dequeues it but misses the reply. The job then stays
+            # in the intermediate queue, or in the registry of started or failed jobs.
             places = client.pipeline().lrange("rq:queue:default:intermediate", 0, -1)
             places.zrange("rq:wip:default", 0, -1).zrange("rq:failed:default", 0, -1)
             kept = re.findall(r"job-(\d+)", str(places.execute()))

@@ -1,8 +1,13 @@
-"""A linearizability checker for one object, and models of a register and a queue.
+"""Checks that the recorded operations on one register or queue are linearizable.
 
-The checker goes through the history in time order, and tracks every state that the object could be
-in. With each state, it records which of the in-flight operations have already taken effect. If no
-possible state is left, the history is not linearizable. Written values must be unique.
+That means that they could have run one at a time, each at some instant between its request and its
+reply.
+
+The checker goes through the requests and replies in time order, and tracks every state that the
+object could be in. Each reply rules out the states that cannot explain it. If no state is left, the
+history is not linearizable.
+
+No two writes in a history may write the same value.
 """
 
 from __future__ import annotations
@@ -49,10 +54,10 @@ def queue(state, operation):
 
 
 def resolved(history):
-    """Yield the operations, giving an end time to each write that got no reply.
+    """Yield the operations in `history`, with an end time for writes that got no reply.
 
-    Such a write ends at the same time as the first operation that returned its value. If no
-    operation returned the value, the write is dropped.
+    For example, if SET x got no reply but a GET returned x, the SET must have taken effect by the
+    end of that GET. A write without a reply is dropped if no operation returned its value.
     """
     seen = {}
     for one in sorted(history, key=lambda one: one.end, reverse=True):
@@ -73,6 +78,7 @@ def first_violation(model, history):
     operations = list(resolved(history))
     events = [(one.start, False, at) for at, one in enumerate(operations)]
     events += [(one.end, True, at) for at, one in enumerate(operations)]
+    # A configuration is a possible state, plus the in-flight operations that it already reflects.
     in_flight, configurations = set(), {(None, frozenset())}
     for _, is_end, at in sorted(events):
         if not is_end:

@@ -1,8 +1,10 @@
-"""Simulates three machines that each run a server and a sentinel, as one replication group.
+"""Simulates three machines on one host, to test failovers under network and disk faults.
 
-Each machine has its own network namespace and volume. The config files are read from
-docs/availability.md. The thread that starts the group also moves to a new network namespace, from
-which it can reach only these machines.
+Each machine runs a server and a sentinel, configured as in docs/availability.md. It has its own
+network namespace and its own tmpfs volume.
+
+The thread that calls `Group.start` also moves to a new network namespace. It can reach only these
+machines until the group is closed.
 """
 
 from __future__ import annotations
@@ -240,10 +242,10 @@ class Machine:
     def muted(self, towards, selector=""):
         """Return a context manager that drops this machine's packets to the machine `towards`.
 
-        `selector` is an `ip rule` selector that limits which packets are dropped. Connections stay
-        open. TCP does not back off while the packets are dropped, so traffic resumes promptly after
-        the block.
+        Connections stay open, and resume promptly after the block. `selector` limits which packets
+        are dropped, in the syntax of `ip rule`, such as "sport 6379".
         """
+        # With a blackhole rule, TCP does not back off while its packets are dropped.
         return self._rule(f"to {towards.host} {selector} blackhole", 10_000)
 
     def streaming(self, replica):

@@ -1,7 +1,8 @@
-"""Apply a sequence of operations and failures to a group of servers and sentinels.
+"""Tests that a primary and two replicas keep their data through maintenance and failures.
 
-The group has test data, active clients and a continuous backup. The data is checked after each
-step, and a seed determines the random choices.
+A run loads test data, and starts clients and a continuous backup. It then applies steps from
+steps.py, such as a rolling restart, and checks the data after each one. Finally, it restores the
+backup and checks that too. A seed determines the random choices.
 """
 
 from __future__ import annotations
@@ -41,13 +42,13 @@ def fill(primary, megabytes):
 
 
 def digests(host):
-    """Return {key: digest of its value} for the server on `host`.
+    """Return {key: digest of its value} for database 0 of the server on `host`.
 
-    An extra entry, "databases", lists the non-empty databases. The keys are digested in batches,
-    because one DEBUG DIGEST could block the server for long enough to cause a failover.
+    An extra entry, "databases", lists the non-empty databases.
     """
     keys = ask(host, PORT, "KEYS", "*")
     found = {"databases": re.findall(r"db\d+", ask(host, PORT, "INFO", "keyspace"))}
+    # A single DEBUG DIGEST could block the server for long enough to cause a failover.
     for first in range(0, len(keys), DIGEST_KEYS):
         batch = keys[first : first + DIGEST_KEYS]
         found.update(zip(batch, ask(host, PORT, "DEBUG", "DIGEST-VALUE", *batch), strict=True))
@@ -143,11 +144,11 @@ class Run:
 
 
 def run(directory, seed, steps, megabytes, *, is_sync=False):
-    """Start a primary and two replicas, each with a sentinel, and run `steps` under load.
+    """Start a primary and two replicas, run `steps` under load, and check the data after each.
 
-    `steps` lists step names, and `megabytes` is the size of the initial data. The data is checked
-    after each step. With `is_sync`, the servers use min-sync-replicas 1. Otherwise the clients
-    confirm writes with WAIT.
+    `steps` has names from STEPS, such as "rolling_restart". `megabytes` is the size of the initial
+    data. With `is_sync`, replication is synchronous (`min-sync-replicas 1`). Otherwise some clients
+    confirm their writes with WAIT.
     """
     with Group() as group:
         this = Run(seed, group, is_sync)

@@ -1,8 +1,12 @@
-"""Operations and failures to apply to a healthy group while its clients keep writing.
+"""Test steps to apply to a healthy primary and its two replicas while clients keep writing.
 
-A routine operation must lose no acknowledged write. A failure may lose acknowledged writes, but
-none that `WAIT 2` confirmed. With min-sync-replicas, it takes several failures at once to lose any
-acknowledged write.
+There are two kinds of steps:
+
+- A `@routine` step, such as a rolling restart, must lose no acknowledged write.
+- A `@failure` step, such as killing the primary, may lose writes unless `WAIT 2` confirmed them.
+
+With synchronous replication (`min-sync-replicas`), a step may lose acknowledged writes only if it
+causes several failures at once.
 """
 
 from __future__ import annotations
@@ -93,8 +97,7 @@ def resize(run):
 def reshape(run):
     """Change the primary's shard count, and wait until all servers have the same count.
 
-    Half the time, a replica is also promoted before the wait. The replicas resize by themselves,
-    because this step sets `shards auto` on every server.
+    Half the time, a failover is started right after the change.
     """
 
     def counts():
@@ -102,6 +105,7 @@ def reshape(run):
         return {one["shards"] if one["shape_resizing"] == "0" else None for one in found}
 
     for machine in run.group.machines:
+        # With `shards auto`, a replica adopts its primary's shard count.
         insist(machine, "CONFIG", "SET", "shards", "auto")
     count = run.random.choice(sorted({"1", "2", "3"} - {run.primary.info("shards")["shards"]}))
     insist(run.primary, "DEBUG", "RESHAPE", count)

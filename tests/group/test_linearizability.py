@@ -63,10 +63,9 @@ def has_an_order(model, history):
 
 
 def random_history(random, model):
-    """Return a random history of five concurrent operations, which may not be linearizable.
+    """Return five random, overlapping operations, which may or may not be linearizable.
 
-    `model` is `register` or `queue`. The history starts out correct. Then some operations get the
-    result of another one, and a register write may lose its reply.
+    `model` is `register` or `queue`.
     """
     history, state = [], None
     for at in range(5):
@@ -75,9 +74,11 @@ def random_history(random, model):
         one = op(at - 2 * random.random(), at + 2 * random.random(), name, value, expected=state)
         state, result = model(state, one)
         history.append(one._replace(result=result))
+    # The history is correct so far. Now give some operations the result of another one.
     for one, other in itertools.permutations(range(5), 2):
         if history[one].name == history[other].name and random.random() < 0.2:
             history[one] = history[one]._replace(result=history[other].result)
+    # A write may also lose its reply.
     if model is register and (lost := history[random.randrange(5)]).value:
         history[history.index(lost)] = lost._replace(end=NEVER, result=ANY)
         seen = {one.result for one in history}

@@ -66,9 +66,13 @@ class Trial(Run):
 def trial(directory, seed=0, *, is_sync=True, pause=0.1, node_path=None, **options):
     """Start three replicated servers and their clients, and yield the `Trial`.
 
-    On exit, check the operations that the clients recorded. `pause` is a client's mean time between
-    operations, in seconds. `is_sync` sets `min-sync-replicas` to 1. `node_path` is the NODE_PATH
-    for BullMQ; if given, RQ, BullMQ and redis-py workloads run too. `options` go to `Group`.
+    On exit, raise BrokenPromise if the clients saw inconsistent results, such as a lost write.
+
+    - `is_sync` makes replication synchronous (`min-sync-replicas 1`).
+    - `pause` is a client's mean time between operations, in seconds.
+    - `node_path` is the directory where BullMQ is installed. If it is given, BullMQ, RQ and
+      redis-py workloads run too.
+    - `options` are passed to `Group`.
     """
     if shutil.which("haproxy") is None:
         pytest.skip("haproxy is not installed")

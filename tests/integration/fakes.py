@@ -1,16 +1,15 @@
-"""A server with a real router, but fake workers and shards. Run it as a script:
+"""Runs the real router with fake workers and shards, so that it can be tested on its own.
 
-    python fakes.py COMMAND-LINE-OF-SHARDIS-SERVER...
+Run this file as a script, with the arguments of shardis-server. A test can then connect to a fake
+worker, and send it these lines:
 
-A fake worker accepts connections, and handles these lines:
+    admin ARG...  Pass the command ARG... to the router, and return its reply.
+    last ARG...   Like `admin`, but the worker exits when the router next asks it to finish its
+                  running commands.
+    topology      Return the worker's copy of the topology, as JSON.
+    config NAME   Return the worker's copy of that setting, as JSON.
 
-    admin ARG...  Pass an admin command to the router. Any RESP command is passed on too.
-    last ARG...   Like `admin`, but exit when the router asks the worker to finish its running
-                  commands (a `settle` request). Use an admin command that triggers this.
-    topology      Reply with the latest topology.
-    config NAME   Reply with the worker's copy of that setting.
-
-It answers any other line with its own index and pid.
+A command in RESP is treated like `admin`. Any other line returns the worker's index and pid.
 """
 
 from __future__ import annotations

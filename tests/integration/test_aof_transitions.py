@@ -40,11 +40,12 @@ def values(server, *keys):
 
 
 def commit_without_redo(client, data):
-    """Start a cross-shard transaction, and return once its write to key `a` is in the AOF.
+    """Send a cross-shard transaction that crash recovery cannot run a second time.
 
-    `data` is the server's data directory. The part on `a`'s shard includes SPOP, which is random.
-    If that part is lost, recovery therefore cannot rebuild it by running the commands again.
+    Return once its write to the key `a` is in the AOF, without reading EXEC's reply. `data` is the
+    server's data directory.
     """
+    # SPOP is random, so running these commands again could give a different result.
     writes = "SET b committed", "SADD {a}set x y", "SPOP {a}set", "SET a committed"
     commands = "MULTI", *writes, "CONFIG GET port", "DBSIZE"  # these rule out the fast paths
     client.pipeline([command.split() for command in commands])

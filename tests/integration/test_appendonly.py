@@ -321,10 +321,9 @@ def test_a_log_counts_from_its_first_base_on(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_server_that_ends_before_the_first_base_begins_again(tmp_path: Path, shards: int) -> None:
-    """If the server stops during its first AOF rewrite, a restart loads the newer snapshot.
+    """If the server stops before a newly enabled AOF is written, a restart loads the RDB file.
 
-    The first rewrite is the one that `CONFIG SET appendonly yes` starts. Regression: a restart with
-    `appendonly yes` loaded a stale AOF, or nothing at all.
+    Regression: a restart with `appendonly yes` loaded a stale AOF, or nothing at all.
     """
     with started(ours(tmp_path, *LOGGED, shards=shards)) as server, server.client() as client:
         client.pipeline([("SET", name, "old") for name in "abcd"])
@@ -394,11 +393,10 @@ def test_slots_go_back_with_the_logs_to_an_earlier_moment(tmp_path: Path) -> Non
 
 
 def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
-    """After CONFIG SET dir, the AOF is still found, both before and after a rewrite moves it.
+    """No restart loses data after CONFIG SET dir, which moves the AOF only at the next rewrite.
 
-    Regression: a restarted shard looked for its AOF in the new directory, and lost all its data. A
-    whole server also lost its data if it started in the new directory before the rewrite, or in the
-    old directory after it.
+    A restarted shard must find the AOF both before and after that rewrite. So must a whole server,
+    whether it starts in the old directory or in the new one.
     """
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
@@ -435,18 +433,16 @@ def test_a_log_stays_where_it_is_until_it_is_rewritten(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("begins", [False, True])
 def test_slots_that_moved_without_the_log_lose_nothing_of_it(tmp_path: Path, begins: bool) -> None:
-    """Moving slots while the AOF is off does not lose their keys when the old AOF is loaded.
+    """A restart loads all keys of an old AOF, even if slots moved after it was switched off.
 
-    Regression: the keys were still in their previous shard's AOF, and that shard dropped them on
-    restart. If `begins` is true, the AOF is switched on again before the restart, but its first
-    rewrite never finishes.
+    Regression: a shard dropped the keys in its AOF whose slots had since moved to another shard.
     """
     with started(ours(tmp_path, *LOGGED, shards=2)) as server, server.client() as client:
         write_something(client, 1)
         before = digest(server)
         assert client.call("CONFIG", "SET", "appendonly", "no") == b"+OK\r\n"
         shardctl(server, "move", "0-4000", "--to", 1).check_returncode()
-        if begins:  # its first base is never complete
+        if begins:  # switch the AOF on again, with a first rewrite that never finishes
             client.call("CONFIG", "SET", "rdb-key-save-delay", 100_000_000)
             assert client.call("CONFIG", "SET", "appendonly", "yes") == b"+OK\r\n"
     with started(ours(tmp_path, *LOGGED, shards=2)) as server:

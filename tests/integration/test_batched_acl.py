@@ -18,10 +18,10 @@ SCRIPT = (
 
 
 def run_together(server, keys_read):
-    """Send one script per key in `keys_read`, and return the replies and the ACL LOG.
+    """Make several clients each run a script at the same time, as a user with limited keys.
 
-    Each script reads its key, and comes from a separate client. The worker is stopped while they
-    are sent, so that they all reach it at once.
+    Client n's script reads `keys_read[n]`, but the ACL allows only the keys a and b. Return the
+    list of replies, and the reply to ACL LOG.
     """
     (worker,) = server.worker_pids().values()
     with ExitStack() as stack:
@@ -30,7 +30,7 @@ def run_together(server, keys_read):
         clients = [stack.enter_context(server.client()) for _ in keys_read]
         for number, client in enumerate(clients):
             client.call("HELLO", 2, "AUTH", "app", "x", "SETNAME", f"client{number}")
-        os.kill(worker, signal.SIGSTOP)
+        os.kill(worker, signal.SIGSTOP)  # so that it reads all the scripts at once
         try:
             for client, key in zip(clients, keys_read, strict=True):
                 client.send(encode("EVAL", SCRIPT, 2, "a", "b", key))

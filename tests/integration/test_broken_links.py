@@ -1,7 +1,7 @@
-"""A worker that disconnects from a shard after a protocol error is reconnected to it.
+"""Tests that a worker is reconnected to a shard after a protocol error on their connection.
 
-No real shard sends invalid bytes, so the error is simulated. The tests start a patched server in
-which DEBUG PAUSE-CRON makes every worker disconnect from shard 0.
+A real shard never causes such an error. So the tests patch the server: DEBUG PAUSE-CRON makes every
+worker close its connection to shard 0, as it would after the error.
 """
 
 from __future__ import annotations

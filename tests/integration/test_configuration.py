@@ -116,10 +116,9 @@ KEPT = frozenset({"port", "tls-port", "requirepass", "timeout", "maxclients"})
 
 @pytest.mark.parametrize("tls", [False, True])
 def test_a_wrong_value_of_any_directive_is_an_answer_and_no_traceback(tls: bool) -> None:
-    """CONFIG SET never causes a traceback, whatever odd value a directive is given.
+    """CONFIG SET accepts an odd value or replies with an error, but never logs a traceback.
 
-    It must either accept the value or reply with an error. The directives that only shardis has are
-    tested too. The tls-* ones are tested with TLS enabled.
+    With `tls`, the tls-* directives are tested. Otherwise the rest are.
     """
     server = Shardis(
         Configuration(

@@ -1,7 +1,7 @@
-"""Messages and reads per command do not grow with the number of workers and shards.
+"""Tests that a command costs no more when the server has more workers and shards.
 
-The tests use counters, not timings. They send one command at a time, so that batching cannot hide
-work that is done for every process.
+The cost is the number of messages between the server's processes, and of the system calls that read
+them. It is measured one command at a time, because batching would hide extra messages.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SLACK = 0.1  # per step, for INFO itself and for a message that takes two reads
 
 
 class Shape:
-    """A server, with one connection to each of its workers."""
+    """A running server, with one client connected to each worker, for measuring command costs."""
 
     def __init__(self, server, stack: contextlib.ExitStack, workers: int) -> None:
         self.server = server

@@ -98,10 +98,10 @@ def test_what_was_answered_survives(tmp_path: Path, shards: int, policy: str, vi
 
 @pytest.mark.parametrize("change", ["RENAME", "SPOP"])
 def test_what_can_t_be_run_again_is_whole_or_absent(tmp_path: Path, change: str) -> None:
-    """A cross-shard transaction stays atomic if a shard is killed before committing its part.
+    """A cross-shard RENAME, or a script with SPOP, stays atomic if a shard dies before commit.
 
-    The commands are ones that recovery cannot simply run again. RENAME would need the other shard's
-    value again, and SPOP would pick different members.
+    Recovery cannot repair these by running them again on that shard. RENAME needs a value from the
+    other shard, and SPOP would pick different members.
     """
     loop = "for i = 1, 2e7 do end return 1"
     here, there = keys_of(3, 2)

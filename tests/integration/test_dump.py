@@ -1,7 +1,7 @@
-"""DUMP payloads of shardis and redis-server are identical or equivalent.
+"""Tests that DUMP and RESTORE are compatible with redis-server, for all types and encodings.
 
-Both servers get the same data, in all types and encodings. Values with a defined order are compared
-byte for byte. The others are restored on the other server and compared by digest.
+Both servers get the same data, and each must restore the other's payloads to the same values.
+Payloads that are deterministic must also be equal byte for byte.
 """
 
 from __future__ import annotations

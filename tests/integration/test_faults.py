@@ -1,10 +1,10 @@
-"""Server processes die or stall while clients are using the server.
+"""Tests what clients see when a server process dies or stalls.
 
-These are black-box tests: they check only what clients see, and know only the server's pids. A
-shard's keys are found by stopping the shard and seeing which keys get no reply.
+The main rule is that a command must never run after its client was told that it failed. To check
+this, each write sets a new key, and a killed shard restarts empty. A key that exists although its
+write failed shows a violation.
 
-A restarted shard must never execute a command after the client was told that it failed. Shards
-restart empty and each write uses a fresh key, so such a command would leave its key behind.
+The tests know nothing of the server's internals except its pids.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ StartServer = Callable[..., Shardis]
 
 def tags_by_shard(server: Shardis, each: int = 2) -> dict[int, list[bytes]]:
     """Return at least `each` hash tags for every shard, by shard index."""
+    # Stop each shard in turn, and see which tags get no reply.
     pids = server.shard_pids()
     found: dict[int, list[bytes]] = {index: [] for index in pids}
     for index, pid in pids.items():
@@ -111,11 +112,10 @@ def bystanders(server: Shardis, keys: list[bytes]) -> Iterator[None]:
 
 
 def await_service(server: Shardis, tag: bytes, since: float) -> dict[bytes, bytes]:
-    """SET new keys prefixed with `tag` until one succeeds, and return each key's reply.
+    """SET new keys that start with `tag` until one succeeds, and return {key: reply}.
 
-    Fail if that takes more than TIMEOUT_SECONDS from the monotonic time `since`. A reply may be
-    DISCONNECTED: a client that writes before the server notices a crash loses its connection, as do
-    the clients with writes in flight.
+    The reply is DISCONNECTED if the server closed the connection. Fail if no SET succeeds within
+    TIMEOUT_SECONDS of the monotonic time `since`.
     """
     told: dict[bytes, bytes] = {}
     while True:
@@ -124,6 +124,7 @@ def await_service(server: Shardis, tag: bytes, since: float) -> dict[bytes, byte
             try:
                 told[key] = client.call("SET", key, "v", timeout=TIMEOUT_SECONDS)
             except ConnectionError:
+                # The write was sent before the server noticed the crash.
                 told[key] = DISCONNECTED
         assert told[key] in (OK, LOADING, DISCONNECTED)
         assert time.monotonic() - since < TIMEOUT_SECONDS, "it takes too long to serve again"

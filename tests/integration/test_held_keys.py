@@ -1,7 +1,7 @@
-"""A cross-shard command locks its keys, so concurrent writes to them are not lost.
+"""Tests that no write is lost when it races with a cross-shard command on the same key.
 
-Client threads pipeline cross-shard commands and plain writes on the same keys, to overlap as much
-as possible. At the end, each acknowledged element must exist exactly once.
+For example, some clients add unique members to sets while others SMOVE members between those sets.
+At the end, each acknowledged member must exist exactly once.
 """
 
 from __future__ import annotations
@@ -363,8 +363,8 @@ def test_a_key_looks_the_same_after_it_was_lent(
 ) -> None:
     """A key keeps its encoding and TTL when it is copied or moved to another shard.
 
-    This holds even if the encoding limits change after the command `made` has created the key.
-    `before` selects the initial limits: 0 for low, 1 for high.
+    The command `made` creates the key. The encoding limits are then raised (`before` is 0) or
+    lowered (`before` is 1), so that a value that was rebuilt could get another encoding.
     """
     key, target, absent = keys_of(shards, 3)
     with server.client() as client:

@@ -21,11 +21,10 @@ TLS_BYTES_EACH_MAX = 80 << 10
 
 
 def bytes_each(server: Shardis, count: int, most: int, *, used: bool) -> float:
-    """Connect `count` idle clients, and return the server's memory growth per client.
+    """Connect `count` idle clients, and return the server's memory growth per client, in bytes.
 
-    Each client sets its name. With `used`, it also sends a sizable pipeline. Buffers are released
-    after a delay, so wait up to SETTLED_SECONDS for the growth to fall below `most` bytes per
-    client.
+    With `used`, each client sends a pipeline before it goes idle. Wait up to SETTLED_SECONDS for
+    the result to fall below `most`.
     """
     with server.client(timeout=60.0) as client:
         client.call("SET", "k", b"v" * 1000)
@@ -42,6 +41,7 @@ def bytes_each(server: Shardis, count: int, most: int, *, used: bool) -> float:
             assert client.call("CLIENT", "SETNAME", f"client-{number}") == b"+OK\r\n"
             if used:
                 client.pipeline([("GET", "k")] * 60)
+        # The server frees an idle client's buffers only after a delay.
         deadline = time.monotonic() + SETTLED_SECONDS
         while (after := processes.memory_bytes(pids, "Pss")) >= before + count * most:
             if time.monotonic() > deadline:

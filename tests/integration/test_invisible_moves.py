@@ -115,10 +115,10 @@ SLOW_PUSH = "for _ = 1, 1e8 do end return redis.call('RPUSH', KEYS[1], 'element'
 
 
 def test_a_pop_that_a_move_resumes_waits_for_the_end_of_a_pause(server: Shardis) -> None:
-    """A BLPOP that is retried after a slot migration must not pop during CLIENT PAUSE.
+    """A blocked BLPOP does not pop during CLIENT PAUSE, even if one of its keys migrates.
 
-    A slow script pushes the element that the BLPOP is waiting for. Both the migration and CLIENT
-    PAUSE start while that script is still running.
+    The server runs the BLPOP again after the migration. By then a slow script has pushed an
+    element, and the pause has begun.
     """
     for shard in (1, 0, 1):
         with blocked(server, ["BLPOP a b 0"]) as (popper,), server.client(60) as admin:
@@ -156,10 +156,10 @@ def test_pops_that_a_pause_postpones_keep_their_order(server: Shardis) -> None:
 
 
 def test_a_pop_that_a_pause_postpones_is_not_lost_in_a_demotion() -> None:
-    """An element is not lost if the server becomes a replica while a BLPOP for it is paused.
+    """An element stays in its list if REPLICAOF unblocks the clients that were about to pop it.
 
-    The element is pushed just as CLIENT PAUSE begins, so the blocked clients cannot pop it yet. It
-    must stay in its list, even if the first of those clients disconnects during the pause.
+    One transaction pushes the element and starts CLIENT PAUSE, so the blocked clients cannot pop it
+    yet. During the pause, the first of them disconnects, and the server becomes a replica.
     """
     with (
         running("--auto-unite", "no", shards=3) as server,

@@ -1,10 +1,10 @@
-"""No sequence of reconfigurations, crashes, restores and downgrades loses a key.
+"""Tests that no sequence of reconfigurations, crashes, restores and downgrades loses a key.
 
-The tests change the number of shards, the cluster mode and the key groups, which are rules that
-keep keys with a common prefix in one slot.
+Key groups are rules that keep keys with a common prefix in one slot, so changing them can change a
+key's shard. The test changes them at random, along with the shard count and the cluster mode.
 
-Set SHARDIS_PREVIOUS to the built source tree of a release without key groups, and the downgrade
-steps run that server. Otherwise they only check whether its parsers would reject the directory.
+To test real downgrades, set SHARDIS_PREVIOUS to the built source tree of a release without key
+groups. Otherwise a downgrade step only checks that such a release would accept the manifest files.
 """
 
 from __future__ import annotations
@@ -39,12 +39,11 @@ OK = b"+OK\r\n"
 
 
 def previous_release_refuses(directory: Path, *, logged: bool) -> bool:
-    """Return whether an older release would refuse to load the files in `directory`.
+    """Return whether a release without key groups would reject the manifests in `directory`.
 
-    That release predates key groups (rules that keep related keys in one slot), so it rejects any
-    manifest file that mentions them. `logged` means that the AOF is on, so the AOF manifests are
-    checked too.
+    `logged` says whether the AOF is on, in which case its manifests count too.
     """
+    # Key groups add a `shard key-groups` line to these files, which such a release cannot parse.
     maps = [directory / name for name in ("shards.manifest", "shards.slots")]
     lines = [line for path in maps if path.exists() for line in path.read_text().splitlines()]
     if any(line.startswith("shard ") and not line.split()[1].isdigit() for line in lines):
@@ -149,8 +148,7 @@ class History:
     def downgrade(self) -> None:
         """Start the previous release on this data. It must load every key or refuse to start.
 
-        Half the time, the key groups (rules that keep keys with a common prefix in one slot) are
-        removed first. The previous release is then not allowed to refuse.
+        Half the time, all key groups are removed first, and then it must not refuse.
         """
         if self.random.random() < 0.5:
             with started(self.server("none")) as server:

@@ -1,7 +1,10 @@
-"""Run the `console` blocks of the manual in a shell, as a reader would, but on free ports.
+"""Tests that the shell examples in docs/*.md work as shown.
 
-A line that starts with `$` is a command, which must succeed. The lines below it, if any, are its
-output. A command that ends with `&` starts a server, which the page must stop again.
+Each page's `console` blocks run in order, with their ports replaced by free ones. In a block:
+
+- A line that starts with `$` is a command, which must succeed.
+- The lines below it, if any, are its expected output.
+- A command that ends with `&` starts a server. A later command on the page must stop it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Tests dump.rdb, which a server with several shards builds by merging their snapshots.
+"""Tests that dump.rdb works as a backup of a server with several shards, as it does in Redis.
 
-Each save must update dump.rdb, so that it can serve as a backup. If a backup is copied over
-dump.rdb, the next start must load that backup.
+Each shard saves its own snapshot, and the server then merges them into dump.rdb. If a backup is
+copied over dump.rdb, the next start must load it instead of the shards' snapshots.
 """
 
 from __future__ import annotations

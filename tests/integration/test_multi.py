@@ -1,7 +1,8 @@
-"""MULTI, EXEC and WATCH reply as in redis-server, with one shard and with several.
+"""Tests that MULTI, EXEC and WATCH reply as in redis-server, with one shard and with three.
 
-A script is a sequence of (client number, command). Each script runs on both servers, in RESP2 and
-RESP3, and the raw replies are compared. With three shards, the keys are on different shards.
+Each entry of SCRIPTS is a list of (client number, command) steps, not a Lua script. It runs on both
+servers, in RESP2 and RESP3, and the raw replies must be equal. With three shards, the keys a, b and
+c are on different shards.
 """
 
 from __future__ import annotations
@@ -375,10 +376,10 @@ def calls_in_multi() -> list[list[str]]:
 
 @pytest.mark.usefixtures("ours_only")
 def test_no_command_waits_for_the_exec_that_it_is_in(own_server: Callable[..., Shardis]) -> None:
-    """No command deadlocks on the locks of the transaction that it is in.
+    """No command in a MULTI block deadlocks by waiting for a lock that its own EXEC holds.
 
-    One MULTI block runs FLUSHALL, which locks all shards, and then each command allowed in MULTI. A
-    command that contacted a shard outside the transaction would wait for those locks forever.
+    The block starts with FLUSHALL, so that EXEC locks all shards. It then has one call of every
+    command that MULTI queues.
     """
     calls = calls_in_multi()
     with own_server(shards=2).client(timeout=30) as client:

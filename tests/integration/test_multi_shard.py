@@ -1,7 +1,8 @@
-"""Commands with keys on several shards have the same replies and effects as in redis-server.
+"""Tests that commands with keys on several shards behave as in redis-server.
 
-Each script runs on both servers, in RESP2 and RESP3. shardis has four shards, and the numbered keys
-are spread over them. Replies without a defined order are sorted.
+Generators such as `renames` yield commands whose keys are spread over four shards. The commands run
+on both servers, in RESP2 and RESP3, and must get the same replies. Replies without a defined order
+are sorted first.
 """
 
 from __future__ import annotations
@@ -99,15 +100,13 @@ def subsequences() -> Iterable[Call]:
 
 
 def sorts() -> Iterable[Call]:
-    """Yield SORT calls with BY and GET patterns, and the commands that set up their keys.
-
-    The server normally batches cross-shard commands into one transaction. Some values here are too
-    large for that, so a SORT that reads them runs in a transaction of its own.
-    """
+    """Yield SORT calls with BY and GET patterns, and the commands that set up their keys."""
     yield "RPUSH", "ids", *range(12)
     for number in range(10):
         yield "SET", f"weight{number}", 7 * number % 10, "PXAT", 4000000000000
         yield "HSET", f"hash{number}", "name", f"n{number}"
+    # These two values are too large for a batch of cross-shard commands, so a SORT that reads them
+    # runs in a transaction of its own.
     yield "SET", "text3", "x" * 100_000
     yield "SET", "text5", "y" * 100_000
     yield "SET", "text7", "short"

@@ -62,11 +62,8 @@ def fields(text: bytes) -> dict[str, str]:
 
 
 def slow_sleeps(client: Values) -> list[Any]:
-    """Return the slow log's DEBUG entries.
-
-    Other entries are ignored, because on a busy machine other commands can be logged as slow too.
-    For example, a command that waits for all of the server's processes can easily take 10 ms.
-    """
+    """Return the slow log's DEBUG entries."""
+    # On a busy machine, other commands can be slow enough to be logged too.
     return [entry for entry in client.call("SLOWLOG", "GET", "-1") if entry[3][0] == b"DEBUG"]
 
 

@@ -126,15 +126,15 @@ def test_keys_expire_while_the_only_worker_is_stopped(own_server):
 
 
 def assert_one_instant(client, keys, between):
-    """Assert that the clock stands still within an EXEC, as seen by TIME and the TTLs of `keys`.
+    """Assert that the clock stands still within a MULTI block.
 
-    The transaction reads them, runs a slow LCS to let real time pass, runs the command `between`,
-    and reads them again.
+    The block reads TIME and the TTLs of `keys` before and after running the command `between`. All
+    readings must show the same millisecond. `keys` are overwritten.
     """
     deadline = time.time_ns() // 1_000_000 + 10**6
     client.pipeline([("SET", key, "ab" * 700, "PXAT", deadline) for key in keys])
     readings = [("TIME",), *[("PTTL", key) for key in keys]]
-    slow = "LCS", keys[0], keys[0], "LEN"
+    slow = "LCS", keys[0], keys[0], "LEN"  # lets real time pass
     block = ("MULTI",), *readings, slow, between, *readings, ("EXEC",)
     replies = parse(client.pipeline(block)[-1]).value
     instants = set()

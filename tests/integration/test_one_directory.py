@@ -1,7 +1,7 @@
-"""A server either loads consistent data from an altered data directory, or refuses to start.
+"""Tests that the server never loads inconsistent data from a damaged or copied data directory.
 
-For example, the directory mixes files from two saves, lacks a manifest, or is a copy of a backup
-made with hard links.
+For example, the directory mixes files from two saves, or lacks a manifest. The server must either
+load consistent data or refuse to start.
 """
 
 from __future__ import annotations

@@ -70,8 +70,8 @@ def is_synced(disk, data, shard):
 def commit_only_on_b(server, data, client):
     """Send `MSET a 1 b 1` through `client`, and let only the shard that owns `b` commit it.
 
-    The shard that owns `a` is stopped with SIGSTOP before it can commit. Return that shard's pid.
-    `data` is the server's data directory.
+    Return the pid of the shard that owns `a`, which is left stopped by SIGSTOP. `data` is the
+    server's data directory.
     """
     pids = server.shard_pids()
     os.kill(pids[B], signal.SIGSTOP)
@@ -97,10 +97,10 @@ def test_a_write_survives_a_power_failure_only_with_those_acknowledged_before_it
 
 
 def test_an_fsynced_write_survives_an_incomplete_transaction_before_it(data, disk):
-    """Shard A is stopped in the middle of an MSET, and shard B then accepts another write.
+    """A write on shard B survives a power failure, even if shard A hangs in an earlier MSET.
 
-    That write must survive a power failure. Recovering it needs A's AOF as well as B's. Since A is
-    stopped, the running shards must fsync A's file on its behalf.
+    Recovery needs both shards' AOFs to be on disk. Shard A cannot fsync its own while it hangs, so
+    the other shards must do that for it.
     """
     with started(disk.attach(server_on(data, "everysec"))) as server, server.client() as client:
         with server.client() as other:

@@ -1,9 +1,8 @@
-"""A client that does not read its replies is disconnected at the hard output buffer limit.
+"""Tests that a client that never reads its replies cannot exhaust the server's memory.
 
-This holds on the main port and on a shard's own port. The server's memory must stay bounded too,
-both for very large values, which a shard sends without copying, and for smaller ones, which it
-copies. Those copies could pile up, because a shard may execute a whole pipeline before it learns
-that the client was disconnected.
+The client must be disconnected at the hard output buffer limit, both on the main port and on a
+shard's own cluster port. But a shard may run a whole pipeline before it learns of the disconnect,
+so the tests also measure how much the server's processes grow.
 """
 
 from __future__ import annotations
@@ -31,9 +30,9 @@ UNDER_WAY_BYTES_MAX = 64 * MIB
 """Allowance, beyond the limit, for replies in flight to a worker or in TLS buffers."""
 GROWN_BYTES_MAX = 32 * MIB
 """The most that any one process may grow because of a single client."""
-COPIED_BYTES = 60_000
+COPIED_BYTES = 60_000  # a shard copies a value of this size into each reply
 COPIED_GETS = 20_000
-VALUE_BYTES = 300_000
+VALUE_BYTES = 300_000  # a shard sends a value of this size without copying it
 GETS = 1500
 CLOSED_SECONDS_MAX = 10.0
 
@@ -140,8 +139,8 @@ def test_a_shard_does_not_run_ahead_of_a_worker_that_does_not_read(
 def growth_until_closed(server: Shardis, port: Shardis, pipeline: bytes) -> int:
     """Send `pipeline` without reading replies, until the server closes the connection.
 
-    Return the peak growth of `server`'s memory in that time, in bytes. `port` says where to
-    connect: it is `server` itself for the main port, or `server.node(i)` for a shard's own port.
+    Return the peak growth of `server`'s memory, in bytes. The client connects to `port`, which is
+    either `server` itself or one of its shards, `server.node(i)`.
     """
     pids = server.pids()
     before = peak = processes.memory_bytes(pids)

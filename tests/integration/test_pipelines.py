@@ -1,8 +1,8 @@
-"""Many concurrent clients send random pipelines, and check the replies byte for byte.
+"""Tests that concurrent clients get exactly the right replies to their pipelines, in order.
 
-Each client has its own keys, some of which share a slot. A client can therefore predict its replies
-exactly, and notices at once if it gets another client's reply. Pipelines are split into writes as
-small as one byte, and some values exceed the socket buffers.
+Each client sends random commands on its own keys, so it can predict every byte of its replies. To
+stress the server's buffering, pipelines are sent in pieces as small as one byte, and some values
+are larger than the socket buffers.
 """
 
 from __future__ import annotations

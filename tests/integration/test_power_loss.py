@@ -1,9 +1,11 @@
-"""The AOF keeps its durability promises in the disk states that a power failure can leave.
+"""Tests that the AOF keeps its durability guarantees after a simulated power failure.
 
-A server runs with its file calls traced, and its clients add a mark to the trace for each reply
-(see tests/support/power.py). A power failure is then simulated at many points of the trace, and the
-surviving files are loaded. With `always`, no acknowledged write may be missing. With `everysec`,
-writes may be lost, but transactions must be atomic.
+1. A server runs under write load, and its file operations are recorded in a trace. The clients add
+   each acknowledged write to the same trace.
+2. The test picks many points in the trace. For each, it builds the files that a power failure at
+   that point could leave (see tests/support/power.py).
+3. Those files are loaded. With `appendfsync always`, no acknowledged write may be missing. With
+   `everysec`, writes may be lost, but transactions must still be atomic.
 """
 
 from __future__ import annotations
@@ -145,10 +147,10 @@ class Unlucky(random.Random):
 def test_keys_of_a_slot_that_was_open_are_where_it_is(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The keys that MIGRATE moved are on disk before CLUSTER SETSLOT ends the slot's migration.
+    """A key that MIGRATE moved survives a power failure right after the final CLUSTER SETSLOT.
 
-    Regression: the end of the migration reached the disk first. After a power failure, a moved key
-    was back on a shard that did not own its slot, and that shard deleted it.
+    Regression: SETSLOT reached the disk before the move did. On restart, the key was on a shard
+    that did not own its slot, so that shard deleted it.
     """
     trace, data = tmp_path / "trace", tmp_path / "data"
     trace.mkdir()

@@ -1,8 +1,11 @@
-"""Unmodified Celery on three shards, as both its broker and its result backend.
+"""Tests unmodified Celery with a three-shard server as its broker and result backend.
 
-The backend stores and publishes a result in one transaction, and waiting clients subscribe to it.
-The broker uses BRPOP on several lists for priorities, and MULTI for acknowledgements. It redelivers
-the tasks of dead processes, under a lock that a Lua script releases.
+This exercises the Redis features that Celery relies on:
+
+- BRPOP on several lists, to fetch tasks by priority.
+- MULTI, to acknowledge a task, and to store and publish its result.
+- Pub/sub, to wait for a result.
+- A lock that a Lua script releases, to redeliver the tasks of dead processes.
 """
 
 from __future__ import annotations

@@ -390,11 +390,10 @@ def test_a_client_does_not_hear_what_it_said_before_it_subscribed(
 def test_each_of_several_subscriptions_counts_from_its_own_time(
     own_server: Callable[..., Shardis], transport: str
 ) -> None:
-    """A subscriber gets all messages published after its SUBSCRIBE reached the server's socket.
+    """A subscription starts when its SUBSCRIBE reaches the server's socket, not when it is read.
 
-    This holds for each of several SUBSCRIBEs that the worker reads late. The worker relies on the
-    kernel's arrival timestamps, which get merged after about 40 ms. So the test retries if it was
-    too slow to send the commands in that time.
+    A client sends three SUBSCRIBEs while its worker is suspended. Each channel must deliver exactly
+    the messages that were published after its own SUBSCRIBE was sent.
     """
     ours = own_server(shards=2, workers=2, transport=transport)
     with contextlib.ExitStack() as stack:
@@ -414,6 +413,8 @@ def test_each_of_several_subscriptions_counts_from_its_own_time(
                     assert quick.read_replies(2) == [b":0\r\n"] * 2
                 seconds = time.monotonic() - begun
             heard = mine.read_through(names[-1].encode()) + mine.read_until_quiet(0.1)
+            # The worker relies on the kernel's arrival timestamps, which get merged after about
+            # 40 ms. Try again if sending took nearly that long.
             if seconds < 0.03:
                 break
         assert heard.count(b"late") == 3

@@ -1,8 +1,10 @@
 """Tests replaying the JSON commands in an AOF that Redis wrote.
 
-Some JSON paths match different values in different versions. An import behaves like the Redis
-version named in the AOF's base file. A server startup or a restore behaves like shardis 0.2.0,
-which may have appended to that AOF.
+The same JSON path can match different values in different versions, so a replay has to choose which
+version to imitate:
+
+- An import imitates the Redis version that is named in the AOF's base file.
+- A server startup or a restore imitates shardis 0.2.0, which may have appended to that AOF.
 """
 
 from __future__ import annotations

@@ -1,15 +1,16 @@
-"""Data written by released versions still loads, and their interfaces still exist.
+"""Tests that data from released versions still loads, and that their interfaces still exist.
 
-Each tar archive in tests/data/released holds data directories, and an ./index.json with these keys:
+Each tar archive in tests/data/released holds data directories that a release wrote. Its index.json
+says what to expect:
 
-    directories, nodes  An entry for the directory of each standalone server or cluster node.
-                        `options` is its command line, and `digest_and_fcall_greet` its expected
-                        replies to DEBUG DIGEST and `FCALL greet 0`. The directories named `backup`
-                        and `followed` are backups, which `shardctl restore` must unpack first.
-    search              The number of matches for `FT.SEARCH kept shoe` on a standalone server.
-    info                The INFO fields that must still exist.
-    names               The commands, directives and shardctl flags that must still exist. Each is
-                        prefixed with its kind, as in "command get" or "directive port".
+    directories  {directory name: entry} for standalone servers. An entry has:
+                     options                 the server's command line
+                     digest_and_fcall_greet  the replies to DEBUG DIGEST and `FCALL greet 0`
+    nodes        The same, for cluster nodes.
+    search       The number of matches for `FT.SEARCH kept shoe` on a standalone server.
+    info         The INFO fields that must still exist, such as "info used_memory".
+    names        The commands, directives and shardctl flags that must still exist, such as
+                 "command get" or "directive port".
 """
 
 from __future__ import annotations
@@ -78,6 +79,7 @@ def test_released_data_loads(archive: str, kind: str, name: str, tmp_path: Path)
     entry = INDEXES[archive][kind][name]
     options, (expected, greeting) = entry["options"], entry["digest_and_fcall_greet"]
     directory = tmp_path / name
+    # These two are backups, which must be restored before a server can load them.
     if name in ("backup", "followed"):
         directory = tmp_path / "restored"
         directory.mkdir()

@@ -1,10 +1,11 @@
-"""Random writes through Redis -> shardis (3 shards) -> shardis (2) -> Redis, with faults.
+"""Tests that a chain of replicas ends up with its primary's data, despite crashes and faults.
 
-As a replica, shardis only forwards its primary's bytes. To test the replication stream that it
-generates itself, half the rounds promote the 3-shard server and write to it directly.
+The chain is Redis -> shardis (3 shards) -> shardis (2 shards) -> Redis. Each round sends random
+writes to the primary, injects one fault, and then compares the servers' data. Only a crash may
+cause a full sync, because a full sync would hide errors in the replication stream.
 
-A full sync would hide errors in the stream. So the tests also assert that none happens, unless the
-fault is a crash.
+In some rounds, the 3-shard server is promoted and takes the writes. This tests the stream that
+shardis generates, since as a replica it only forwards the stream from Redis.
 """
 
 from __future__ import annotations

@@ -120,10 +120,9 @@ def test_rehashing_is_reported(own_server: Callable[..., Shardis]) -> None:
     )
 
     def table_sizes() -> list[int]:
-        """Return three hash table statistics from MEMORY STATS.
+        """Return [size of all hash tables, size of those being rehashed, number of rehashes].
 
-        They are the size of all tables, the size of the old tables that are being rehashed, and the
-        number of rehashes in progress. Sizes are in units of 4096 buckets.
+        The values come from MEMORY STATS. Sizes are in units of 4096 buckets.
         """
         flat = ask(client, "MEMORY", "STATS")
         tables, old, count = (int(flat[flat.index(name.encode()) + 1]) for name in names)
@@ -168,10 +167,10 @@ def test_field_ttls_with_a_replica_are_logged(
 def test_field_ttls_are_not_logged_for_a_backlog_without_replicas(
     own_server: Callable[..., Shardis], redis8: Oracle
 ) -> None:
-    """The server warns about replicating hash field TTLs only once a replica is connected.
+    """The warning about replicating hash field TTLs is not logged until a replica is connected.
 
-    The warning is logged only once, so it must not be wasted on a replication backlog that has no
-    replicas. A migration, for example, leaves such a backlog behind.
+    It is logged only once, so it must not be used up while the server has a replication backlog but
+    no replicas.
     """
     server = own_server(extra=("--repl-diskless-sync-delay", "0"))
     with server.client(60) as client, redis8.client(60) as replica:

@@ -179,11 +179,10 @@ def test_clients_of_a_shards_own_port_lose_nothing(own_server) -> None:
 
 
 def restart_during(server: Shardis, job: tuple[str, ...], *meanwhile: tuple[str, ...]) -> dict:
-    """Restart shard 0 during a background job, and return the restart's final status.
+    """Restart shard 0 during a background job, and return that restart's final status.
 
-    `job` is the command that starts the job, such as BGSAVE. The job is slowed down so that the
-    restart has to wait, and the commands in `meanwhile` run during that wait. The status is the
-    last entry of SHARDIS RESTARTS.
+    `job` is the command that starts the job, such as BGSAVE. The commands in `meanwhile` run while
+    the restart waits for the job. The status is an entry of SHARDIS RESTARTS.
     """
     with server.client(PATIENCE_SECONDS) as client:
 
@@ -191,7 +190,7 @@ def restart_during(server: Shardis, job: tuple[str, ...], *meanwhile: tuple[str,
             return json.loads(parse(client.call("SHARDIS", "RESTARTS")).value)[-1]
 
         client.pipeline([("SET", f"key:{number}", "x") for number in range(KEYS)])
-        client.call("CONFIG", "SET", "rdb-key-save-delay", 50_000)
+        client.call("CONFIG", "SET", "rdb-key-save-delay", 50_000)  # slows the job down
         assert client.call(*job).startswith(b"+")
         begin(server, 1, "shard 0")
         until(lambda: "Restarting shard 0" in server.log(), 10)

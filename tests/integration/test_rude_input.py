@@ -1,8 +1,6 @@
 """Tests clients that send garbage, stop halfway, never read, or disconnect abruptly.
 
 Garbage must get the same reply as from redis-server, and close the connection in the same cases.
-The inputs are kept small, so that the server has read everything by the time it finds the error. If
-it closed a socket with unread data, the client would get a TCP reset instead of the error reply.
 """
 
 from __future__ import annotations
@@ -22,6 +20,8 @@ from tests.support.soak import scaled
 
 pytestmark = pytest.mark.usefixtures("transport")
 
+# Keep these small, so that the server has read all of the input when it finds the error. If it
+# closed a socket with unread data, the client would get a TCP reset instead of the error reply.
 PROTOCOL_ERRORS = {
     "negative bulk length": b"*1\r\n$-1\r\n",
     "bulk length no number": b"*1\r\n$abc\r\n",

@@ -1,12 +1,16 @@
-"""EVAL's replies and errors are the same as redis-server's, byte for byte.
+"""Tests that Lua scripts get the same replies and errors as in Redis 7.2, byte for byte.
 
-Each line of the files in tests/data/scripts is a script, which runs on both servers, in RESP2 and
-RESP3. A line may start with keys and arguments: `% a b ; 1 %` passes the keys a and b and the
-argument 1. `C` is short for redis.call. The file functions.txt holds Redis commands, not scripts.
+The scripts are in tests/data/scripts, one per line. Each runs on both shardis and Redis, in RESP2
+and RESP3. `C` is short for redis.call, and an optional prefix gives the keys and arguments:
 
-Where Redis 7.0 and 7.2 differ, tests/data/scripts-7.2.json has the replies of 7.2. To regenerate it
-after changing the scripts, run `python -m tests.integration.test_scripts`, with redis-server 7.0 in
-PATH and SHARDIS_ORACLE set to a 7.2 binary.
+    % a b ; 1 % return C('GET', KEYS[1])    runs with KEYS = {a, b} and ARGV = {1}
+
+The exception is functions.txt, which holds Redis commands.
+
+The tests also work with Redis 7.0, because tests/data/scripts-7.2.json has the replies of 7.2
+wherever the two differ. After changing the scripts, regenerate it with redis-server 7.0 in PATH:
+
+    SHARDIS_ORACLE=/path/to/redis-server-7.2 python -m tests.integration.test_scripts
 """
 
 from __future__ import annotations
@@ -106,11 +110,11 @@ def play_commands(server: Server, resp: int) -> Answers:
 
 
 def compare(ours: Answers, theirs: Answers, resp: int) -> None:
-    """Assert that our replies equal those of Redis 7.2, and list all that differ.
+    """Assert that the replies in `ours` equal those of Redis 7.2, and list all that differ.
 
-    `theirs` has the replies of a live Redis, which may be 7.0. Where 7.0 and 7.2 differ, the 7.2
-    reply is read from the file RECORD instead. `resp` is the protocol version.
+    `theirs` has the replies of Redis 7.0 or 7.2. `resp` is the protocol version.
     """
+    # RECORD has the replies of 7.2 wherever those of 7.0 differ.
     recorded = json.loads(RECORD.read_text())[str(resp)]
     wanted = {call: recorded.get(call, answer.decode("latin-1")) for call, answer in theirs.items()}
     differences = [
@@ -212,10 +216,10 @@ EVERYWHERE = "return redis.call('DBSIZE') * 0"
 
 
 def test_a_script_that_needs_another_shard_is_one_command_all_the_same(shardis: Server) -> None:
-    """A script that has to be rerun must still look like a single command to the client.
+    """Clients cannot tell when the server has to run a script twice.
 
-    It is first tried on the shard of its declared keys. If it needs another shard, it is rolled
-    back and rerun across shards.
+    A script first runs on the shard of its declared keys. If it turns out to need another shard, it
+    is rolled back and run again across shards.
     """
     with shardis.client(resp=3) as client, shardis.client(resp=3) as other:
         client.call("FLUSHALL")

@@ -182,8 +182,8 @@ def test_export_of_a_remote_server_does_not_take_local_files(
 def test_export_leaves_the_running_servers_own_file_to_it(server: Shardis) -> None:
     """`shardctl export` does not overwrite the dump.rdb of a running server.
 
-    On restart, the server would mistake the export for a restored backup, and load it. That could
-    lose data: the export in this test, for example, omits the TTLs of hash fields.
+    The server would load that file on its next start. It could then lose data, because an export
+    may leave things out, such as the TTLs of hash fields.
     """
     dump = server.directory / "dump.rdb"
     run(server, "HSETEX h EX 5000 FIELDS 1 f v")

@@ -104,10 +104,9 @@ def cluster(release: str) -> Iterator[Cluster]:
 
 @contextmanager
 def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
-    """Keep writing to each primary while the `with` block migrates `cluster` to `target`.
+    """Write to each primary of `cluster` while the `with` block migrates it to `target`.
 
-    The migration ends by making the primaries refuse writes with NOREPLICAS, which stops the
-    writers. After the block, assert that `target` has exactly the writes that were acknowledged.
+    On exit, assert that `target` has exactly the writes that were acknowledged.
     """
     failed = threading.Event()
 
@@ -118,6 +117,7 @@ def writing(cluster: Cluster, target: Shardis) -> Iterator[None]:
                     [("MULTI",), ("RPUSH", f"{{{tag}}}:log", done), ("INCR", tag), ("EXEC",)]
                 )
                 if not replies[-1].startswith(b"*2") or failed.wait(0.001):
+                    # The migration ends by making the primaries refuse writes.
                     assert b"NOREPLICAS" in b"".join(replies)
                     return done
 

@@ -1,6 +1,7 @@
-"""A plain copy of the AOF or RDB files has all keys, even after the shard count has changed.
+"""Tests that copying the AOF or dump.rdb gives a full backup, whatever the shard count is.
 
-With `shards auto`, the server changes that count by itself, and a backup job does not know of it.
+With `shards auto`, the server changes its shard count by itself. A backup job that always copies
+the same paths must still get all keys.
 """
 
 import itertools

@@ -127,11 +127,10 @@ def refusals():
 
 
 def refused_blocks(server, commands, *, is_queued):
-    """Run scripts in MULTI blocks while the server refuses writes, and return the replies.
+    """Run each call in CALLS in a MULTI block while writes are refused. Return the replies.
 
-    Each block has one EVAL, FCALL or similar command from `CALLS`. `commands` is a pair of
-    pipelines: the first makes the server refuse writes, and the second undoes that. With
-    `is_queued`, the blocks are queued beforehand, and only EXEC is sent while writes are refused.
+    `commands` has two lists of commands: one makes the server refuse writes, and one undoes that.
+    With `is_queued`, the blocks are queued first, so only EXEC is sent while writes are refused.
     """
     begin, end = commands
     with contextlib.ExitStack() as stack:

@@ -44,10 +44,9 @@ TRAFFIC = {"reads": [READS] * 8, "mixed": [READS, WRITES, SCRIPTS, BLOCKING] * 2
 
 @contextlib.contextmanager
 def traffic(server: Server, pipelines: Sequence[Sequence[tuple]], *errors: bytes) -> Iterator[None]:
-    """During the block, run one client for each of `pipelines`, which sends it over and over.
+    """Keep sending each of `pipelines` from its own client during the `with` block.
 
-    An error reply fails the test unless it starts with one of `errors`. Each client keeps two
-    copies of its pipeline in flight, so the server is never idle.
+    An error reply fails the test, unless it starts with one of `errors`.
     """
     ends = threading.Event()
     begun = threading.Barrier(len(pipelines) + 1)
@@ -55,7 +54,7 @@ def traffic(server: Server, pipelines: Sequence[Sequence[tuple]], *errors: bytes
     def send(commands: Sequence[tuple]) -> None:
         data = b"".join(encode(*command) for command in commands)
         with server.client(60) as client:
-            client.send(data)
+            client.send(data)  # stay one pipeline ahead, so that the server is never idle
             begun.wait(60)
             while not ends.is_set():
                 client.send(data)
@@ -106,13 +105,11 @@ def test_every_kind_of_snapshot_succeeds_under_traffic(kind: str) -> None:
 
 
 def test_a_snapshot_has_a_prefix_of_each_pipeline(tmp_path: Path) -> None:
-    """A snapshot taken under load has each client's writes up to some point, and none after it.
-
-    It would not be enough for the snapshot to wait until all locks are free, because plain writes
-    and some cross-shard writes take no locks.
-    """
+    """A snapshot taken under load has each client's writes up to some point, and none after it."""
     options = "--save", "", "--auto-unite", "no"
     counters = "{a}n", "{b}n", "{c}n"
+    # Plain writes and some cross-shard writes take no locks, so it is not enough for the snapshot
+    # to wait until all locks are free.
     pipelines = [
         [("INCR", key) for key in counters] * 10,
         [("MSET", "{a}m", n, "{b}m", n, "{c}m", n) for n in range(30)],
@@ -129,11 +126,11 @@ def test_a_snapshot_has_a_prefix_of_each_pipeline(tmp_path: Path) -> None:
 
 
 def test_a_read_only_transaction_is_on_one_side_of_an_aof_cut(tmp_path: Path) -> None:
-    """After an AOF rewrite, a read-only transaction is in all shards' new files or in none.
+    """An AOF rewrite puts a read-only transaction in all shards' new AOFs or in none.
 
-    Even a read-only transaction leaves a #TXN marker in the AOF of each shard that it uses. If only
-    some of the new files had the marker, the transaction would look incomplete. Recovery after a
-    power failure would then truncate the AOFs there, and lose the later writes.
+    Even such a transaction writes a #TXN marker to the AOF of each shard that it uses. If one
+    marker were missing, recovery after a power failure would take the transaction for incomplete,
+    and drop all later writes.
     """
     options = "--appendonly", "yes", "--appendfsync", "no", "--auto-unite", "no"
     block = [("MULTI",), ("GET", A), ("GET", B), ("GET", C), ("EXEC",)]

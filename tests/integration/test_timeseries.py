@@ -102,9 +102,10 @@ def write_as(how, samples):
 def write_concurrently(server, keys, meanwhile):
     """Add samples to the time series `keys` from several clients at once.
 
-    Call `meanwhile` repeatedly until they finish. The clients share one timestamp counter. So one
-    client may start a new compaction bucket while the others still add to the previous one.
+    Call `meanwhile()` repeatedly until the clients finish. Samples may arrive out of order.
     """
+    # The clients share this counter, so one may start a new compaction bucket while the others
+    # still add to the previous one.
     clock = count()
 
     def write(how):
@@ -232,11 +233,9 @@ def test_deleting_the_open_bucket_reopens_the_previous_one(client):
 
 
 def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
-    """A compaction rule puts its first sample in the right bucket, even if it is out of order.
+    """A new compaction rule aggregates correctly even if its first sample is out of order.
 
-    As (time, value), the series holds (15, 1) when the rule is created, and then gets (12, 2) and
-    (25, 4). The bucket at time 10 must sum to 3, and the bucket at time 20 to 4. RedisTimeSeries
-    1.12.2 instead merges both buckets, and stores only (20, 7).
+    RedisTimeSeries 1.12.2 differs here: it merges the buckets at times 10 and 20 into one.
     """
     ask(client, "TS.ADD", SOURCE, 15, 1)
     run(client, f"TS.CREATE {FAR}; TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum 10")
@@ -246,11 +245,10 @@ def test_a_late_sample_opens_the_first_bucket_of_a_new_rule(client):
 
 @pytest.mark.parametrize(("late", "expected"), [(102, [(100, 4)]), (112, [(100, 4), (110, 2)])])
 def test_a_wider_rule_keeps_its_destination_sorted_and_unique(client, late, expected):
-    """Widening a compaction rule's buckets leaves no duplicate or out-of-order timestamp.
+    """Replacing a compaction rule by one with wider buckets keeps its output sorted and unique.
 
-    The old rule puts the sample with timestamp `late` into the bucket at 100 or 110. The wider rule
-    then writes a bucket at 100, which must replace or precede the old one. RedisTimeSeries 1.12.2
-    appends it instead.
+    The new rule writes a bucket at time 100, after the old rule has written one at 100 or 110. It
+    must replace or precede that bucket. RedisTimeSeries 1.12.2 appends it instead.
     """
     rule = f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION sum"
     run(client, f"TS.ADD {FAR} 0 1; TS.ADD {SOURCE} 125 1; {rule} 10; TS.ADD {SOURCE} {late} 2")

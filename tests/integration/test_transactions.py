@@ -232,11 +232,10 @@ ROUNDS = 100
 
 
 def compare_sizes(client: RespClient, call: Callable[[list[bytes], int], Call]) -> None:
-    """Measure how much slower a two-key command is on large values than on small ones.
+    """Report how many times slower a two-key command is on large values than on small ones.
 
-    The ratio of the median latencies goes to `timings.record`. `call(key_pair, round_number)`
-    builds the command. The caller must first fill the four keys that `keys_of(2, 4)` returns: the
-    first pair with large values, and the second pair with small ones.
+    `call(key_pair, round_number)` builds the command. The caller must first fill the four keys of
+    `keys_of(2, 4)`: the first two with large values, and the last two with small ones.
     """
     keys = keys_of(2, 4)
     times = [

@@ -72,10 +72,9 @@ def test_a_password_set_during_an_upgrade_aborts_it(own_server) -> None:
 
 
 def probed(server: Shardis) -> Acl:
-    """Return the ACL state that an upgrade would recover by querying `server` as a client.
+    """Query `server` for its ACL users and settings, and return them in a new Acl.
 
-    The new process falls back on such queries if the old server is unable to hand over its state.
-    They also recover the settings, which the returned Acl has in its config.
+    A live upgrade gets them this way if the old server cannot hand them over.
     """
     config = read_command_line(server.command()[3:])
     acl = Acl(config, full_table())

@@ -1,7 +1,7 @@
-"""Tests blocking commands on a shard's own cluster port, on each transport, and during crashes.
+"""Tests blocking commands in situations that the comparisons with Redis do not cover.
 
-The transports are TCP, TLS and Unix sockets. CLIENT PAUSE and shutdown with blocked clients are
-covered too. tests/differential compares the replies and the wake-up order with redis-server.
+These include a shard's own cluster port, TLS and Unix sockets, shard crashes, CLIENT PAUSE and
+shutdown. tests/differential/test_waiting.py compares the replies and the wake-up order with Redis.
 """
 
 from __future__ import annotations
@@ -161,12 +161,13 @@ def test_who_waits_is_listed_and_does_not_keep_a_pause_or_the_end_waiting(
 def test_a_turn_that_comes_at_the_end_of_a_transaction_that_has_none_of_its_keys(
     server_pool: ServerPool,
 ) -> None:
-    """A transaction wakes a blocked client through a chain, without using that client's keys.
+    """A transaction can wake a blocked client indirectly, through another client's BLMOVE.
 
-    Client 0 blocks in BLPOP on list b and a list on another shard. Client 1 blocks in BLMOVE from a
-    to b. A transaction then pushes to a, which must wake client 1 and then client 0.
+    1. Client 0 blocks in BLPOP on list b and on a list on another shard.
+    2. Client 1 blocks in BLMOVE from list a to list b.
+    3. A transaction pushes to list a. This must wake client 1, whose move then wakes client 0.
 
-    Regression: client 0 was never woken, and the keys that were locked for it stayed locked.
+    Regression: client 0 was never woken, and its keys stayed locked.
     """
     server = server_pool.get(Configuration(shards=2))
     here, there = (key.decode() for key in keys_of(2, 2))

@@ -1,8 +1,7 @@
-"""Imports never point to a higher layer, and form no cycle between modules or between folders.
+"""Tests that no package imports from a higher layer, and that imports form no cycles.
 
-Imports are read from the syntax tree of .py and .pyi files, and from the import and cimport lines
-of .pyx and .pxd files. Imports inside functions count too, as do those used only for type
-annotations.
+ROOMS lists the layers. Cycles are forbidden both between modules and between folders. Every import
+counts, including Cython's cimports, imports inside functions, and those only for type annotations.
 """
 
 from __future__ import annotations

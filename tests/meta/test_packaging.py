@@ -1,8 +1,10 @@
-"""The wheel installs one top-level package, runs from any directory, and causes no name clashes.
+"""Tests that the wheel installs only the package `shardis`, and works outside this tree.
 
-Most tests package the extensions that are already built in this tree, which takes only seconds. Two
-slow tests install the dependencies afresh. One builds a wheel from the sdist, and runs it with the
-newest dependencies. The other runs this tree's wheel with the oldest supported dependencies.
+Most tests build a wheel from the extensions that are already compiled, which takes only seconds.
+Two slow tests also install the dependencies afresh:
+
+- One builds a wheel from the sdist, and runs it with the newest dependencies.
+- The other runs this tree's wheel with the oldest supported dependencies.
 """
 
 from __future__ import annotations

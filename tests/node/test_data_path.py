@@ -1,8 +1,12 @@
-"""A shardis cluster node must reply as a Redis node would.
+"""Tests that shardis, as a node in a Redis cluster, replies as a Redis node would.
 
-Two clusters get the same commands. The node under test and its replica run shardis in one cluster,
-and Redis in the other. That node owns slots 0-8191, and a Redis peer owns the rest. The keys and
-hash tags b, c and f belong to the node under test, and a and d to the peer.
+Two clusters get the same commands, and their replies are compared. Each has three members:
+
+    node     owns slots 0-8191, which include the keys b, c and f
+    peer     owns the other slots, which include the keys a and d
+    replica  replicates `node`
+
+In one cluster, `node` and `replica` run shardis. All other members run Redis.
 """
 
 from __future__ import annotations

@@ -172,10 +172,10 @@ def test_a_process_that_dies_between_two_changes_gets_both(pair: Pair, name: str
 
 @pytest.mark.parametrize("in_exec", [False, True])
 def test_a_running_script_keeps_its_view(pair: Pair, in_exec: bool) -> None:
-    """A running script or EXEC keeps the slot map that it started with.
+    """A running script or EXEC is not redirected if its slot starts to migrate meanwhile.
 
-    The slot of key b is set to MIGRATING while the script runs. Since b does not exist, the new map
-    would redirect the script's EXISTS with -ASK.
+    The script checks for the missing key b after its slot is set to MIGRATING. It must get 0,
+    whereas a later command gets -ASK.
     """
     script = f"""redis.call('CLUSTER', 'NODES')  -- this may restart the script
         redis.log(redis.LOG_WARNING, 'waiting {in_exec}')

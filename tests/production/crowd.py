@@ -33,10 +33,13 @@ def _keys(number: int) -> list[str]:
 
 
 class Client:
-    """One of the thousands of clients in a `Crowd`. `number` decides what it keeps sending.
+    """One of thousands of simulated clients that keep a server under load.
 
-    Eight in ten clients increment two counters atomically, and write to large collections that all
-    of them share. One in ten calls BRPOP, and one in ten subscribes to a channel.
+    The last digit of `number` decides what it keeps sending:
+
+    - 0 to 7: an atomic increment of its own two counters, and a write to a shared collection.
+    - 8: BRPOP.
+    - 9: SUBSCRIBE.
     """
 
     def __init__(self, crowd: Crowd, number: int) -> None:
@@ -196,11 +199,10 @@ class Crowd:
 
 
 def check_and_remove_writes(node: Production, counts: list[int]) -> None:
-    """Check the counters of the load-generating clients, then delete everything they wrote.
+    """Check the counters of the simulated clients, then delete everything that they wrote.
 
-    Each client increments two counters together, so the two must be equal. They must also be at
-    least `counts[n]`, the last value acknowledged to client n. Afterwards only the original dataset
-    is left.
+    `counts[n]` is the last value acknowledged to client n. Its two counters must be equal, and at
+    least that high.
     """
     keys = [_keys(number) for number in range(CLIENTS + 10)]
     members = [left for left, _, _ in keys]

@@ -48,11 +48,12 @@ class Production(Node):
 
 @contextlib.contextmanager
 def production(name: str, **settings: object) -> Iterator[Production]:
-    """Yield a server with the shipped shardis.conf plus `settings`, not yet started.
+    """Yield a server, not yet started, that uses configs/shardis.conf plus `settings`.
 
-    DEBUG is enabled, for DEBUG DIGEST. The server is killed at the end of the block. If the block
-    fails, its log is printed under the heading `name`.
+    The server is killed after the `with` block. If the block fails, the end of the server's log is
+    printed, labeled with `name`.
     """
+    # The tests need DEBUG DIGEST.
     node = Production(name, {"shards": default_shards(), "enable-debug-command": "yes", **settings})
     shutil.copy(ROOT / "configs/shardis.conf", node.directory)
     try:

@@ -22,9 +22,11 @@ HEADROOM_SHARE, HEADROOM_BYTES = 0.03, 16 << 20  # for the jobs and the replicat
 def job_queue(node, modules, log, inherited=()):
     """Run a BullMQ producer and worker against the server `node` during the `with` block.
 
-    `modules` is the directory of the npm packages, and `log` is the file for the program's output.
-    On exit, every job that WAITAOF confirmed must complete. So must the jobs named in `inherited`,
-    which come from an earlier run.
+    On exit, assert that every job that WAITAOF confirmed gets completed.
+
+    - `modules` is the node_modules directory that has BullMQ.
+    - `log` is the file for the program's output.
+    - `inherited` names jobs from an earlier run, which must get completed too.
     """
     environment = {**os.environ, "NODE_PATH": str(modules), "PROGRAM_PORT": str(node.port)}
     command = ["node", SOURCE / "confirmed.cjs"]

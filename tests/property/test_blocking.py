@@ -1,7 +1,7 @@
-"""Compares a shard's table of blocked clients with a model made of lists and dicts.
+"""Tests `Blocking`, which tracks the clients that are blocked on a shard's keys.
 
-The model has a queue of client IDs for each key, and a list of the keys that are ready. Each
-Hypothesis rule acts on a real keyspace, whose hooks update the table.
+Hypothesis blocks and unblocks clients, and changes keys, at random. `Blocking` must always agree
+with a simple model of who waits for each key, and of which keys may now wake a client.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""Loading a corrupt file gives an error or valid data, never a crash, a hang or unbounded memory.
+"""Tests that loading a corrupt RDB file, DUMP payload, AOF or manifest is safe.
 
-For each kind of file, a subprocess (tests/support/damaged_files.py) loads many corrupt ones, and
-exits at the first violation. `make soak` tries a million files.
+It must give an error or valid data, and never crash, hang or use unbounded memory. A subprocess
+(tests/support/damaged_files.py) generates and loads the files. `make soak` tries a million.
 
-Environment:
+Environment variables:
   SHARDIS_DAMAGED_FILES  the number of files of each kind
-  SHARDIS_DAMAGED_FIRST  the seed of the first file; each seed determines one file
+  SHARDIS_DAMAGED_FIRST  the random seed of the first file; each further file uses the next seed
 """
 
 from __future__ import annotations

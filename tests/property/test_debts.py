@@ -1,8 +1,7 @@
-"""Compares `Debts`, a worker's log of unfinished transactions, with a model.
+"""Tests that a `Debts` log reads back exactly the records that were completely written to it.
 
-The log covers transactions that were in flight on a shard when it crashed. A record says to redo
-one, to discard it, or that its outcome is unknown. The test also crashes the worker in the middle
-of writing a record.
+When a shard crashes during a transaction, a worker records in this log what the restarted shard
+must do about it. The test applies random operations to the log and to a dict, and compares the two.
 """
 
 from __future__ import annotations
@@ -54,10 +53,9 @@ class DebtsMachine(RuleBasedStateMachine):
 
     @rule(shard=SHARD, raw=RAW, written=st.floats(0, 0.999))
     def die(self, shard: int, raw: bytes, written: float) -> None:
-        """Simulate a worker that crashes while logging commands that `shard` has yet to run.
+        """Write only the start of a record, as a crash would, and check that `read` ignores it.
 
-        `raw` holds the commands, and only the fraction `written` of their record reaches the log.
-        Check that reading the log ignores this partial record, then clear the log.
+        `written` is the fraction of the record to write. The log is cleared afterwards.
         """
         note = msgpack.packb([shard, OWED, [1, 2, 3, raw]])
         os.write(self.debts.fileno(), note[: int(len(note) * written)])

@@ -1,15 +1,15 @@
-"""A corrupt DUMP payload gives an error or a valid value, never a crash or a memory leak.
+"""Tests that RESTORE never crashes or leaks memory on a corrupt DUMP payload.
 
-Payloads of all types and encodings, including old ones, are corrupted at random (changed bits,
-bytes and lengths, truncation, splicing) and get a correct checksum. If one is still accepted, the
-whole keyspace is checked, and the value is dumped and restored again.
+1. Start from a valid payload of any type and encoding, including old encodings.
+2. Corrupt it at random, and give it a correct checksum so that it is not rejected at once.
+3. Restore it. It must either be rejected, or give a valid value that can be dumped and restored.
 
 `make soak` tries 400,000 payloads this way, and sends 200,000 to a server, in about two minutes.
 
-Environment:
+Environment variables:
   SHARDIS_DUMP_CORRUPTIONS       the number of payloads in a normal test run
   SHARDIS_SOAK_DUMP_CORRUPTIONS  the number in the soak test; half as many go to the server
-  SHARDIS_DUMP_SEED              the seed
+  SHARDIS_DUMP_SEED              the random seed
 """
 
 from __future__ import annotations

@@ -80,8 +80,8 @@ def test_a_hot_key_that_fills_its_shard_stays(policy, step_ms):
 def test_each_generation_of_keys_survives_as_in_one_keyspace(policy, seed):
     """Eviction across several shards keeps about the same keys as eviction in a single shard.
 
-    Keys are written in six successive groups ("generations"), each mostly to one shard. Later
-    groups also expire later. The test compares the fraction of each group that survives.
+    Six groups of keys are written one after another, each mostly to one shard. About the same
+    fraction of each group must survive in both setups.
     """
     count = (2, 3, 5, 13)[seed]
     survivors = []

@@ -93,15 +93,15 @@ def indexed(shard, name):
 def roll_back_everything(shard, rng, keys, name):
     """Run a random transaction, roll it back, and check that the index definitions are unchanged.
 
-    The transaction writes to `keys`, and opens the search index `name` so that it indexes those
-    writes. It may then drop or alias that index, or flush or swap databases.
+    The transaction writes to `keys`, and reads the search index `name`. It may then run a command
+    that changes the definitions, such as FT.DROPINDEX or FLUSHALL.
     """
     before = shard.context.search.commands()
     undo = Undo(shard.keyspace)
     undo.begin()
     for _ in range(3):
         shard.call(*random_write(rng, keys))
-    indexed(shard, name)
+    indexed(shard, name)  # makes the index process those writes
     changes = [["FLUSHALL"], ["FT.DROPINDEX", name, "DD"], ["FT.ALIASADD", "x", name]]
     shard.call(*rng.choice([*changes, ["DBSIZE"], ["SWAPDB", 0, 1]]))
     shard.context.search.run_slice(0)
@@ -110,14 +110,13 @@ def roll_back_everything(shard, rng, keys, name):
 
 
 def move_slot(shard, rng, key, keys):
-    """Take the slot of `key` away from the shard, or give it back, as a migration would.
+    """Simulate migrating the slot of `key` away from the shard, or back if it is already away.
 
-    `keys` lists the keys whose slots the shard owns, and is updated. A key may be deleted while its
-    slot is away, without the search index being notified.
+    `keys` lists the keys whose slots the shard owns, and is updated in place.
     """
     if key not in keys:
         keys.append(key)
-        if rng.random() < 0.5:
+        if rng.random() < 0.5:  # the key was deleted while away, so the index is not notified
             shard.keyspace.delete(0, key)
     elif len(keys) > 1:
         keys.remove(key)
@@ -211,17 +210,17 @@ def test_the_parser_refuses_or_round_trips_any_arguments(seed):
 
 @pytest.fixture
 def start_counting():
-    """Yield a function that starts counting allocated memory blocks.
+    """A function that starts counting Python's allocated memory blocks.
 
-    It returns another function, which gives the current count. That is normally
-    sys.getallocatedblocks. With PYTHONMALLOC=malloc, as under ASAN, getallocatedblocks always
-    returns 0, so the much slower tracemalloc is used instead.
+    After `count = start_counting()`, each call of `count()` returns the current number.
     """
 
     def start():
         gc.collect()  # or the garbage of earlier tests could count as freed
         if sys.getallocatedblocks():
             return sys.getallocatedblocks
+        # With PYTHONMALLOC=malloc, as under ASAN, getallocatedblocks always returns 0. Fall back on
+        # the much slower tracemalloc.
         tracemalloc.start()
         return lambda: len(tracemalloc.take_snapshot().traces)
 
@@ -264,10 +263,10 @@ def test_a_value_beyond_the_limit_is_an_indexing_failure(kind):
 
 
 def test_a_build_goes_before_linking_vectors(monkeypatch):
-    """A new index first indexes all existing keys, and only then links vectors into its graph.
+    """A new index adds no vector to its HNSW graph until it has indexed all existing keys.
 
-    Queries must wait for the first step. They need not wait for the second, because they can scan
-    the vectors that are not in the graph yet.
+    The keys come first because queries have to wait for them. Queries do not need the graph, since
+    they can scan the vectors that it lacks.
     """
     shard, clock = new_shard(), iter(range(1 << 60))
     for module in (follower, catalog):

@@ -13,17 +13,17 @@ SIZE = 1024
 
 
 class JournalMachine(RuleBasedStateMachine):
-    """Compares a Journal with a model, the dict `self.open`.
+    """Applies random operations to a Journal and to a dict, and checks that they agree.
 
-    A Journal records the messages that a worker is about to send, so that they survive its crash.
-    The model maps the offset of each unfinished entry to (shard, position, data), oldest first.
-    Entries are sent in numbered batches. `position` is the batch number, or 0 if the entry is
-    unsent.
+    A Journal records the messages that a worker is about to send to shards, so that they survive a
+    crash of the worker.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.journal = Journal(SIZE)
+        # Maps the offset of each unfinished entry to (shard, position, data), oldest first.
+        # `position` is the number of the batch in which the entry was sent, or 0 if it is unsent.
         self.open: dict[int, tuple[int, int, bytes]] = {}
         self.position = 0
 

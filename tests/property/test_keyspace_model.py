@@ -1,8 +1,7 @@
-"""Compares the keyspace with a model made of dicts, using a clock that the test advances.
+"""Applies random operations to a Keyspace and to plain dicts, and checks that they agree.
 
-The thresholds are tiny, so that a few keys trigger what otherwise takes millions: incremental
-resizes, separately allocated values, and many buckets per slot. Keys share a few hash tags, so that
-slots fill up. Every invariant is checked after every step.
+The Keyspace's size thresholds are lowered, so that a few small keys reach the code for large
+datasets, such as incremental rehashing. The test controls the clock, so expiry is deterministic.
 """
 
 from __future__ import annotations
@@ -23,6 +22,7 @@ DATABASES = 3
 NOW_MS = 1_700_000_000_000
 INLINE_MAX = 64
 
+# Keys share a few hash tags, so that each slot gets enough keys to need many buckets.
 keys = st.builds(
     lambda tag, n: b"{%d}%d" % (tag, n), st.integers(0, 2), st.integers(0, 40)
 ) | st.sampled_from([b"", b"plain", b"k" * 300])

@@ -21,28 +21,24 @@ AGREE = {
 
 
 class LockMachine(RuleBasedStateMachine):
-    """Applies random operations to a shard's Locks and to their model, the list `self.tickets`.
-
-    The list has a (ticket, keys, mode) for each lock request, oldest first. `keys` maps each key to
-    True for an exclusive lock, or False for a shared one. `mode` is the request's shard-wide lock
-    mode, such as READS_ALL for KEYS or ALONE for FLUSHALL.
-    """
+    """Requests and releases a shard's locks at random, and checks which requests are granted."""
 
     def __init__(self) -> None:
         super().__init__()
         self.locks = Locks(Keyspace(1, bytes(16), 1))
+        # The model: a (ticket, keys, mode) for each lock request, oldest first.
+        # `keys` maps each key to True for an exclusive lock, or False for a shared one.
+        # `mode` locks the whole shard, such as READS_ALL for KEYS or ALONE for FLUSHALL.
         self.tickets: list[tuple[Ticket, dict[bytes, bool], int]] = []
 
     def granted(self, position: int) -> bool:
-        """Return whether the lock request at index `position` should have been granted.
-
-        Its key locks must not conflict with those of any earlier request. Also, the shard-wide lock
-        modes of all requests up to and including it must be compatible with each other.
-        """
+        """Return whether the lock request `self.tickets[position]` should have been granted."""
         _, wants, _ = self.tickets[position]
+        # Its key locks must not conflict with those of any earlier request.
         for _, others, _ in self.tickets[:position]:
             if any(key in others and (alone or others[key]) for key, alone in wants.items()):
                 return False
+        # The shard-wide modes of this request and all earlier ones must be pairwise compatible.
         held: list[int] = []
         for _, _, mode in self.tickets[: position + 1]:
             if not all(frozenset((mode, other)) in AGREE for other in held):

@@ -39,10 +39,10 @@ def publish(producer: Producer, stamp: int, number: int, commands: list[Logged])
 
 
 def normal(commands: list[Logged]) -> list[Logged]:
-    """Return `commands` in a canonical order, so that equivalent streams compare equal.
+    """Reorder `commands` so that streams that only interleave the shards differently are equal.
 
-    Global commands such as FLUSHALL stay in place, and the commands between them are sorted by key.
-    Only the order within each shard matters there, and a command's key identifies its shard.
+    Global commands such as FLUSHALL stay in place. The commands between them are sorted by key,
+    which in these tests identifies their shard.
     """
     groups = itertools.groupby(commands, lambda one: one[1] in GLOBALS)
     return [

@@ -1,8 +1,8 @@
-"""Values that are written during a slot migration arrive intact on the target shard.
+"""Tests that values that change during a slot migration arrive intact on the target shard.
 
-Random commands of all families run on the source shard between any two migration messages. Size
-thresholds are lowered, so that most values count as large and are copied in chunks while they
-change. Replaying the target's AOF must give the same data.
+The source shard runs random commands between the steps of the migration. Size thresholds are
+lowered, so that most values are copied in several chunks and can change midway. In the end, both
+the target's data and a replay of its AOF must equal the source's data.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Corrupts values and files in the formats of Redis 7.4, Redis 8 and Valkey 9.
+"""Tests loading data in the formats of Redis 7.4, Redis 8 and Valkey 9, intact and corrupted.
 
-Each must either be rejected or load as valid data. tests/data/newer-dumps.json has the intact DUMP
-payloads, from Redis 7.4, 8.8 and Valkey 9.1. tests/data/redis-7.4.json holds commands, and the RDB
-file and AOF that Redis 7.4.7 wrote for them.
+Corrupted data must either be rejected or load as valid data. The samples are in tests/data:
+
+    newer-dumps.json  DUMP payloads from Redis 7.4, Redis 8.8 and Valkey 9.1
+    redis-7.4.json    commands, and the RDB file and AOF that Redis 7.4.7 wrote for them
 """
 
 from __future__ import annotations
@@ -88,10 +89,9 @@ def test_damaged_payloads(version: int, rounds: int) -> None:
 @ROUNDS
 @pytest.mark.parametrize("version", SIGNATURES)
 def test_a_file_that_loads_can_also_be_skipped(version: int, rounds: int) -> None:
-    """Skipping an RDB file's keys ends at the same byte as loading them.
+    """If a corrupted RDB file still loads, skipping its keys reads exactly as many bytes.
 
-    This matters because shards that load the same file each skip the keys that they do not own. The
-    test uses randomly damaged files that still load.
+    This matters when several shards load one file, because each skips the other shards' keys.
     """
     draw, keyspace, accepted = Random(version), fresh().keyspace, 0
     seeds = [*map(record, bodies(version)), KEY_METADATA + b"\x00\x01k\x01v"]

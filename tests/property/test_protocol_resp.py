@@ -108,10 +108,10 @@ class Model:
         self.unauthenticated = unauthenticated
 
     def line(self, start: int, end: bytes, tail: int, error: bytes) -> int | None:
-        """Return the index of the first `end` from `start` on, or None if the line is incomplete.
+        """Return the index at which the line from `start` ends, or None if it is incomplete.
 
-        `tail` is the length of the whole line ending, such as 2 for CRLF. If the line is too long,
-        raise ProtocolError with the message `error`.
+        `end` is the first byte of the line ending, and `tail` is that ending's length, such as 2
+        for CRLF. If the line is too long, raise ProtocolError with the message `error`.
         """
         found = self.data.find(end, start)
         nul = self.data.find(b"\x00", start)

@@ -1,8 +1,7 @@
-"""Compares a quicklist with a Python list.
+"""Applies random operations to a quicklist and to a Python list, and checks that they agree.
 
-Nodes are tiny and the elements compress well, so even a short list splits, merges, compresses and
-decompresses nodes. The size threshold for plain nodes, which hold one large element, is often
-lowered to a few bytes.
+Nodes are tiny and elements compress well, so even a short list splits, merges and compresses its
+nodes. The size at which an element gets a node of its own is often lowered to a few bytes too.
 """
 
 from __future__ import annotations

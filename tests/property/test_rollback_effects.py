@@ -1,8 +1,8 @@
-"""Rollbacks and slot migrations are invisible to the hooks that observe a shard's writes.
+"""Tests that rollbacks and slot migrations leave no trace in the side effects of commands.
 
-One shard runs random transactions and rolls some of them back. A reference shard, which has no undo
-log, runs only the committed ones. tests/differential/test_effects.py compares the effects of such a
-reference shard with Redis's.
+The side effects include WATCH failures, client tracking invalidations and AOF records. One shard
+runs random transactions, and rolls some of them back. A second shard runs only the committed ones.
+Both must end up with the same side effects.
 """
 
 from __future__ import annotations

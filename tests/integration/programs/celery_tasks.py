@@ -1,7 +1,10 @@
-"""A Celery application that uses the server at PROGRAM_PORT.
+"""The Celery application and tasks that test_programs_celery.py runs.
 
-Some tasks record their runs in the list `marks` on that server. Set PROGRAM_CONTROL to enable
-remote control of the Celery workers, which makes them slightly slower to start.
+Some tasks push to the list `marks` in database 1, so that a test can see that they ran.
+
+Environment variables:
+  PROGRAM_PORT     the port of the server under test
+  PROGRAM_CONTROL  if set, enables Celery's remote control, which slows its workers' startup a bit
 """
 
 from __future__ import annotations

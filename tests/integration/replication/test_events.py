@@ -69,18 +69,15 @@ def test_behind_a_primary_with_other_shards(redis: Server, replica: Server) -> N
 def test_the_keys_of_one_command_keep_their_order(
     redis: Server, replica: Server, options: tuple[str, ...]
 ) -> None:
-    """A replica emits a multi-key command's keyspace events in the same order as Redis.
-
-    Each command runs alone, and in two kinds of MULTI block. The first kind may be batched with
-    other clients' requests. The second contains a FLUSHDB, which makes the server run the block one
-    command at a time.
-    """
+    """A replica emits a multi-key command's keyspace events in the same order as Redis."""
     commands = [
         *("MSET a 1 b 2 c 3 d 4 a 5 e 6 f 7", "DEL none f d c b", "UNLINK e b a", "DEL a b c"),
         *("MSETNX d 1 c 2 b 3 a 4", "DEL b c d a", "RPUSH a x y", "LMOVE a b LEFT RIGHT"),
         *("LMOVE b a LEFT LEFT", "RPOPLPUSH a c", "BLMOVE c b LEFT LEFT 0", "DEL c b a"),
         *("SADD a 1 2", "SMOVE a b 1", "SMOVE b a 1", "SMOVE a c 2", "DEL a c"),
     ]
+    # A plain MULTI block may be batched with other clients' requests. A FLUSHDB makes the server
+    # run the block one command at a time instead.
     forms = ["{}", "MULTI;{};EXEC", "MULTI;SELECT 1;FLUSHDB;SELECT 0;{};EXEC"]
     writes = ";".join(form.format(command) for form in forms for command in commands)
     with running(*options, shards=3) as primary:
@@ -104,9 +101,9 @@ def test_the_commands_of_a_transaction_keep_their_order(redis: Server, replica: 
 def test_sort_stores_no_expired_field_on_a_replica(replica: Server, shards: int) -> None:
     """SORT ... STORE treats an expired hash field as missing, on both primary and replica.
 
-    The primary has not deleted the field yet: a command deletes at most 512 expired fields of a
-    hash, and only hides the others.
+    This holds even if the primary has not deleted the field yet.
     """
+    # A command deletes at most 512 expired fields of a hash, and only hides the others.
     fields = [f"f{number}" for number in range(1200)]
     with running("--enable-debug-command", "yes", shards=shards) as primary:
         follow(replica, primary)

@@ -47,13 +47,10 @@ def primary(pair):
 
 
 def await_fence(primary):
-    """Wait until shard 1 is reported stuck and all workers have paused writes.
-
-    The router sends the workers the order to pause before it reports the shard as stuck. Workers
-    handle its messages in order. So once a later CONFIG SET has been answered, they have all
-    paused.
-    """
+    """Wait until `primary` has noticed that shard 1 is stuck, and has paused all writes."""
     until(lambda: info(primary, "shards")["shard1"].startswith("state=stuck"))
+    # By now the router has told the workers to pause. They handle its messages in order, so they
+    # have all paused once this CONFIG SET has reached them.
     assert call(primary, "CONFIG", "SET", "min-replicas-max-lag", 3600) == OK
 
 

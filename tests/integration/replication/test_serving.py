@@ -160,11 +160,11 @@ def test_a_replica_is_counted_and_killed_like_a_client(
 ) -> None:
     """A replica's traffic counts in the network stats, and CLIENT KILL disconnects it.
 
-    `early` is sent right after PSYNC. If it is empty, the worker hands the replica's socket to the
-    replicator process. Otherwise the worker has already read past PSYNC, so it relays the traffic
-    instead, as it does with TLS.
+    The replica sends the bytes `early` right after PSYNC.
     """
     with ManualReplica(primary) as replica:
+        # A worker normally hands the replica's socket to the replicator process. If it has already
+        # read bytes after PSYNC, it relays the traffic instead, as it does with TLS.
         replica.after_psync = early
         replica.sync()
         writer.call("SET", "large", MEGABYTE * 2)

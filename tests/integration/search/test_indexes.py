@@ -171,9 +171,8 @@ def test_a_query_waits_for_a_build_and_other_clients_do_not(server, client):
 def test_queries_see_whole_transactions_while_slots_move(server, client):
     """Queries see each transaction completely or not at all, even while slots migrate.
 
-    A writer keeps renaming documents, and uses MULTI to move the tag "blue" from one document to
-    another. Queries must always find exactly one blue document, and an unchanged total of
-    documents.
+    A writer keeps moving the tag "blue" between documents in a MULTI block, so a query must always
+    find exactly one blue document. It also renames documents, which must not change their number.
     """
     keys = sorted(add_documents(server, range(200)))
     run(server, "HSET doc:0 color blue")
