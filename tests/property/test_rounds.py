@@ -110,10 +110,10 @@ class Killed(Exception):
 
 
 def interrupted_rig(padding=b""):
-    """Return a Rig (two workers and two shards) in which worker 0 died while sending writes.
+    """Return two workers and two shards, just after worker 0 died while sending a pipeline.
 
-    The worker had one RPUSH for each shard, but sent only the one for shard 0. `padding` is extra
-    encoded commands to send before the RPUSHes.
+    The pipeline has one RPUSH for each shard, but only the one for shard 0 was sent. `padding` is
+    RESP-encoded commands to put at the start of the pipeline.
     """
     rig = Rig(2)
 

@@ -13,12 +13,13 @@ from tests.support.resp_client import encode, parse
 
 
 def page(keys, cursor, count):
-    """Return the raw SCAN page that a shard holding `keys` would send to the worker.
+    """Return the encoded SCAN reply that a shard holding `keys` would send to its worker.
 
-    `cursor` is a slot number, and a page covers whole slots. Keys that end in "0" are visited but
-    not returned, as if MATCH had rejected them.
+    `keys` must be sorted by slot, and `cursor` is the slot to start at. Keys that end in "0" are
+    scanned but not returned, as if MATCH had rejected them.
     """
     later = [key for key in keys if key_slot(key) >= cursor]
+    # Scan `count` keys, and then the rest of the last one's slot.
     visited = [key for key in later if key_slot(key) <= key_slot(later[:count][-1])]
     following = key_slot(later[len(visited)]) if len(visited) < len(later) else 0
     slots = b"".join(key_slot(key).to_bytes(2, "little") for key in visited)

@@ -28,11 +28,10 @@ def create(kind, name, **options):
 
 
 def churn(index, rng, make_values):
-    """Randomly add and remove documents in `index`, and yield at times for the caller's checks.
+    """Randomly add and remove documents in `index`, and pause at times for the caller's checks.
 
-    Each item is (model, a random set of document IDs). The model maps each indexed ID to a list of
-    that document's values, which come from `make_values()`. At the end, all documents are removed,
-    which must free memory.
+    Each pause yields (model, doc_ids). `model` maps each indexed document's ID to its values, which
+    come from `make_values()`. `doc_ids` is a random set of IDs to search among.
     """
     model = {}
     for chance in (0.9, 0.9, 0.5, 0.1, 0.8):
@@ -45,6 +44,7 @@ def churn(index, rng, make_values):
         index.check()
         for size in (1, 10, IDS):
             yield model, BitMap(rng.sample(range(IDS + 5), size))
+    # Removing all documents must free memory.
     full = index.memory()
     for doc_id in model:
         index.remove(doc_id)

@@ -43,12 +43,9 @@ def edit_distance(word, other):
 
 @pytest.mark.parametrize("seed", range(2))
 def test_postings_and_stems_match_the_model(seed):
-    """The documents indexed under each word and stem match a model, as documents come and go.
-
-    Some words are so frequent that their posting lists split into blocks and get a bitmap. Removing
-    documents then shrinks those lists again.
-    """
+    """The index finds the right documents for each word and stem, as documents come and go."""
     rng, vocabulary, model = random.Random(seed), create("TEXT", bool(seed), not seed), {}
+    # These are so frequent that their posting lists split into blocks and get a bitmap.
     common = [b"running", b"runs", b"run", b"the", b"kinder"]
     for chance in (0.95, 0.2, 0.6, 0):
         for doc_id in rng.sample(range(1400), 1400):
@@ -80,15 +77,15 @@ def test_postings_and_stems_match_the_model(seed):
 
 @pytest.fixture(params=[False, True], ids=["plain", "suffix trie"])
 def thinned(request):
-    """Return (index, words): a TEXT field's index after most words were deleted from it.
+    """Return a TEXT index from which most documents were deleted, and its remaining words.
 
-    `words` is the sorted list of the remaining words, without the empty string. The deletions make
-    the index free term IDs and merge pages of its sorted term list.
+    The words are sorted, and do not include the empty string.
     """
     rng, vocabulary = random.Random(0), create(suffix_trie=request.param)
     words = [random_word(rng) for _ in range(1500)]
     for doc_id, word in enumerate(words):
         vocabulary.add(doc_id, [[word]], "english")
+    # This makes the index free term IDs and merge pages of its sorted term list.
     for doc_id in range(400, len(words)):
         vocabulary.remove(doc_id)
     vocabulary.check()

@@ -1,9 +1,10 @@
-"""Compares sessions with a model: clients get all replies, complete and in command order.
+"""Tests that a worker gives each client all its replies, complete and in command order.
 
-The shards are fakes that the test controls (tests/support/rig.py). They answer batches of commands
-in any order, and split their replies at any point. Large replies use a separate link, so they may
-arrive before or after the message that announces them. Clients split their requests at any point
-too, and may disconnect at any time.
+The shards are fakes (tests/support/rig.py), so the test can make delivery as awkward as possible:
+
+- Shards answer requests in any order, and split their replies at any byte.
+- A large reply travels on a second connection, and may arrive before or after its header.
+- Clients split their requests at any byte, and may disconnect at any time.
 """
 
 from __future__ import annotations
@@ -139,11 +140,9 @@ class SessionMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.runs)
     @rule(which=st.integers(0, 50), cut=CUTS, is_large=st.booleans(), early=st.booleans())
     def answer(self, which: int, cut: float, is_large: bool, early: bool) -> None:
-        """Have a shard send the next piece of its reply to a pending request, chosen by `which`.
+        """Have a shard send the next piece of its reply to a pending request.
 
-        `cut` is the fraction of the remaining bytes to send. With `is_large`, the shard sends only
-        a header on its main connection, and the data on a second connection for large values. If
-        `early` is also true, the data arrives before the header.
+        `which` picks the request. `cut` is the fraction of the remaining reply to send.
         """
         shard, run, answer = self.runs[which % len(self.runs)]
         size = round(len(answer.rest) * cut)
@@ -155,12 +154,12 @@ class SessionMachine(RuleBasedStateMachine):
             part.status = PART_DONE
             part.commands = 1 if run.flags & RUN_ATOMIC else len(run.commands)
         answer.pieces.append(data)
-        if is_large:
+        if is_large:  # the data goes on a second connection, and only a header on the main one
             self.large_sent[shard] += 1
             self.large[shard].append((data, answer, len(answer.pieces) - 1))
             answer.pieces[-1] = None
             part.data, part.bulk = b"", self.large_sent[shard]
-            while early and self.large[shard]:
+            while early and self.large[shard]:  # the data overtakes its header
                 self.bring(shard)
         self.rig.shards[shard].answer(part)
         self.tick()

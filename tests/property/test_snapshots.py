@@ -1,7 +1,7 @@
-"""A snapshot holds the keyspace as it was at its start, whatever is written while it is taken.
+"""Tests that a snapshot saves the data as it was at its start, despite later writes.
 
-Random commands of all families run between the snapshot's steps. Tables are made tiny, so that they
-are resized during the iteration. Some keys share one slot.
+A snapshot is written in small steps. The tests run commands between those steps, then load the
+snapshot and compare it with the original data.
 """
 
 from __future__ import annotations
@@ -106,6 +106,7 @@ def bulks(reply: bytes) -> list[bytes]:
 def test_a_snapshot_is_the_keyspace_at_its_cut(seed: int, pauses: list[int]) -> None:
     draw = Draw(seed)
     shard = Shard()
+    # Tiny hash tables get resized while the snapshot iterates over them.
     shard.keyspace.tune(4, TINY, 1)
     shard.keyspace.set_limits(draw.choice([{}, LARGE_SOON]))
     fill(shard, draw)
@@ -262,11 +263,10 @@ def test_a_change_of_a_long_string_copies_what_it_changes(change: list[Any]) -> 
 
 @pytest.mark.parametrize("kind", ["hash", "zset", "list"])
 def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) -> None:
-    """Changing a large collection during a snapshot does not force all of it to be saved at once.
+    """A write to a large collection during a snapshot does not wait for all of it to be saved.
 
-    `pending_bytes_max` limits the data that waits in memory to be written. Regression:
-    copy-on-write data counted towards that limit until the whole collection was saved. Once the
-    limit was exceeded, a single command had to save the rest of the collection.
+    Regression: once the snapshot's copy-on-write data outgrew `pending_bytes_max`, the next write
+    had to save the rest of the collection.
     """
     shard, draw = Shard(), Random(1)
     count = 15_000
@@ -302,8 +302,7 @@ def test_a_change_of_a_large_collection_does_not_wait_for_the_rest(kind: str) ->
 def test_a_database_that_is_emptied_is_written_later(steps: int, is_undone: bool) -> None:
     """FLUSHALL does not wait for a snapshot in progress, which still gets all the old keys.
 
-    Regression: FLUSHALL ASYNC blocked for seconds while it wrote the remaining keys to the
-    snapshot. With `is_undone`, the flush is rolled back.
+    With `is_undone`, the FLUSHALL is rolled back before the snapshot ends.
     """
     shard = Shard()
     for database in range(3):
@@ -327,6 +326,7 @@ def test_a_database_that_is_emptied_is_written_later(steps: int, is_undone: bool
     if is_undone:
         undo.end()
         undo.put_back()
+    # Regression: FLUSHALL ASYNC blocked for seconds while it saved the remaining keys.
     assert (len(pieces), snapshot.written) == before
     if is_undone:
         assert digest(shard) == wanted

@@ -1,9 +1,8 @@
-"""Tests the timeline, which makes all shards use the same current time for a given request.
+"""Tests the timeline, through which all shards agree on the current time for a request.
 
-Each request has a position in a global order. Pinning position N assigns the current time to every
-position up to N that has no time yet (see docs/decisions/one-clock.md).
-
-The tests compare the timeline with a plain list, and use it from concurrent processes.
+Requests are numbered in one global order, and a request's number is its "position". A shard can
+"pin" a position, which fixes its time at the current time. Earlier positions that have no time yet
+get the same time. See docs/decisions/one-clock.md.
 """
 
 import bisect

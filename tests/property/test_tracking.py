@@ -18,7 +18,7 @@ from tests.support.soak import scaled
 Entry = tuple[int, int, int, bytes, list[int]]  # kind, changed by, transaction, key, clients
 KEY, BROADCAST, ALL = range(3)  # envelope.InvalidKind
 PORT = 0xFFFFFFFF
-LINKS = (0, 1, PORT)
+LINKS = (0, 1, PORT)  # the shard's connections: to two workers, and to its own port's clients
 CLIENTS = st.integers(1, 12)  # a client's ID determines its link (see link_of)
 KEYS = st.one_of(
     st.sampled_from([b"", b"a", b"ab", b"b", b"abc"]), st.integers(0, 300).map(b"k%d".__mod__)
@@ -42,10 +42,9 @@ class TrackingMachine(RuleBasedStateMachine):
         self.prefixes: dict[int, set[bytes]] = {}
 
     def told(self) -> dict[int, list[Entry]]:
-        """Remove and return the shard's pending invalidations, as {link: invalidations}.
+        """Remove and return the shard's pending invalidation messages, grouped by connection.
 
-        A link leads to one of two workers, or to the clients that connect directly to the shard.
-        Disconnected clients are left out, as a worker would leave them out.
+        Clients that have disconnected are left out of the messages.
         """
         told: dict[int, list[Entry]] = {link: [] for link in LINKS}
         for link in LINKS:
@@ -58,10 +57,10 @@ class TrackingMachine(RuleBasedStateMachine):
         return [client for client in clients if client not in self.gone]
 
     def expected(self, key: bytes, by: int, cause: int) -> dict[int, list[Entry]]:
-        """Return the invalidations expected when `key` changes, in the same form as `told`.
+        """Return the invalidations that a change of `key` should send, grouped by connection.
 
-        `by` is the ID of the client whose command was running. `cause` is the client ID that BCAST
-        invalidations carry: `by` for a write, or 0 if the key expired.
+        `by` is the ID of the client whose command was running. `cause` is the client ID to expect
+        in BCAST invalidations: `by` for a write, or 0 if the key expired.
         """
         readers = [client for client in self.read.pop(key, []) if client not in self.gone]
         found: dict[int, list[Entry]] = {}

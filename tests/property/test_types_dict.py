@@ -1,9 +1,8 @@
 """Compares the hash table behind large hashes and sets with a Python dict.
 
-The load factor limits are lowered, so that a few members are enough to split and merge buckets. The
-size limit for storing a value inline (`inline_max`) is lowered too, so that values keep moving
-between inline and separate storage. Every invariant, including the memory accounting, is checked
-after every step.
+The table's limits are lowered, so that a few small entries are enough to split and merge buckets,
+and to move values between inline and separate storage. Every invariant, including the memory
+accounting, is checked after every step.
 """
 
 from __future__ import annotations

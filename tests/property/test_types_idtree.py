@@ -134,15 +134,14 @@ def test_ids_that_fall_towards_a_full_node_share_nodes() -> None:
 def test_a_queue_of_ids_keeps_its_memory_bounded() -> None:
     """An ID tree that is used as a queue needs memory only in proportion to its current size.
 
-    IDs are added at one end and removed at the other, like a stream's pending entries. One in 50 is
-    left in the tree until the end of the test.
+    IDs are added at one end and removed at the other, like a stream's pending entries.
     """
     tree = IdTreeProbe()
     late = []
     for n in range(50_000):
         tree.insert((n, 0), n)
         if n >= 500:
-            if n % 50 == 0:
+            if n % 50 == 0:  # a few IDs stay in the tree until the end
                 late.append(n - 500)
             else:
                 assert tree.remove((n - 500, 0)) == n - 500

@@ -1,9 +1,8 @@
 """Compares the tree behind large sorted sets with a sorted Python list.
 
-The test data provokes edge cases: many members share a score, and some are long or empty. The hash
-table of members is set to resize early. Most runs limit a tree node to between four and eight
-entries, so that nodes split and merge on several levels. Every invariant is checked after every
-step.
+Most runs allow only four to eight entries per node, so that nodes split and merge on several
+levels. Many members share a score, and some are long or empty. Every invariant is checked after
+every step.
 """
 
 from __future__ import annotations
@@ -59,6 +58,7 @@ class ZsetMachine(RuleBasedStateMachine):
 
     @initialize(capacity=st.sampled_from([4, 4, 5, 8, 62]), one_score=st.booleans())
     def create(self, capacity: int, one_score: bool) -> None:
+        # The low load factors make the hash table of members resize early.
         self.zset = ZsetProbe(grow_at=2, shrink_at=1, capacity=capacity)
         self.one_score = one_score
         self.model: dict[bytes, float] = {}
@@ -212,13 +212,10 @@ def test_the_height_grows_with_the_logarithm() -> None:
 @pytest.mark.parametrize("capacity", [4, 7, 62])
 @pytest.mark.parametrize("distinct", [40, 1_000_000])
 def test_random_changes_of_a_tree_of_many_pages(capacity: int, distinct: int) -> None:
-    """Grow a tree and shrink it again, comparing it with a dict.
+    """A sorted set's tree matches a dict while random writes grow it and shrink it again.
 
-    `capacity` is the number of entries per page. `distinct` is the number of possible scores, so a
-    low value gives many ties.
-
-    Regression: when a member's score changed, the search for its new position stopped at its old
-    entry.
+    `capacity` is the maximum number of entries per tree node. `distinct` is the number of possible
+    scores, so a low value gives many ties.
     """
     chance = Random(capacity * distinct)
     zset = ZsetProbe(capacity=capacity)
@@ -227,6 +224,8 @@ def test_random_changes_of_a_tree_of_many_pages(capacity: int, distinct: int) ->
         member = b"%d" % chance.randrange(600)
         if chance.random() < (0.8 if step < 3_000 else 0.2):
             model[member] = float(chance.randrange(distinct))
+            # Regression: on a score change, the search for the new position stopped at the member's
+            # old entry.
             zset.set(member, model[member])
         else:
             assert zset.remove(member) == (model.pop(member, None) is not None)

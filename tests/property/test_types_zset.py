@@ -1,7 +1,7 @@
-"""Compares sorted sets in both encodings with a Python dict, through commands and ZsetView.
+"""Compares sorted sets with a Python dict, through commands and ZsetView.
 
-The limits are tiny, so that listpacks become trees. In one of the two keys all scores are equal,
-for lexicographic ranges. Every invariant of the keyspace is checked after every step.
+The listpack size limits are tiny, so that both encodings are tested: listpack and tree. Every
+invariant of the keyspace is checked after every step.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ class SortedSets(RuleBasedStateMachine):
         self.shard = Shard()
         self.keyspace = self.shard.keyspace
         self.ctx = SimpleNamespace(keyspace=self.keyspace, database=0, overlay=None)
+        # All members of "lex" have the same score, as lexicographic ranges require.
         self.model: dict[bytes, dict[bytes, float]] = {b"z": {}, b"lex": {}}
         self.limit(entries, value)
 

@@ -1,7 +1,7 @@
-"""A transaction with an undo log (RUN_UNDO) can always be rolled back, whatever its commands.
+"""Tests that a shard can roll back a transaction, whatever commands it contains.
 
-Random commands of all families run on a shard, some of them in transactions that end without a
-COMMIT. Afterwards each key must have its old value, encoding, expiry time and LRU or LFU data.
+The main test runs random commands in transactions, and aborts each one. Every key must then have
+its old value, encoding, expiry time and LRU or LFU data again.
 """
 
 from __future__ import annotations

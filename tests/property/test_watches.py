@@ -18,12 +18,7 @@ START_MS = 1_000_000
 
 
 class WatchMachine(RuleBasedStateMachine):
-    """Models the keys of two databases, and the clients that watch them.
-
-    `keys[database][key]` is the key's expiry time, or None if it has no TTL.
-    `watched[client][database, key]` is True if the key had already expired when the client watched
-    it.
-    """
+    """Runs random WATCHes, writes and expiries, and checks whose EXEC would be aborted."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -31,8 +26,10 @@ class WatchMachine(RuleBasedStateMachine):
         self.context = Context(self.keyspace, Settings({}), None, 2)
         self.watches = Watches(self.keyspace)
         self.keyspace.now_ms = START_MS
+        # For each database: key -> its expiry time, or None if it has no TTL.
         self.keys: list[dict[bytes, int | None]] = [{}, {}]
-        self.watched: dict[int, dict[tuple[int, bytes], bool]] = {}  # whether it had expired
+        # For each client: (database, key) -> whether the key had already expired at WATCH.
+        self.watched: dict[int, dict[tuple[int, bytes], bool]] = {}
         self.dirty: set[int] = set()
 
     def has_expired(self, database: int, key: bytes) -> bool:

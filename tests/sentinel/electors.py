@@ -44,12 +44,11 @@ class Node:
     def restart(self, kept, voted):
         """Simulate a restart after which the node has only its first `kept` writes.
 
-        `kept=None` simulates a wiped disk, which also loses the stored election epochs. After the
-        restart, the node refuses elections older than `voted`, the latest epoch in which the
-        sentinels have voted.
+        `kept=None` simulates a wiped disk. `voted` is the number of the sentinels' latest election.
+        The restarted node refuses to take part in older ones.
         """
         self.stored_epoch = max(self.stored_epoch, self.ballot().epoch) if self.log else NONE
-        if kept is None:
+        if kept is None:  # a wiped disk loses the stored election epochs too
             self.stored_epoch = self.led = NONE
         self.log, self.replid = self.log[: kept or 0], str(next(self.ledger.ids))
         self.elector, self.source, self.is_primary = Elector(), None, False
@@ -95,13 +94,11 @@ class Node:
         return bool(self.source and self.source.is_primary and self.source.replid == self.replid)
 
     def receive(self, count=1):
-        """As a replica, apply and acknowledge up to `count` more of the primary's writes.
-
-        All writes that this replica has then count as acknowledged to clients. The exception is a
-        replica that is still catching up on writes from before the primary's election.
-        """
+        """Replicate up to `count` more of the primary's writes, and acknowledge them."""
         if self.is_linked:
             self.log = self.source.log[: len(self.log) + count]
+            # The replica's writes count as acknowledged to clients, but only once it has caught up
+            # with those that the primary had when it was elected.
             if len(self.log) >= len(self.ledger.starts[epoch := self.source.led]):
                 self.ledger.tell(epoch, self.log)
 

@@ -17,11 +17,12 @@ TIMEOUTS = "sentinel down-after-milliseconds main 1500", "sentinel failover-time
 
 
 class Group:
-    """Three servers and a sentinel, started in `fleet`.
+    """Starts three shardis servers and a sentinel that monitors them, as processes of `fleet`.
 
-    `addresses` has the (host, port) of each server, then of the sentinel. `lines` has each server's
-    extra config lines. `first` is an already running server to use as the first member. `sentinel`
-    is "ours" for a shardis sentinel, or "theirs" for a Redis sentinel.
+    - `addresses`: the (host, port) of each server, then of the sentinel. Free ports by default.
+    - `lines`: extra config lines for each server.
+    - `first`: a server that is already running, to use as the first of the three.
+    - `sentinel`: "ours" for a shardis sentinel, or "theirs" for a Redis sentinel.
     """
 
     def __init__(
@@ -61,10 +62,9 @@ class Group:
         return next(one for one in self.servers if one.port == self.sentinel.primary_port())
 
     def write(self, line, replicas=None):
-        """Run the write command `line` on the primary, and wait until it has been replicated.
+        """Run the write command `line` on the primary, and wait until all servers have it.
 
-        It waits until each server's `member_position` in INFO shows the write as confirmed. If
-        `replicas` is given, it waits only for those servers.
+        If `replicas` is given, wait only for those servers.
         """
         primary = next(one for one in self.servers if one.port == self.sentinel.primary_port())
         before = int(info(primary)["master_repl_offset"])

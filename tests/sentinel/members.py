@@ -1,8 +1,11 @@
-"""Simulated servers that use the `sentinel-group` directive, monitored by the real Sentinel code.
+"""Simulates a group of servers and sentinels, to test which writes survive failovers.
 
-A server's data is a list of writes, and it supports FAILOVER. At startup it decides whether to be
-primary or replica, using the same code as a real server. A primary acknowledges one write every
-TICK_MS, but only while it has a replica.
+The sentinels run the real Sentinel code. The servers are models of servers with the
+`sentinel-group` directive: at startup, they use the real logic to choose between primary and
+replica.
+
+A server's data is just a list of writes. The primary adds and acknowledges one write every TICK_MS,
+as long as it has a replica.
 """
 
 from __future__ import annotations
@@ -57,12 +60,9 @@ class Member(Redis):
 
     @property
     def position(self):
-        """How recent this server's data is, as a `Position`, or None if its disk was lost.
-
-        The time of the last write stands in for the replication offset. The election epoch is fixed
-        at 1. It is not needed for comparisons, because a write from a later epoch always has a
-        later time.
-        """
+        """This server's replication position, or None if it has nothing on disk."""
+        # The time of the last write stands in for the offset. Times keep growing across elections,
+        # so the epoch can always be 1.
         at = self.data[-1][0] if self.data else 0
         return Position(1, at, at, "id") if self.has_volume else None
 
@@ -223,10 +223,9 @@ class Deployment(World):
         self.run(1000)
 
     def recover(self):
-        """End all faults, wait for a working primary, and return the set of lost writes.
+        """End all faults, wait for a working primary, and return the acknowledged writes it lacks.
 
-        A write is lost if it was acknowledged, but this primary does not have it. Fail if a lost
-        write had been confirmed by both replicas (WAIT 2).
+        Fail if it lacks a write that both replicas had confirmed, as with WAIT 2.
         """
         self.cuts.clear()
         for host in self.hosts.values():

@@ -20,11 +20,10 @@ CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-repl
 
 
 class Server(SimpleNamespace):
-    """A fake server for testing IsolationMonitor.
+    """A fake server and its peers, for testing when IsolationMonitor closes `primary-port`.
 
-    The monitor closes `primary-port` while a server is cut off from its Sentinel group. This fake
-    supplies the server's replication status, and the answers of the sentinels and other servers. By
-    default, it is a replica whose primary died at time 0.
+    By default, it is a replica that can reach all three sentinels, and whose primary died at time
+    0. Keyword arguments override the class attributes to set up other situations.
     """
 
     primary = named = OTHER

@@ -39,8 +39,7 @@ def connect(port):
 def writing(port, key):
     """Keep adding members to the Redis set `key` in the background, until the block ends.
 
-    Yield a Python set that collects the acknowledged members. Three clients write, so that the load
-    balancer initially sends one client to each of the three servers.
+    Yield a Python set that collects the members whose SADD was acknowledged.
     """
     acknowledged, stop = set(), threading.Event()
 
@@ -53,6 +52,7 @@ def writing(port, key):
             client.ping()
 
     with ThreadPoolExecutor() as pool:
+        # Three clients, so that the load balancer starts with one on each server.
         writers = [pool.submit(write, number) for number in range(3)]
         try:
             yield acknowledged

@@ -183,11 +183,7 @@ def test_under_a_redis_sentinel_it_is_inactive_and_the_group_fails_over(fleet):
 
 
 def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fleet):
-    """The primary keeps accepting writes while its old replicas are upgraded one by one.
-
-    Redis servers stand in for replicas that run shardis 0.3.0. Like that version, Redis sends no
-    `REPLCONF capa sync`, and has no `member_id` in INFO.
-    """
+    """The primary keeps accepting writes while its old replicas are upgraded one by one."""
     first = free_ports(4)
     ports = range(first, first + 3)
     member = *SERVER, *ON, "sentinel-group main", f"sentinel-addresses 127.0.0.1:{first + 3}"
@@ -198,6 +194,8 @@ def test_replicas_of_an_older_version_confirm_writes_during_a_rolling_upgrade(fl
         process.port = port
         return process
 
+    # Redis stands in for shardis 0.3.0. Neither sends `REPLCONF capa sync` or has `member_id` in
+    # INFO.
     olds = [start("redis", port, f"replicaof 127.0.0.1 {first}") for port in ports[1:]]
     primary = start("shardis", first, *member)
     start("ours", first + 3, f"sentinel monitor main 127.0.0.1 {first} 1")

@@ -1,7 +1,10 @@
-"""The real Sentinel logic (sentinel/core) and simulated Redis servers, on the simulated network.
+"""Runs the real Sentinel logic against simulated Redis servers, on a simulated network.
 
-Every run checks that an epoch has at most one winner and one primary, that no sentinel votes twice
-in an epoch, and that a vote is on disk before it is sent.
+Every run checks these rules of Sentinel elections:
+
+- An epoch has at most one elected leader and one primary.
+- A sentinel votes at most once per epoch.
+- A vote is on disk before it is sent.
 """
 
 from __future__ import annotations

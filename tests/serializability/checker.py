@@ -1,18 +1,20 @@
-"""Check whether a history of list appends and reads is strictly serializable, and if not, why.
+"""Check whether a history of transactions is strictly serializable, and if not, why.
 
-A list shows the order in which its elements were appended. The longest read of a key therefore
-gives its version order, and every other read must be a prefix of it. This determines the edges
-A -> B of a graph of transactions (Adya's dependencies):
+The transactions append unique values to lists, and read whole lists. The check has three steps:
 
-    ww  B wrote the version after A's
-    wr  B read the version that A wrote
-    rw  B wrote the version after the one that A read
-    rt  B began after A got its reply, or was pipelined behind A
+1. Find the order of each list's appends. The longest read of the list shows that order, and every
+   other read must be a prefix of it.
 
-A history is strictly serializable if this graph has no cycle. To avoid a quadratic number of rt
-edges, each transaction's end is a separate node. These nodes are chained in time order, and each
-transaction gets an edge from the last end before its start. For a correct history, the check is
-O(n log n) in the operations and the elements read.
+2. Build a graph of the transactions. An edge A -> B means that A must come before B:
+
+       ww  B made the next append after A's
+       wr  B's read ends with A's append
+       rw  B made the first append that A's read lacks
+       rt  B began after A got its reply, or was pipelined behind A
+
+3. Look for a cycle. A strictly serializable history has none.
+
+For a correct history, this takes O(n log n) in the operations and the elements read.
 
 The anomaly names come from Adya and "Elle" (Kingsbury and Alvaro, 2020):
 
@@ -163,10 +165,8 @@ class _Check:
     def _find_lost(self) -> set[tuple[str, int]]:
         """Return the (key, value) of each append that took effect but appears in no read.
 
-        Report an anomaly if a later read should have seen the append.
-
-        As a side effect, this updates `self.end` for transactions whose outcome is unknown. Such a
-        transaction must have ended by the time that a read returned one of its writes.
+        Report an anomaly if a later read should have seen it. This also sets `self.end` for
+        transactions that got no reply but whose writes were read.
         """
         seen: set[tuple[str, int]] = set()
         observed: set[int] = set()
@@ -237,6 +237,9 @@ class _Check:
 
     def _connect_times(self) -> None:
         count = len(self.history)
+        # Connecting transactions directly would take a quadratic number of rt edges. Instead, each
+        # transaction's end is a node, and these nodes are chained in time order. A transaction gets
+        # one edge, from the last end before its start.
         order = sorted(
             (n for n in range(count) if self.end[n] < math.inf), key=self.end.__getitem__
         )
@@ -281,11 +284,10 @@ class _Check:
     def _worst_cycle(self, component: list[int]) -> tuple[str, list[int]]:
         """Return the anomaly name and the nodes of the most severe cycle in `component`.
 
-        `component` is a strongly connected component of the dependency graph. From most to least
-        severe, the names are G0, G1c, G-single and G2 (see the module docstring), and then the same
-        four with real-time edges allowed.
+        `component` is a strongly connected component of the graph of transactions.
         """
         among = set(component)
+        # From most to least severe: G0, G1c, G-single, G2, and then the same four with rt edges.
         for suffix, more in (("", 0), ("-realtime", 1 << RT)):
             for name, kinds in (("G0", 1 << WW), ("G1c", 1 << WW | 1 << WR)):
                 found = self._cycle(component, self._targets(kinds | more, among))

@@ -1,15 +1,15 @@
-"""Run many clients in one thread. Each is a generator that yields commands and receives replies.
+"""Run many concurrent clients in one thread, each on its own connection.
+
+A client is a generator that yields a pipeline of commands and receives their replies:
 
     def client(number: int) -> Client:
         replies = yield [("MULTI",), ("INCR", "a"), ("EXEC",)]
 
-The commands of one `yield` are sent in one write, and their replies are returned together. A client
-sleeps by yielding `Wait`. If its connection closes, ConnectionLost is raised at the `yield`, and
-its next commands use a new connection.
+While one client waits for its replies, the others run, so their requests overlap at the server. All
+clients share one clock, so the times that they record can be compared.
 
-The requests of different clients overlap at the server as if they came from separate programs. Each
-client notes the time before and after a `yield`. All use the same clock, so these times can be
-compared across clients.
+A client sleeps by yielding `Wait`. If its connection closes, ConnectionLost is raised at the
+`yield`, and its next commands use a new connection.
 """
 
 from __future__ import annotations

@@ -1,16 +1,19 @@
-"""Check whether a register's reads and writes are linearizable. Written values must be unique.
+"""Check whether the reads and writes of a register are linearizable.
 
-This follows Gibbons and Korach ("Testing shared memories", 1997), and takes O(n log n). Each write
-is grouped with the reads that returned its value. The group's *zone* is the time interval between
-the earliest end and the latest start of its operations. There are two kinds:
+A register is one key, or several keys that are always written together. Each write must use a
+different value. The algorithm is from Gibbons and Korach ("Testing shared memories", 1997), and
+takes O(n log n):
 
-- *Forward*: the earliest end comes first. The register must hold the value throughout the zone.
-- *Backward*: all the operations overlap. They can all take effect at one instant in the zone.
+1. Group each write with the reads that returned its value.
+2. Find each group's *zone*: the time between the earliest end and the latest start of its
+   operations.
+3. If that end comes before that start, the zone is *forward*. The register must hold the value
+   throughout the zone.
+4. Otherwise the zone is *backward*. The operations all overlap, so the register needs to hold the
+   value for only one instant of the zone.
 
 The register is linearizable if and only if no value is read before it is written, no two forward
 zones overlap, and no backward zone lies within a forward one.
-
-A register may consist of several keys that are always written together.
 """
 
 from __future__ import annotations
@@ -39,10 +42,9 @@ class _Zone(NamedTuple):
 
 
 def violations(accesses: Sequence[Access]) -> list[str]:
-    """Return a description of each linearizability violation.
+    """Return a description of each way in which one register's `accesses` are not linearizable.
 
-    A value that is read but never written counts as the initial state, written at minus infinity. A
-    write that got no reply and was never read may not have happened, so it is ignored.
+    A value that is read but never written counts as the register's initial value.
     """
     of_value: dict[Hashable, list[Access]] = defaultdict(list)
     for access in accesses:
@@ -56,7 +58,7 @@ def violations(accesses: Sequence[Access]) -> list[str]:
         if not writes:
             group = [Access(-math.inf, -math.inf, value, True), *group]
         elif len(group) == 1 and group[0].end == math.inf:
-            continue
+            continue  # the write got no reply and was never read, so it may not have happened
         elif (early := min(access.end for access in group)) < writes[0].start:
             found.append(f"{value!r} was read until {early:.6f}, before its write {writes[0]}")
             continue

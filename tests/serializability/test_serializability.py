@@ -1,8 +1,11 @@
-"""Check that clients observe strict serializability, briefly in normal runs and longer in the soak.
+"""Tests that concurrent clients of a real server observe strict serializability.
 
-`make soak TESTS=tests/serializability ARGS=-s` runs all workloads in turn for SHARDIS_SOAK_SECONDS
-(600). Meanwhile, shards and workers are stopped and continued at random, workers are killed, and
-slots are migrated.
+A normal test run tries each workload briefly. The soak test runs them for longer, while it suspends
+processes, kills workers and migrates slots at random:
+
+    make soak TESTS=tests/serializability ARGS=-s
+
+The soak test lasts SHARDIS_SOAK_SECONDS, which defaults to 600.
 """
 
 from __future__ import annotations

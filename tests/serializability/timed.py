@@ -1,9 +1,11 @@
 """A strict serializability checker for histories in which keys have TTLs.
 
-It searches for a serial order that explains every reply, keeps each client's requests in sequence
-and respects real time. It also picks a clock reading for each request, between the request's start
-and end. That reading decides which keys the request sees as expired. For requests that use the same
-key, the readings must not decrease.
+It searches for a serial order of the requests that explains every reply. The order must respect
+real time, and the order in which each client sent its requests.
+
+With TTLs, a reply also depends on when the request ran. So the search also picks a time for each
+request, between its start and its end. Time must not go backwards between requests that use the
+same key.
 """
 
 from __future__ import annotations
@@ -106,20 +108,20 @@ class Keys:
 
 
 def outcomes(request, entries, times, watched):
-    """Yield each model state that could result from `request` and is consistent with its replies.
+    """Yield each possible state after `request`, given the replies that it got.
 
-    A state is a tuple (entries, times, watched), and the arguments give the state before the
-    request. `entries` maps each key to its value and expiry time. `times` maps each key to when it
-    was last used. `watched` has the entries that the client's watched keys had at the time of
-    WATCH.
+    The other arguments are the state before the request, and each result has the same three parts:
 
-    The request may have run in any millisecond between its start and its end, so each is tried. If
-    several milliseconds give the same `entries`, only the state for the earliest is yielded.
+    - `entries`: each key's value and expiry time.
+    - `times`: when each key was last used.
+    - `watched`: the entries of the client's watched keys, as they were at the time of WATCH.
     """
     if request.replies is None:
         yield entries, times.items(), ()
         return
     seen = set()
+    # Try each millisecond in which the request may have run. If several leave the same entries,
+    # yield only the earliest.
     for now_ms in range(request.start_us // 1000, request.end_us // 1000 + 1):
         keys = Keys(entries, now_ms)
         if request.is_exec and any(keys.entry(key) != entry for key, entry in watched):
@@ -135,11 +137,10 @@ def outcomes(request, entries, times, watched):
 
 
 def unexplained(clients: list[list[Request]]) -> list[Request]:
-    """Search for a serial order of the requests that explains all replies. Return [] if found.
+    """Return [] if some serial order of the requests explains all their replies.
 
-    `clients` has each client's requests in the order sent. If there is no such order, return the
-    requests at which the search got stuck: each client's next request in the attempt that got
-    furthest.
+    `clients` has each client's requests in the order sent. If there is no such order, return each
+    client's next request at the furthest point that the search reached.
     """
     furthest = start = (0,) * len(clients)
     failed = {}  # state -> the key times already tried with it; later times cannot do better

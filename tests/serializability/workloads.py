@@ -1,7 +1,7 @@
 """Client workloads that test the atomicity and isolation of transactions.
 
-A workload creates the clients for a `Driver`, records what they did, and reports any violations at
-the end. Its clients run until the time `ends`. It expects an empty server.
+`Workload.run` runs concurrent clients against an empty server for a given time. It records their
+replies, and returns the violations that it finds in them.
 """
 
 from __future__ import annotations
@@ -211,10 +211,9 @@ class Appends(Workload):
         return in_multi(calls) if self.transactions else calls
 
     def answers(self, replies: Sequence[bytes]) -> list[Node] | None:
-        """Return the parsed result of each RPUSH or LRANGE in one transaction or pipeline.
+        """Return the parsed result of each RPUSH or LRANGE, given a transaction's raw `replies`.
 
-        `replies` are all its raw replies, including any to MULTI and EXEC. Return None if the
-        transaction was aborted or got an unexpected reply.
+        Return None if the transaction was aborted or got an unexpected reply.
         """
         return self.results(replies) if self.transactions else list(map(parse, replies))
 
@@ -271,11 +270,11 @@ class Pipelines(Appends):
 class Scripts(Appends):
     """A workload that appends to lists and reads them, mostly in EVAL and sometimes in MULTI.
 
-    A script declares all, some or none of its keys. The server learns from earlier calls which keys
-    a script needs. The workload uses many variants of the script's text, so that some calls run a
-    script that the server has not seen yet.
+    A script may declare all, some or none of its keys.
     """
 
+    # The server remembers which keys a script has needed. With many variants of the script's text,
+    # some calls run one that it has not seen yet.
     texts = 200
     script = (
         "local answers = {} for at = 1, #ARGV, 2 do local key, value = ARGV[at], ARGV[at + 1] "

@@ -48,14 +48,11 @@ class Client:
             self.check()
 
     def close_session(self, session: Any) -> None:
-        """Handle a disconnect by the server, and fail the run unless a shard crash explains it.
-
-        A crash explains it in two cases:
-        - The client was waiting for a write or a large reply, which the crash may have lost.
-        - The client's request was in a batch of transactions, and a shard died during its commit.
-        """
+        """Handle a disconnect by the server, and fail the test unless a shard crash explains it."""
         session.closed_by_driver()
         self.world.note(f"{self.name} is disconnected")
+        # A crash explains it if it interrupted the commit of a batch with this client's request, or
+        # if it may have lost a write or a large reply that the client was waiting for.
         if session not in self.worker.host.lost_batches and not any(
             (request.writes or request.large) and self.world.shard_was_down(self, request)
             for request in self.waiting

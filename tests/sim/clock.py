@@ -116,9 +116,9 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Save a callback's or task's exception, so that `run_ready` raises it.
 
-        It cannot be raised here, because a task reports its exception from its destructor.
-        Exceptions are ignored once the simulated process was killed or the run was aborted.
+        Exceptions are ignored once the simulated process was killed or the simulation was aborted.
         """
+        # Raising here would not work, because a task reports its exception from its destructor.
         if "exception" in context and not self.abandoned:
             self.failure = context["exception"]
 

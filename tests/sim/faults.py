@@ -19,11 +19,9 @@ from tests.support.envelopes import (
 
 
 def is_main(link: MemoryLink) -> bool:
-    """Return whether `link` is a main link, as opposed to a bulk link for large values.
-
-    Faults are injected only on main links. On a bulk link, a fault could give a command the payload
-    of another, which makes the shard exit.
-    """
+    """Return whether `link` carries ordinary messages, rather than large values."""
+    # Faults are injected only on these links. On a link for large values, a fault could give one
+    # command the value of another, which makes the shard exit.
     return ".bulk" not in link.name
 
 
@@ -118,10 +116,10 @@ class MisplacingNetwork(Network):
 
 
 class HauntedNetwork(Network):
-    """A faulty network that delivers requests meant for a crashed shard after it restarts.
+    """A faulty network that saves the requests for a crashed shard, and delivers them later.
 
-    Each request carries the shard's epoch, a number that changes with each restart, so the shard
-    can recognize stale requests. If `forging` is set, they get the new epoch and look fresh.
+    They arrive after the shard's restart, and it should ignore them as stale. If `forging` is set,
+    they are altered to look fresh.
     """
 
     forging = False

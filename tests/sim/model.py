@@ -1,11 +1,9 @@
 """A model of one client's keys, which computes the replies that the client may receive.
 
-A key's value is usually known exactly. After a lost connection, several values are possible,
-because each unanswered write may or may not have run. The same holds after a shard crashes and
-loses its data, because a command may have run before or after the crash.
+The model usually knows a key's value exactly. After a fault, it tracks several possible values:
 
-Each candidate is a `Possible`, a pair (value, n): the key may have had that value after its shard's
-nth crash.
+- If a connection is lost, each unanswered write may or may not have run.
+- If a shard crashes, it loses its data, and a command may have run before or after the crash.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ OK = b"+OK\r\n"
 
 Value = bytes | None
 Key = tuple[int, bytes]  # database, name
-Possible = tuple[Value, int]
+Possible = tuple[Value, int]  # a value that a key may have had after its shard's nth crash, and n
 Outcome = tuple[bytes, tuple[Value, ...]]
 Effect = Callable[[tuple[Value, ...]], Outcome]
 
@@ -65,8 +63,9 @@ class Model:
     def now(self, key: Key, sent_us: int) -> list[Possible]:
         """Return the states in which a command sent at `sent_us` may find `key`.
 
-        A state is (value, crashes). `crashes` counts the crashes of the key's shard before the
-        command runs. A crash erases the key, which makes the value None.
+        A state is (value, number of times that the key's shard has crashed). For example, suppose
+        that the key held b"x" and its shard crashed with the command in flight. The states are then
+        (b"x", 0) and (None, 1).
         """
         deaths = self.deaths(key[1])
         least = sum(1 for death in deaths if death <= sent_us)

@@ -1,8 +1,8 @@
 """A job queue workload: some clients block on lists on all shards, and others push to them.
 
-Every element is unique. In the end it must be in exactly one list, or have been popped by exactly
-one client. It may only be missing if a shard crashed, or if the client that popped it lost its
-connection before the reply. No client may still be blocked.
+At the end, no client may still be blocked. Each pushed job must be in exactly one list, or have
+been popped by exactly one client. A job may be missing only if a shard crashed, or if a client was
+disconnected during a pop.
 """
 
 from __future__ import annotations

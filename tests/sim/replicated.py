@@ -114,8 +114,8 @@ class SimSupervisor:
 class Server(World):
     """A simulated server with a router, two workers, three shards and a replicator.
 
-    It starts as if it had loaded `data` from a snapshot taken at the replication position
-    `position`. `directives` are configuration settings, with underscores in place of hyphens.
+    It starts as if it had loaded a snapshot with the keys `data` and the replication ID and offset
+    `position`. Other keyword arguments are config settings, such as `repl_diskless_sync_delay=0`.
     """
 
     def __init__(
@@ -293,10 +293,10 @@ class Server(World):
 
     @contextlib.asynccontextmanager
     async def _snapshot(self, *, on_cut: Any, record: bool, **_: Any) -> AsyncIterator[Rdb]:
-        """Yield a JSON snapshot for a full sync. No write may be in flight when it starts.
+        """Yield a snapshot for a full sync, with JSON in place of the RDB format.
 
-        `on_cut` is awaited just before the data is captured. If `record` is true, the replication
-        stream is started first, unless it is already running.
+        No write may be in flight. `on_cut` is awaited just before the data is captured. `record`
+        starts the replication stream if it is not running yet.
         """
         await self.replicator.stream._at_cut(on_cut, record)
         data = json.dumps(self.data).encode()

@@ -30,10 +30,8 @@ def keys_of_all_shards(count: int) -> list[bytes]:
 class Sharer:
     """A simulated client that sends random-length pipelines, and reconnects if disconnected.
 
-    It stops after `self.quota` commands. It gets each command from `choose()`, and passes each raw
-    reply to `heard(command, reply)`. `number` is its client ID.
-
-    There is no socket: the server-side session calls `flush_session` when it has output.
+    It gets each command from `choose()`, and passes each raw reply to `heard(command, reply)`. It
+    stops after `self.quota` commands. `number` is its client ID.
     """
 
     def __init__(
@@ -52,6 +50,7 @@ class Sharer:
         self.pipeline_max = 6
         self.waiting: list[Call] = []
         self.unknown: list[Call] = []  # calls that were never answered
+        # There is no socket: the session calls `flush_session` when it has output.
         self.session: Any = worker.host.dispatcher.open_session(number)
         self.session.driver = self
         world.clock.after(world.random.randrange(100), self.go)

@@ -1,8 +1,11 @@
-"""Tests that batches send little data between shards, and give the same results as one shard.
+"""Tests that cross-shard requests send little data between shards, and give correct results.
 
-A batch runs the cross-shard requests of several clients as one transaction. Even if the requests
-copy a value between shards many times, it is sent at most once. For a union such as PFMERGE or
-BITOP OR, each shard sends one combined value instead of all its source keys.
+The server runs several such requests together as one transaction, called a batch. A batch saves
+traffic in two ways:
+
+- It sends a value between shards at most once, even if its commands copy the value many times.
+- For a union such as PFMERGE or BITOP OR, each shard merges its own source keys and sends only the
+  result.
 """
 
 from random import Random
@@ -36,10 +39,10 @@ class Pair:
         return direct(self.world, *args), parse(self.reference.run(*args)).value
 
     def check(self, calls, keys, form="exec"):
-        """Assert that `calls` give the same results on the sharded server as on a single shard.
+        """Run `calls` on the sharded server and on a single shard, and assert that the two agree.
 
-        The results are the replies, the keyspace hits and misses, and the values of `keys`. `form`
-        says how the calls are sent to the sharded server: "pipeline", "exec" or "script".
+        They must agree on the replies, the keyspace hits and misses, and the final values of
+        `keys`. `form` says how the sharded server gets the calls: "pipeline", "exec" or "script".
         """
         ours, theirs = [one.keyspace for one in self.world.shards], self.reference.runner.keyspace
         for keyspace in (*ours, theirs):

@@ -129,14 +129,15 @@ class OneShard:
 def cases(line):
     """Yield (args, keys) for each variant of a command template such as "SINTER S! S".
 
-    A lone capital letter stands for a key of that type, such as S for a set. The keys marked "!"
-    are large, first one at a time and then all together. `keys` maps each key to (its letter,
-    whether it is large).
+    In the template, "S" is a small set, and "S!" is a set that is large in some variants. Other
+    letters stand for other types. `keys` maps each key name in `args` to (its type letter, whether
+    it is large).
     """
     words = line.split()
     places = [at for at, word in enumerate(words) if word.rstrip("!") in set("LSZGXTJE")]
     names = dict(zip(places, (A, B, C, b"{%b}2" % A), strict=False))
     marked = tuple(at for at in places if words[at].endswith("!"))
+    # Make the marked keys large one at a time, and then all together.
     for large in dict.fromkeys([*((at,) for at in marked), marked]):
         args = [names.get(at, word.encode()) for at, word in enumerate(words)]
         yield args, {names[at]: (words[at][0], at in large) for at in places}

@@ -1,8 +1,8 @@
-"""Tests how much data cross-shard scripts and commands copy between shards.
+"""Tests that cross-shard scripts and commands do not copy too much data between shards.
 
-Such a request is first tried on one shard, with copies of the keys that other shards own. A value
-that the request does not read must not be copied. If a script keeps needing more keys, the server
-must give up this approach after copying a few of them.
+The server first tries to run such a request on one shard, using copies of the other shards' keys.
+It must not copy values that the request never reads. It must also stop copying if a script keeps
+asking for more keys.
 """
 
 import pytest

@@ -1,8 +1,8 @@
 """Tests delegation, a shortcut for blocking commands whose keys are on several shards.
 
-With delegation, the shard that receives a pushed element completes the blocked command itself.
-Without it, the shard only sets the key aside for the blocked client. The I/O worker that serves the
-client must then lock the keys and complete the command.
+Suppose that a client is blocked in `BLPOP a b 0`, and another client pushes to `a`. Without
+delegation, the shard of `a` only reserves that key. The blocked client's worker must then lock both
+keys and pop the element. With delegation, the shard pops the element itself.
 """
 
 from __future__ import annotations
@@ -26,13 +26,12 @@ SETTLE_US = 200_000  # ten times the longest network delay; `stop` lasts over tw
 
 
 def volatile_world(seed, options=CALM):
-    """Return a simulated server in which a shard can complete a blocked BRPOPLPUSH itself.
+    """Return a simulated server whose shards can complete a blocked BRPOPLPUSH without a worker.
 
-    A worker delegates the command to a shard only if the AOF and keyspace events are off, so both
-    are turned off here. The worker must also have run such a command before, so each worker gets a
-    warm-up.
+    This shortcut requires the AOF and keyspace events to be off, so both are turned off.
     """
     world = calm_world(seed, replace(options, logged=False, may_order_events=False))
+    # Warm up: a worker delegates a move to a shard only if it has run such a command before.
     for worker in range(len(world.workers)):
         for target in (B, C):
             Connection(world, 99, worker).send(("BRPOPLPUSH", A, target, "0.001"))

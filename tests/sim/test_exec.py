@@ -1,7 +1,9 @@
-"""Conflicting cross-shard EXECs each take effect exactly once, and never fail spuriously.
+"""Tests that a cross-shard EXEC takes effect exactly once, even if the server retries it.
 
-The tests cause two kinds of retry. A lock request is retried if it conflicts with another worker's.
-A whole EXEC is rolled back and retried if a SORT BY in it turns out to need more keys.
+A retry must not make the EXEC fail. The tests cause two kinds of retry:
+
+- Locking is retried if it conflicts with another worker's locks.
+- The whole EXEC is rolled back and retried if a SORT BY in it turns out to need more keys.
 """
 
 from __future__ import annotations

@@ -113,10 +113,9 @@ def test_replicas_do_not_sort_by_what_has_expired(world: Primary, tag: bytes, fi
 def test_a_target_of_the_wrong_type_expires_between_its_lock_and_its_read(
     world: Primary, fill: str, move: Call, count: str
 ) -> None:
-    """A move from key A to key B either completes or leaves A unchanged, if B expires midway.
+    """LMOVE, BLMOVE and SMOVE lose no element if a target of the wrong type expires midway.
 
-    B has the wrong type until it expires. The test makes B's shard grant its lock last, and then
-    stall until B has expired.
+    The command must either move the element, or fail with WRONGTYPE and leave the source unchanged.
     """
     world.call((fill, A, "x"), ("SET", B, "wrong", "PX", 50))
     shard = world.shards[1]
@@ -128,6 +127,7 @@ def test_a_target_of_the_wrong_type_expires_between_its_lock_and_its_read(
         if ctx.keyspace is shard.keyspace:
             world.clock.now_us += 80_000
 
+    # B's shard grants its lock last, and then stalls until B has expired.
     shard.stop(world.clock.now_us + 5000)
     object.__setattr__(lock, "handler", slow_lock)
     try:

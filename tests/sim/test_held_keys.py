@@ -1,8 +1,8 @@
-"""Random cross-shard commands from clients that contend for the same keys.
+"""Tests random cross-shard commands from clients that contend for the same keys.
 
-Unlike in test_simulation.py, no exact model predicts the replies. Instead, each pushed element must
-end up in exactly one list, or have been popped by exactly one client. The commands overlap so much
-that a possible deadlock would show up.
+The commands must not deadlock or leave keys locked. Their replies depend on timing, so they are not
+predicted. Instead, each pushed element must end up in exactly one list, or have been popped by
+exactly one client.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""No client sees a cross-shard command half applied, even when processes crash.
+"""Tests that no client sees a cross-shard command half applied, even when processes crash.
 
-Writers set all keys to one value, or delete them all, in one command. Readers read all keys in one
-command, and must see a single value or none. A crashed shard loses its keys, so some may be missing
-after a crash, but two different values are always a failure.
+Writers set all keys to the same value, or delete them all, in one command. Readers read all keys in
+one command, and must never see two different values. They must also find either all keys or none,
+unless a shard has crashed and lost its keys.
 """
 
 from __future__ import annotations
@@ -349,10 +349,10 @@ class ForgetfulWorld(World):
 
 
 def test_without_the_journal_of_a_dead_worker_halves_stay(monkeypatch: Any) -> None:
-    """Negative control: the checker finds torn writes when crash recovery is broken on purpose.
+    """Negative control: the checker finds half-applied writes if crash recovery is broken.
 
-    Here recovery ignores the log of what a dead worker was about to send. A cross-shard write that
-    takes no locks can then reach only some of its shards.
+    A worker may die after sending a cross-shard write to only some of the shards. Recovery normally
+    sends it to the others, but this test disables that step.
     """
     monkeypatch.setattr("tests.sim.sharers.World", ForgetfulWorld)
     torn = 0

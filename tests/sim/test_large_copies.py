@@ -111,11 +111,11 @@ def test_replay_drops_a_copy_that_was_never_committed():
 
 
 def keys_left_in_redis(aof):
-    """Return how many keys Redis would load from `aof`, including leftover staging keys.
+    """Return how many keys Redis would have after loading `aof`. This modifies `aof.text`.
 
-    A staging key is a temporary key that collects a large value sent by another shard. When loading
-    an AOF, shardis drops such keys, but Redis would keep them.
+    The count includes any temporary keys left over from copying a large value between shards.
     """
+    # Unlike Redis, shardis drops the temporary keys when it loads an AOF, so disguise them.
     aof.text = aof.text.replace(STAGING_PREFIX, b"x" * len(STAGING_PREFIX))
     return aof.replayed().keyspace.size(0)
 

@@ -60,10 +60,11 @@ def block(*calls):
 def behind_a_pin(world, calls):  # noqa: F811
     """Send `calls` to a shard that is stalled for three seconds. Return the decoded replies.
 
-    Another client sends a cross-shard MGET just after `calls`. That MGET is "pinned": it checks
-    expiry as of when it was sent. `calls` come before it, so they must use that time too, although
-    they run three seconds later (see docs/decisions/one-clock.md).
+    Another client sends a cross-shard MGET right behind them. This forces `calls` to check expiry
+    as of the start of the stall, although they run at its end.
     """
+    # The other shards run the MGET at once, which fixes ("pins") the time for it and for all
+    # earlier requests. See docs/decisions/one-clock.md.
     client, _ = behind_a_busy_shard(world, [*calls, ("GET", C)], ("MGET", B, C))
     return [parse(reply).value for reply in replies(client.replies)][:-1]
 
@@ -79,8 +80,7 @@ def test_a_delayed_exec_reports_times_that_agree_with_its_ttls(world):  # noqa: 
 def test_a_key_whose_deadline_passed_during_the_wait_has_a_millisecond_left(world):  # noqa: F811
     """PTTL and HPTTL report 1 ms, not 0, if the TTL runs out while they wait to be run.
 
-    A reply of 0 would be dangerous: a client that passed it on to RESTORE would create a key that
-    never expires.
+    A client that passed 0 on to RESTORE would create a key that never expires.
     """
     field = "FIELDS", 1, "f"
     together(world, ("HSETEX", A, "PX", 500, *field, 1), ("PEXPIRE", A, 500))
@@ -117,9 +117,8 @@ LAG_MS_MAX = 20
 class History:
     """One randomized test run, in which clients use expiring keys while shards stall.
 
-    The keys come in pairs that start with the same TTL. Clients read the pairs, and extend the TTL
-    of the first key of a pair. They also create new keys with a TTL ("leases"), whose expiry times
-    are checked at the end.
+    Clients read pairs of keys that expire together, and sometimes extend the TTL of a pair's first
+    key. They also create new keys with a TTL, which must not lose any of it to a stall.
     """
 
     def __init__(self, seed):
@@ -207,10 +206,10 @@ class History:
 
 
 class Observer(Connection):
-    """A connection that sends one pipeline, and checks that its replies show consistent expiry.
+    """A client that sends one pipeline, and checks which keys its replies show as expired.
 
-    Keys come in pairs that start with the same TTL, and only the first key's TTL is ever extended.
-    So the first key must never be gone while the second exists. No expired key may reappear.
+    An expired key must not reappear. Of two keys that expire together, the first must not be gone
+    while the second exists.
     """
 
     def __init__(self, history, requests):
@@ -228,6 +227,7 @@ class Observer(Connection):
         values = [one.value for one in found] if isinstance(found, list) else [found]
         assert {*values[: len(keys)]} <= {b"1", b"0", None}
         exists = [value == b"1" for value in values[: len(keys)]]
+        # [True, False] is valid, because the first key's TTL may have been extended.
         assert exists != [False, True], f"half of {keys} has expired"
         for key, is_there in zip(keys, exists, strict=True):
             assert not (is_there and key in self.gone), f"{key} has reappeared"

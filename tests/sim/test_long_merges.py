@@ -13,10 +13,10 @@ SCRIPT = ("EVAL", "return redis.call('SET', 'rows', #redis.call(unpack(ARGV)))",
 
 
 class Merges:
-    """A simulated server with a search index, for testing how a worker merges shards' replies.
+    """A simulated server with a search index, for testing slow merges of FT.AGGREGATE replies.
 
-    A worker merges large replies in time slices, and serves other clients in between. Call
-    `make_long` to have it treat every reply as large, and pause as often as it can.
+    A worker that merges large replies from the shards pauses at times to serve other clients. After
+    `make_long()`, it does so even for small replies.
     """
 
     def __init__(self, monkeypatch):

@@ -169,12 +169,7 @@ def test_the_target_stays_readable_while_the_source_shard_is_stuck():
 
 
 def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
-    """A pushed element goes to the BLMOVE that was already blocked, not to a new one.
-
-    Both BLMOVEs have the same source and target lists. The new one must not be batched with other
-    clients' requests. The batch would lock the target while waiting for the source, and so hold up
-    the first BLMOVE.
-    """
+    """A pushed element goes to the BLMOVE that was already blocked, not to an identical new one."""
 
     def run(seed):
         world = calm_world(seed, replace(CALM, workers=2))
@@ -185,6 +180,8 @@ def test_a_new_move_does_not_cost_a_woken_one_with_the_same_target_its_turn():
         world.workers[1].host.batcher.hints.found_data(A)
         pusher = Connection(world, 9)
         world.clock.after(seed % 16 * 20, lambda: pusher.send(PUSH))
+        # The server must not batch this move with other requests. The batch would lock the target
+        # while waiting for the source, and so hold up the first move.
         second = Connection(world, 2, worker=1).send(MOVE)
         live(world, [])
         assert (first.replies, second.replies) == (b"$1\r\nx\r\n", b"")

@@ -109,17 +109,17 @@ def test_writes_wait_on_while_something_takes_too_long(
 
 
 class Busy(MovingWorld):
-    """A simulated slot migration in which a process is slow to get a control message.
+    """A simulated slot migration in which two of the router's messages arrive 3 seconds late.
 
-    `operation` is the message's "op" field. The first two such messages that are sent while the
-    slots are paused arrive 3 seconds late. `pauses_us` collects the length of each pause.
+    `operation` is the type of message to delay, such as "heartbeat". The delays happen while the
+    migration has paused commands on its slots.
     """
 
     def __init__(self, seed: int, directory: Path, operation: str) -> None:
         self.operation = operation
         self.times = 2
         self.held_us: int | None = None
-        self.pauses_us: list[int] = []
+        self.pauses_us: list[int] = []  # the length of each pause
         super().__init__(seed, CALM, directory, moves=1)
 
     def control(self, process: SimShard | SimWorker) -> Control:
@@ -210,8 +210,8 @@ def test_keys_that_have_gone_are_deleted_though_a_flushall_is_undone(
 ) -> None:
     """A shard deletes the keys that have migrated away, even if a FLUSHALL is rolled back.
 
-    Regression: a FLUSHALL in a transaction emptied the database, so the shard considered its
-    cleanup done. The transaction's rollback then restored the keys.
+    Regression: the shard found its database empty after the FLUSHALL, and stopped deleting. The
+    rollback then brought the keys back.
     """
     monkeypatch.setattr(moving, "STEP_SECONDS", 0)
     monkeypatch.setattr(moving, "KEYS_AT_ONCE", 1)

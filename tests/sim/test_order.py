@@ -152,11 +152,11 @@ def test_a_script_that_waited_does_not_see_half_of_a_later_pipeline(declared, la
 
 
 def test_a_shard_that_takes_a_position_does_not_move_a_waiting_script_behind_later_writes():
-    """A waiting script must not see later writes, even if a shard calls `take_position`.
+    """A delayed script sees all or none of a later pipeline, even after `take_position`.
 
-    Writes have a global order, which the workers normally assign. A shard calls `take_position` to
-    place its own next write at the end of that order. It does so when recovering from a worker
-    crash, during slot migration, and for clients of its own port.
+    A shard calls `take_position` before a write that no worker sent, such as one from a client of
+    its own port. That puts the write last in the global order of requests. It must not also move a
+    script that is already waiting.
     """
     world = calm_world(1, CALM)
     script = "return {redis.call('GET', KEYS[1]), redis.call('GET', ARGV[1] .. ARGV[2])}"

@@ -1,7 +1,8 @@
-"""Tests scripts and MULTI blocks that span several shards, and therefore run in a worker.
+"""Tests the round trips, locking and crash safety of cross-shard scripts and MULTI blocks.
 
-The tests cover the number of round trips, locking and crashes. To save round trips, the worker may
-guess a call's reply and continue the script. A run with a wrong guess must leave no trace.
+Here they run in a worker, which sends their commands to the shards. To save round trips, the worker
+may guess the reply to a `redis.call` and let the script continue. If the guess was wrong, it reruns
+the script, and the discarded run must leave no trace.
 """
 
 import hashlib

@@ -1,7 +1,7 @@
 """Tests that clients notice nothing when the key groups of a busy server change.
 
-A key group is a rule that keeps keys with a common prefix in one slot. The rules are changed while
-one shard owns all slots. The slots are then spread over the shards again.
+A key group is a rule that keeps keys with a common prefix in one slot. The main test moves all
+slots to one shard, changes the rules, and then moves half of the slots to another shard.
 """
 
 from __future__ import annotations
@@ -58,11 +58,9 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 class RegroupingWorld(MovingWorld):
-    """A simulated server that can move slots and change its key groups.
+    """A simulated server that can move slots, and change the rules that map keys to slots.
 
-    A key group is a rule that keeps keys with a common prefix in one slot. Only a single-shard
-    server may change these rules, so the code that does so sees only shard 0. The other shards keep
-    running, but own no slots during the change.
+    Move all slots to shard 0 before changing the rules.
     """
 
     def __init__(self, seed: int, directory: Path) -> None:
@@ -70,6 +68,7 @@ class RegroupingWorld(MovingWorld):
         super().__init__(seed, CALM, directory, moves=0)
         self.supervisor: Any = SimSupervisor(self)
         self.supervisor.is_loading = False
+        # Only a single-shard server may change the rules, so hide the other shards from that code.
         del self.supervisor.shards[1:]
         self.config = Config()
         self.config.values["dir"] = str(directory)

@@ -26,8 +26,8 @@ dependent = pytest.mark.parametrize("renames", [False, True], ids=["plain", "dep
 def stream_of(renames: bool) -> bytes:
     """Return a replication stream that sets the keys DATA and COPY to 1, then 2, and so on.
 
-    Each pair of writes is one transaction, followed by an INCR of the key READY. With `renames`,
-    COPY is written by a cross-shard RENAME instead of a SET.
+    Each step is a transaction that sets both keys, followed by an INCR of the key READY. With
+    `renames`, the transaction writes COPY by renaming DATA, which is on another shard.
     """
     commands: list[Call] = []
     for version in range(1, VERSIONS + 1):

@@ -1,8 +1,8 @@
-"""Tests two decisions that affect the cost of a cross-shard script.
+"""Tests that the server picks the cheaper way to run a cross-shard script.
 
-- Whether to copy the script's keys to one shard, or to make a round trip for each of its commands.
-- Whether to repeat the script's first commands after a wait for locks. That is needed only if the
-  wait was long, or if their results depend on the current time.
+- It can copy the script's keys to one shard, or make a round trip for each command.
+- After waiting for locks, it can keep the results of the script's first commands, or run them
+  again. It should rerun them only if the wait was long, or if they depend on the current time.
 """
 
 import pytest

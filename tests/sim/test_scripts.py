@@ -1,11 +1,10 @@
 """Cross-shard scripts take effect completely or not at all, even when workers and shards crash.
 
-The scripts move elements between lists on all shards, read their own writes, and sometimes fail.
-Some use undeclared keys.
+The scripts move elements between lists on all shards. No element may be duplicated, and none may be
+lost unless a shard crashes. Some scripts raise errors, and some use undeclared keys.
 
-The server batches most of these scripts into one transaction with other clients' scripts, and may
-rerun them before it commits (see router/worker/batching). Scripts that cannot be batched run in the
-worker.
+The tests cover both ways in which the server runs such scripts. Most are batched with other
+clients' scripts into one transaction (see router/worker/batching). The rest run in a worker.
 """
 
 from __future__ import annotations

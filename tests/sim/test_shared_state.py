@@ -133,11 +133,11 @@ return redis.call('RPUSH', ARGV[1] .. time, time)"""
 
 @pytest.mark.parametrize("where", ["shard", "worker"])
 def test_times_increase_on_undeclared_keys_that_differ_in_every_attempt(world, monkeypatch, where):
-    """A script never pushes a stale TIME to a list, even if each retry uses a different key.
+    """A script never pushes a stale TIME to a list, even if each retry uses a different list.
 
-    The script builds the list's name from the result of TIME. In each of four attempts, a rival
-    request pushes a later timestamp to that list first. The script must then retry with a new time,
-    and leave that list unchanged.
+    The script reads TIME, and pushes it to a list that is named after that time. Four times in a
+    row, another client pushes a later time to that list first. Each time, the server must leave the
+    list alone and rerun the script.
     """
     prefix, keys, executor = b"{%b}" % C, [], world.shards[2].executor
     call = "EVAL", UNBATCHABLE + STAMP_NAMED_BY_TIME, 1, B, prefix
@@ -272,10 +272,10 @@ LATE_WRITES = {
 
 @pytest.mark.parametrize("write", LATE_WRITES)
 def test_a_read_behind_a_delayed_write_sees_one_instant(world, write):
-    """An MGET that follows a delayed write uses one current time for both of its keys.
+    """An MGET that follows a delayed write checks both of its keys for expiry at the same time.
 
-    Keys A and C expire together, while a write to A waits for a stalled shard. The write then finds
-    A expired. If the MGET sees the write's result, it must find C expired too.
+    Keys A and C expire together while a write to A waits for a stalled shard. The MGET must either
+    find both as they were, or find C expired.
     """
     together(world, ("MSETEX", 2, A, 1, C, 1, "PX", 500))
     _, reader = behind_a_busy_shard(world, LATE_WRITES[write], ("MGET", A, C))

@@ -1,7 +1,7 @@
-"""Runs a whole server in one process, once for each of many seeds.
+"""Runs a whole simulated server in one process, and checks every reply against a model.
 
-Every reply is checked against an exact model while the network delays and reorders messages, shards
-crash and clients hang up. A failure prints its seed: `SIM_SEED=<seed> pytest tests/sim` repeats it.
+Meanwhile, the network delays messages, shards crash and clients disconnect. A seed determines all
+random choices. A failure prints its seed, and `SIM_SEED=<seed> pytest tests/sim` repeats it.
 """
 
 from __future__ import annotations
@@ -102,11 +102,9 @@ def test_a_shard_waits_for_its_replies_to_be_read() -> None:
 
 
 def test_a_network_that_swaps_messages_is_noticed() -> None:
-    """Negative control: the simulation's checks fail if the network reorders messages.
-
-    Few keys are used, because swapping two messages only matters if they share a key. Workers also
-    send each message without waiting for the previous reply, so that two can be in flight.
-    """
+    """Negative control: the simulation's checks fail if the network reorders messages."""
+    # A swap matters only if both messages use the same key, so use few keys. It also needs two
+    # messages in flight, so make workers send without waiting for the previous reply.
     options = Options(deaths=0, hang_ups=0, tags=2, batch_bytes_kept_max=0)
     planted, found = detected(SwappingNetwork, options)
     assert planted >= 20
@@ -116,8 +114,7 @@ def test_a_network_that_swaps_messages_is_noticed() -> None:
 def test_the_epoch_keeps_old_messages_from_a_new_incarnation() -> None:
     """A restarted shard ignores messages that were meant for its previous process.
 
-    Its new links normally keep them out. This test delivers them anyway, so the shard must
-    recognize them by the epoch (restart number) that each message carries.
+    It recognizes them by the epoch (restart number) that each message carries.
     """
     planted, found = detected(HauntedNetwork, ROUGH, 20)
     assert planted >= 10

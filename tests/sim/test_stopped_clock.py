@@ -1,7 +1,7 @@
-"""Key expiry stays consistent for requests that wait for a lock or a slow shard.
+"""Tests key expiry for requests that have to wait for a lock or a slow shard.
 
-The tests check what such a request takes as the current time, and that keys it still needs are not
-expired while it waits.
+For example, suppose that two keys expire together while an EXISTS of both is waiting. It must count
+both or neither, so a shard must not delete its key before the EXISTS has run there.
 """
 
 from __future__ import annotations

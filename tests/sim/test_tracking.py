@@ -1,8 +1,8 @@
 """A client-side cache that uses CLIENT TRACKING holds no stale value once the server is idle.
 
-Clients cache whatever they read until it is invalidated. While others write, they read small and
-large values on all shards, with pipelines, cross-shard MGETs and transactions. If an invalidation
-ever overtook the reply that it invalidates, the old value would stay in the cache forever.
+Clients read and write keys on all shards, and cache each value that they read until it is
+invalidated. The danger is that an invalidation overtakes the reply with the old value. That value
+would then stay in the cache forever.
 """
 
 from __future__ import annotations

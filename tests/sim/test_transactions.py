@@ -1,11 +1,10 @@
 """Transactions take effect completely or not at all, even if workers crash between their steps.
 
-The tests fill lists and sets on all shards, and then clients move elements between them. However
-many workers crash, each element must end up in exactly one place. If shards crash too, an element
-may be lost but never duplicated. Some runs also suspend processes and disconnect clients.
+Clients move elements between lists and sets on all shards. However many workers crash, each element
+must end up in exactly one place. If shards crash too, an element may be lost but never duplicated.
 
-Some runs lower the server's limits so far that its internal queues fill up. Regression: keys stayed
-locked forever if a queue was full, or if a value exceeded the size limit for client arguments.
+Some runs also suspend processes, disconnect clients, or lower the server's limits so far that its
+internal queues fill up.
 """
 
 from __future__ import annotations
@@ -30,6 +29,8 @@ from tests.sim.world import Options, World, seeds
 from tests.support.resp_client import parse
 
 DEADLY = Options(clients=0, deaths=0, hang_ups=0, worker_deaths=6, span_us=40_000)
+# Regression for NARROW and TIGHT: keys stayed locked forever if a queue was full, or if a value
+# exceeded the size limit for client arguments.
 NARROW = replace(
     DEADLY, unread_bytes_max=200, shard_bytes_max=300, transactions_max=2, batch_bytes_kept_max=0
 )

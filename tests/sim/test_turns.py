@@ -1,8 +1,8 @@
-"""Tests how clients that are blocked on keys of several shards are woken.
+"""Tests that clients blocked on several shards are not woken needlessly, and delay nobody.
 
-They must not be woken needlessly, or hold up other clients. When a key becomes ready, its shard
-reserves it for one such client and notifies that client's worker. This wake-up is called a "turn".
-The tests count turns, because each one costs a cross-shard transaction.
+When a key gets data, its shard reserves the key for one blocked client and wakes that client's
+worker. The tests count these wake-ups, called "turns", because each one costs a cross-shard
+transaction.
 """
 
 from __future__ import annotations
@@ -55,10 +55,9 @@ class Line:
         return client
 
     def live(self, waiting: list[Sharer], *calls: Call) -> None:
-        """Run the simulation to its end, and assert that every client gets its replies.
+        """Let the `waiting` clients block, then send `calls` from a new client.
 
-        The clients in `waiting` start at once. When they have had time to block, a new client
-        connects to the highest-numbered worker and sends `calls`.
+        Run the simulation to its end, and assert that every client got its replies.
         """
         later: list[Sharer] = []
         last = len(self.world.workers) - 1
@@ -109,8 +108,7 @@ def test_nobody_waits_for_those_who_only_read() -> None:
 def test_who_has_to_wait_for_locks_keeps_its_turn() -> None:
     """A blocked client that is woken stays first in line, even if it must wait for locks.
 
-    Regression: it passed its wake-up to the next client, which ran into the same locks, and so on
-    down the queue.
+    Regression: the server woke the next client instead, which ran into the same locks, and so on.
     """
     line = Line(1)
     lists = keys_of_all_shards(2)

@@ -25,8 +25,9 @@ def new_world(seed):
 def compare(world, waits, steps):
     """Block some clients, run `steps`, and compare all replies with a single-threaded model.
 
-    `waits` has a (keys, target) pair per client, which runs BLMOVE if there is a target and
-    otherwise BLPOP. `steps` has (action, key) pairs, each of which pushes to a list or reads it.
+    `waits` has one item per client: `([A], B)` blocks in a BLMOVE from A to B, and `([A, B], None)`
+    in a BLPOP of A and B. A step such as `("push", A)` or `("read", A)` pushes to a list or reads
+    it.
     """
     model, draws = Model(KEYS), world.random
     for number, (keys, target) in enumerate(waits, 10):

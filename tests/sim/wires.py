@@ -18,10 +18,8 @@ from tests.sim.world import World
 class Loop(ShardLoop):
     """A simulated event loop that can connect to other loops of the same simulation.
 
-    `listeners` maps each socket path or port to the listener's loop and protocol factory.
-
-    `add_reader` polls real file descriptors. Only this process writes to them, so the simulation
-    stays deterministic.
+    `listeners` maps each socket path or port to the loop that listens there and its protocol
+    factory.
     """
 
     def __init__(self, world: World, listeners: dict[Any, Any], wake: Any = None) -> None:
@@ -38,6 +36,7 @@ class Loop(ShardLoop):
         return self.tasks[-1]
 
     def add_reader(self, fd: Any, callback: Any, *args: Any) -> None:
+        # The descriptor is real, but only this process writes to it, so runs stay deterministic.
         self.readers[fd] = partial(callback, *args)
         self._poller.register(fd, select.POLLIN)
 

@@ -485,12 +485,12 @@ class World:
         shards: list[SimShard],
         sent: list[tuple[int, int, bytes]],
     ) -> None:
-        """Close `shard`'s links to the dead `worker`, and report the worker's open transactions.
+        """Disconnect `shard` from the dead `worker`, and add its open transactions to `reports`.
 
-        The shard's report is appended to `reports`. Once all `shards` have reported, each
-        transaction is committed or aborted. `sent` holds the transaction requests that the worker
-        logged before it died. This mirrors router/control/supervisor/fence.py.
+        Once all `shards` have reported, each transaction is committed or aborted. `sent` has the
+        requests that the worker logged before it died, which `shard` may not have received.
         """
+        # This mirrors router/control/supervisor/fence.py.
         report: Report = {}
         if shard.alive:
             known = worker.links.get((shard.index, shard.epoch))
@@ -528,10 +528,9 @@ class World:
             self.clock.after(self.random.randrange(10, 3000), partial(complete, one))
 
     def adopt(self, shard: SimShard, sent: list[tuple[int, int, bytes]]) -> None:
-        """Hand `shard` the requests that a dead worker had recorded for it in its intent log.
+        """Give `shard` its share of a dead worker's logged requests, so that it can complete them.
 
-        A worker records cross-shard writes there so that they can be completed if it dies. `sent`
-        is the whole log, as (shard index, position in the global order, encoded commands).
+        Each item of `sent` is (shard index, position in the global order, encoded commands).
         """
         shard.executor.adopt([entry[1:] for entry in sent if entry[0] == shard.index])
 

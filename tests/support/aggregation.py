@@ -25,14 +25,15 @@ def named(rows):
 
 
 class Shards:
-    """Several in-process shards. This class routes commands and merges replies like a worker.
+    """A sharded search index for tests: `count` in-process shards whose replies are merged.
 
-    Some commands take several rounds of requests to the shards. A test can set `before_round` to a
-    function that is called with each round's request, just before the shards run it.
+    `schema` is the FT.CREATE command. `documents` maps each hash key to its fields.
     """
 
     def __init__(self, count, schema, documents):
         self.shards = [Shard() for _ in range(count)]
+        # Some commands send the shards several requests in turn. Tests can set this hook, which is
+        # called with each request just before the shards run it.
         self.before_round = lambda request: None
         for shard in self.shards:
             assert shard.call(*schema) == b"+OK\r\n"

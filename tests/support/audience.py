@@ -5,8 +5,7 @@ The subscribers run in a separate process:
     python -m tests.support.audience PORT SUBSCRIBERS MESSAGES
 
 It prints "ready" once all have subscribed. At the end, it prints how many subscribers received
-every message exactly once and in order. The messages are known in advance, so they are checked byte
-for byte.
+every message intact, exactly once and in order.
 """
 
 from __future__ import annotations
@@ -105,8 +104,8 @@ def audience(port: int, subscribers: int, messages: int) -> Iterator[Audience]:
 def publish(port: int, subscribers: int, messages: int, per_second: float) -> Latencies:
     """Send PUBLISH commands at a fixed rate, and return the latency of each reply.
 
-    Sending does not wait for replies. A latency is measured from the time when its command was due
-    to be sent. Asserts that each PUBLISH reports `subscribers` receivers.
+    Each latency counts from when the command was due, even if it was sent late. Asserts that each
+    PUBLISH reaches `subscribers` clients.
     """
     answer = b":%d\r\n" % subscribers
     found = Latencies()

@@ -68,10 +68,9 @@ def chunks(call, key):
 
 
 def rounded_header(call):
-    """Return a Bloom filter dump header in the style of RedisBloom before 2.2.
+    """Return a BF.SCANDUMP header as RedisBloom wrote it before 2.2, with a power-of-two size.
 
-    Those versions round each layer's size to 2**n bits. `call` sends a command to a server. It is
-    used to create a filter at the key "model", whose header serves as the template.
+    `call` runs a command on a server, where this creates a filter at the key "model".
     """
     call("BF.RESERVE", "model", "0.01", 20)
     shape = unpack(next(chunks(call, "model"))[1])
@@ -80,10 +79,10 @@ def rounded_header(call):
 
 
 def transcript(call, seed):
-    """Run random BF.* commands drawn from `seed`, and yield a line of text for each reply.
+    """Flush a server, run random BF.* commands on it, and yield a line of text for each reply.
 
-    `call(*args)` must run a command and return its raw reply. Long replies are shown as checksums.
-    The last lines have checksums of each filter's dump.
+    `call(*args)` must run a command and return its raw reply. The last lines have checksums of each
+    filter's contents.
     """
     draw = Random(seed)
     call("FLUSHALL")

@@ -1,7 +1,6 @@
-"""Digests of each command's exact COMMAND INFO entry, excluding its subcommands.
+"""Hashes each command's COMMAND INFO entry, so that tests can compare it with Redis's.
 
-Redis lists subcommands in hash table order, which differs between processes, so each subcommand
-gets its own digest. tests/data/command-info-7.2.json has the digests of redis-server 7.2.6:
+tests/data/command-info-7.2.json has the hashes for redis-server 7.2.6. To regenerate it, run:
 
     python -m tests.support.command_info PORT > tests/data/command-info-7.2.json
 """
@@ -59,6 +58,7 @@ def text_of(node: Node) -> str:
 def entries(described: Node) -> Iterator[tuple[str, str]]:
     """Yield (name, text) for each command and subcommand in a RESP3 reply to COMMAND INFO."""
     for entry in described.value:
+        # Each subcommand gets its own entry, because their order differs between Redis processes.
         *own, subcommands = entry.value
         assert len(own) == SUBCOMMANDS
         yield entry.value[0].value.decode(), " ".join(map(text_of, own))

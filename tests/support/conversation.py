@@ -1,8 +1,10 @@
-"""Record the replies and push messages that several clients get as they take turns sending.
+"""Compare the replies and push messages that several clients get from Redis and from shardis.
 
-A script is a sequence of (client number, command). `listen` plays it on redis-server, and records
-each client's output after every command. `repeat` plays it on the server under test. That server
-may deliver output later than Redis does, so `repeat` waits for as many bytes as `listen` recorded.
+A script is a sequence of (client number, command) pairs. A test plays it twice:
+
+1. `listen` plays it on Redis, and records what each client receives after each command.
+2. `repeat` plays it on the server under test. Output may arrive later there, so after each command
+   it waits for as many bytes as Redis sent.
 """
 
 from __future__ import annotations
@@ -80,11 +82,10 @@ def repeat(
 ) -> Heard:
     """Play `script` on `server`, and return the bytes that each client received at each step.
 
-    `expected` is the result of `listen` for the same script. It tells each step how many bytes to
-    wait for. The script stops early if a step's output is not the expected one. `alike` normalizes
-    both outputs for that comparison. Any extra output at the end is added to the last step.
-
-    `places` maps a client number to the server that this client uses instead of `server`.
+    - `expected`: what `listen` recorded for this script. Each step waits for that many bytes, and
+      the script stops at the first step whose output differs.
+    - `alike`: normalizes a step's output for that comparison.
+    - `places`: maps a client number to a server to connect to instead of `server`.
     """
     conversation = Conversation(server, script, resp, places or {})
     heard: Heard = []
@@ -97,6 +98,7 @@ def repeat(
             })  # fmt: skip
             if alike(heard[-1]) != alike(wanted):
                 return heard
+        # Add any surplus output to the last step.
         for listener, client in conversation.clients.items():
             heard[-1][listener] += client.read_until_quiet(QUIET_SECONDS)
     finally:

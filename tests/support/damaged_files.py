@@ -1,10 +1,12 @@
-"""A fuzzing process that generates damaged files and tries to load each one.
+"""A fuzzer that generates damaged files and tries to load each one.
+
+The loader may reject a damaged file, but any data that does load must be consistent. For some of
+the files, the loaded data is also read, modified, saved and loaded again.
 
     python -m tests.support.damaged_files KIND FIRST COUNT NOTE
 
-It generates COUNT files, numbered from FIRST. A file's number is also its random seed. The current
-number is written to the file NOTE, which identifies the culprit if the process crashes or exceeds
-its time or memory limit. KIND is one of:
+This tests COUNT files, using the random seeds from FIRST on. It writes the current seed to the file
+NOTE, so that a crash, hang or memory blowup can be reproduced. KIND is one of:
 
     rdb         an RDB file of any version, with damaged bytes or wrong numbers such as lengths (see
                 tests/support/rdb_writer). Its checksum matches the damaged contents, or is zero
@@ -12,9 +14,6 @@ its time or memory limit. KIND is one of:
     log         a multi-part AOF with a damaged manifest, base file or incr file, for a server with
                 one or two shards
     manifest    the AOF and snapshot manifests, the slot map and the history of slot moves
-
-Rejecting a damaged file is fine, but data that does load must be consistent. For some of the files,
-the loaded data is also read, modified, saved and loaded again.
 """
 
 from __future__ import annotations
@@ -248,11 +247,9 @@ class Tester:
         return log
 
     async def agree(self, message: dict[str, Any]) -> dict[str, Any] | None:
-        """Return the router's answer to `message`, a shard's question about AOF recovery.
+        """Stand in for the router, and answer a shard's `message` during AOF recovery.
 
-        A real router makes the shards agree on which cross-shard transactions to keep. This fake
-        pretends that there are two shards, and that the other shard's AOF is empty. It never
-        returns None.
+        The answers are those for a server with two shards, where the other shard's AOF is empty.
         """
         if message["op"] == "recover":
             return {"lead": 2, "debts": []}

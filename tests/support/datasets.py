@@ -1,7 +1,7 @@
-"""Seeded random data of every type that Redis 8, Valkey 9 and shardis share, and a way to read it.
+"""Fills a server with random data and reads it back, so that servers can be compared.
 
-`contents` uses ordinary commands, because DEBUG DIGEST differs between the servers and leaves out
-expiry times and consumer groups.
+The data has every type that Redis 8, Valkey 9 and shardis share. It is read with ordinary commands,
+because DEBUG DIGEST differs between the servers and leaves out expiry times and consumer groups.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Reduces COMMAND DOCS to its "shape", the parts that must match Redis 7.2.
 
-The shape includes each argument's name, type, token, flags, key spec and version. Free text, such
-as summaries and history notes, has our own wording, so only its presence counts. The version of
-each history note must match too.
+The shape is everything except the wording of free text, such as summaries and history notes. We
+write that text ourselves, so only its presence is compared.
 
 tests/data/command-docs-7.2.json has a digest of each command's shape. To regenerate it, start two
 redis-server 7.2 processes, the second with --sentinel, and pass their ports:

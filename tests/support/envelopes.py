@@ -1,7 +1,8 @@
 """Encode and decode the messages between workers and shards, independently of the code under test.
 
-protocol/envelope.pxd defines the layout. A run is one client's consecutive commands for one shard,
-and a part is a chunk of the replies to a run.
+A worker's request message contains `Run`s, each with one client's consecutive commands. A shard's
+reply message contains `Part`s, each with a chunk of the replies to one `Run`. The binary layout is
+defined in protocol/envelope.pxd.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ BULK_BYTES_MIN = 65536
 FORWARDS = 0xFFFFFFFF
 INVALIDATIONS = 0xFFFFFFFE
 INVALID_ALL = 2
-COUNTER_START = 2**32 - 3
+COUNTER_START = 2**32 - 3  # the IDs of large payloads start here, and soon wrap around
 
 REQUEST_HEADER = struct.Struct("=B3xII12x")  # kind, epoch, runs
 RUN = struct.Struct("=IIIIIQIHHBB2x5x")
@@ -45,10 +46,9 @@ FORWARD = struct.Struct("=qIIIB3x")  # time, length of the channel, of the messa
 
 
 def bulk_number(ordinal):
-    """Return the ID that the `ordinal`th large payload of a connection has on the wire.
+    """Return the wire ID of a connection's `ordinal`th large payload, counting from 1.
 
-    The IDs start just below 2**32 and wrap around. Tests use ordinals instead, which count from 1.
-    Ordinal 0 means that there is no payload, and returns 0.
+    An `ordinal` of 0 means that there is no payload, and returns 0.
     """
     return (COUNTER_START + ordinal) % 2**32 if ordinal else 0
 
@@ -210,8 +210,8 @@ def cancelled(data: bytes) -> int | None:
 def cancel(epoch: int, client: int, action: int = CANCEL_GONE, sequence: int = 0) -> bytes:
     """Encode a worker's message that tells a shard to cancel a client's waiting commands.
 
-    `action` is the reason: a disconnect by default, or for example CLIENT UNBLOCK. Except for a
-    disconnect, `sequence` identifies the blocked command. `epoch` is the shard's restart number.
+    `epoch` is the shard's restart number. `action` is the reason, which by default is a disconnect.
+    Any other reason cancels only one blocked request, the one numbered `sequence`.
     """
     return CANCEL.pack(MESSAGE_CANCEL, action, epoch, client, sequence)
 

@@ -7,10 +7,9 @@
             ...
         disk.cut_power(server, data_directory, Random(seed))
 
-A power failure here loses only unsynced appends. Renames, deletions and overwrites all survive.
-To simulate losing those too, use power.py, which works on AOFs loaded in the test process.
-
-`copy_live` copies a data directory while its server is running.
+A power failure here loses only appends that were not fsynced. Renames, deletions and overwrites all
+survive. power.py can lose those too, but it loads the files in the test process instead of in a
+real server.
 """
 
 from __future__ import annotations
@@ -73,8 +72,8 @@ def _files(directory: Path) -> list[Path]:
 class FaultyDisk:
     """A simulated disk for real server processes, which can be slow, hang or lose power.
 
-    It also fakes the kernel's boot ID, so that a server sees a power failure as a reboot. `control`
-    is a directory for the simulation's own files. It must be outside the data directory.
+    `control` is a directory for the simulation's own files. It must be outside the server's data
+    directory.
     """
 
     def __init__(self, control: Path) -> None:
@@ -148,10 +147,11 @@ class FaultyDisk:
     def cut_power(
         self, server: Server, directory: Path, keep: Random | Keep | None = None
     ) -> dict[Path, int]:
-        """Kill the server, truncate its files and reboot. Return the bytes that each file lost.
+        """Simulate a power failure: kill the server, and drop the unsynced data in `directory`.
 
-        By default, all unsynced data is lost. If `keep` is a Random, each file keeps none, some or
-        all of its unsynced data. If it is a function, it chooses each file's size.
+        Return the number of bytes that each file lost. If `keep` is a Random, each file keeps a
+        random amount of its unsynced data. If it is a function, `keep(path, synced_size, size)`
+        returns the file's new size.
         """
         while pids := server.pids():
             for number in (signal.SIGSTOP, signal.SIGKILL):  # none may react to another's death
@@ -173,7 +173,7 @@ class FaultyDisk:
             if kept < size:
                 os.truncate(path, kept)
                 lost[path] = size - kept
-        self.reboot()
+        self.reboot()  # the server will see a new kernel boot ID
         return lost
 
     def reboot(self) -> None:

@@ -1,7 +1,8 @@
-"""A process that imports the server once, then forks routers for tests/support/launcher.py.
+"""A process that starts test servers quickly, by importing their code once and then forking.
 
-Requests and replies are JSON packets on the socket whose descriptor is the only argument.
-It exits when that socket closes, and the kernel then kills the routers that are left.
+tests/support/launcher.py starts it, with the file descriptor of a socket as the only argument.
+Requests and replies are JSON packets on that socket. When the socket closes, this process exits,
+and the kernel kills any servers that are still running.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ PACKET_BYTES_MAX = 1 << 17
 def serve(channel: socket.socket) -> dict[str, Any]:
     """Answer requests on `channel` to fork a child, or to poll for a child's exit code.
 
-    This returns only in a forked child, and the result is the request that asked for the fork. The
-    parent exits when `channel` closes.
+    Only a forked child returns from this call, and it gets the request that created it. The parent
+    exits when `channel` closes.
     """
     while packet := channel.recv(PACKET_BYTES_MAX):
         request = json.loads(packet)

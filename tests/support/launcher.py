@@ -1,10 +1,12 @@
-"""Start server processes. To save import time, shardis is forked from a preloaded process.
+"""Starts server processes for tests.
 
-That process is fork_server.py. It handles `python -m router.main`, with or without an `env
-NAME=VALUE ...` prefix. Other commands run as ordinary subprocesses.
+To save import time, `python -m router.main` is normally not executed. Instead, the server is forked
+from a process that has already imported its code (fork_server.py). An ordinary subprocess is used
+in these cases:
 
-Tests marked `fresh_interpreter` or `slow` never use the fork server. Nor do tests that change an
-environment variable, unless it is in LATE_VARIABLES or VARIANT_VARIABLES.
+- The command is a different one. A prefix of `env NAME=VALUE ...` does not count as a difference.
+- The test is marked `fresh_interpreter` or `slow`.
+- The test changes an environment variable that is not in LATE_VARIABLES or VARIANT_VARIABLES.
 """
 
 from __future__ import annotations

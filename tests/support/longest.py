@@ -2,13 +2,12 @@
 
     python -m tests.support.longest hash 1000000 [threshold in us]
 
-A "life" is a deterministic sequence of commands that grows a collection, probes it at various
-sizes, and shrinks it. An in-process shard executes the commands one at a time, and the thread CPU
-time of each is measured. If any step exceeds the threshold, the life is repeated from the start.
-Only a step's shortest time counts, since anything more is noise from the machine.
+Each data type has a "life": a fixed sequence of commands that grows a collection, tries other
+commands on it at various sizes, and shrinks it. An in-process shard runs the life, and the CPU time
+of each command is measured.
 
-Each life runs in a new process. In a reused heap, its pages would already be mapped, which would
-hide the cost of getting them.
+Noise from the machine can make any command slow once. So the life is repeated, and a command is
+reported only if it exceeds the threshold every time.
 """
 
 from __future__ import annotations
@@ -110,10 +109,10 @@ class Driver(Shard):
 
 
 def stages(count: int) -> Iterator[tuple[int, bool]]:
-    """Yield (size, should_probe) for each collection size from 0 to `count` - 1.
+    """Yield (size, is_sampled) for each collection size from 0 to `count` - 1.
 
-    `should_probe` tells the caller to time its sample commands at that size. It is true for many
-    small sizes, for about STAGES evenly spaced sizes, and for the last size.
+    `is_sampled` marks the sizes at which to time extra commands. These are many small sizes, about
+    STAGES evenly spaced ones, and the last one.
     """
     step = max(count // STAGES, 1)
     for n in range(count):
@@ -121,10 +120,9 @@ def stages(count: int) -> Iterator[tuple[int, bool]]:
 
 
 def probe(probes: list[bytes | Callable[[bytes], Life]]) -> Life:
-    """Yield (encoded request, True) for each request in `probes`. True means that it is timed.
+    """Yield each encoded request in `probes` as a step to be timed, that is, as (request, True).
 
-    An item of `probes` may also be the result of `scan()`. It then stands for several requests of a
-    SCAN-like command, starting at cursor 0.
+    An item that was made by `scan()` expands to the first few requests of a scan.
     """
     for one in probes:
         if isinstance(one, bytes):
@@ -178,11 +176,10 @@ ENDINGS: list[list[Word]] = [
 
 
 def endings(driver: Driver, several: bool) -> Life:
-    """Yield (request, is_timed) pairs that test each way of freeing the collection named "key".
+    """Yield (request, is_timed) pairs that copy the key named "key", and time freeing the copy.
 
-    Each way is applied to a fresh copy. UNLINK, expiry and FLUSHDB ASYNC are always tested. If
-    `several` is true, so are DEL and various overwrites. These are optional because copying the
-    largest collections is slow.
+    Copies are freed by UNLINK, expiry and FLUSHDB ASYNC. `several` adds DEL and various overwrites.
+    Each needs a fresh copy, which is slow for a very large collection.
     """
     for ending in ENDINGS if several else ENDINGS_OF_ALL:
         yield message("COPY", "key", "{key}2", "REPLACE"), False
@@ -213,14 +210,10 @@ def simple(
     probes: list[bytes | Callable[[bytes], Life]],
     remove: list[Template],
 ) -> Life:
-    """Yield requests that grow a collection to `count` members, and then empty it.
+    """Yield (request, is_timed) pairs that grow a collection to `count` members and empty it.
 
-    Each item is (encoded request, whether to time it). The caller runs them on `driver`, a shard.
-    `member(n)` returns the nth member. `add` and `remove` are command templates that are used in
-    rotation. Members are removed in a different order than they were added.
-
-    At various sizes, the requests in `probes` are yielded too, as are requests that copy the
-    collection and free the copy.
+    `member(n)` returns the nth member. `add` and `remove` are templates of the commands that add
+    and remove one member, used in rotation. `probes` are extra requests to time at various sizes.
     """
     for n, staged in stages(count):
         yield member(n * 7919 % count).join(add[n % len(add)]), True
@@ -232,6 +225,7 @@ def simple(
     yield from endings(driver, False)
     left = count
     for n, staged in stages(count):
+        # Remove the members in a different order than they were added.
         yield member(n * 104729 % count).join(remove[n % len(remove)]), True
         left -= 1
         if staged and left > 1:
@@ -392,8 +386,7 @@ def compressed_life(driver: Driver, count: int) -> Life:
 def stream_life(driver: Driver, count: int) -> Life:
     """Yield (request, is_timed) pairs that grow a stream to `count` entries and then shrink it.
 
-    All entries are delivered to a consumer group, and stay pending while the stream grows. They are
-    then acknowledged, and finally deleted or trimmed.
+    A consumer group reads every entry, but acknowledges none until the stream has its full size.
     """
     probes: list[bytes | Callable[[bytes], Life]] = [
         message("XLEN", "key"),
@@ -445,10 +438,9 @@ def stream_life(driver: Driver, count: int) -> Life:
 
 
 def bitmap_life(driver: Driver, count: int) -> Life:
-    """Yield commands that grow a string by 8 bytes `count` times, alternating APPEND and SETBIT.
+    """Yield (request, is_timed) pairs that grow a string by 8 bytes `count` times.
 
-    Other string commands run at various sizes along the way. The last commands copy the full-size
-    string and free the copies (see `endings`).
+    They also time other string commands at various sizes, and the freeing of the full-size string.
     """
     for n, staged in stages(count):
         if n & 1:
@@ -485,10 +477,9 @@ def log_life(driver: Driver, count: int) -> Life:
 
 
 def keyspace_life(driver: Driver, count: int, tags: int) -> Life:
-    """Yield requests that create `count` keys, change their TTLs, and then delete them.
+    """Yield (request, is_timed) pairs that create `count` keys, change TTLs and delete the keys.
 
-    The keys are spread over `tags` different hash tags. Each item is (encoded request, True), where
-    True means that the request is timed. `driver` is unused.
+    The keys are spread over `tags` different hash tags.
     """
     names = [b"{%d}" % tag for tag in range(tags)]
     changes = [
@@ -569,10 +560,10 @@ def shown(message: bytes) -> str:
 
 def live(name: str, count: int, threshold_us: float,
          steps_max: int = sys.maxsize) -> dict[int, tuple[float, str]]:  # fmt: skip
-    """Run the command sequence `LIVES[name]` once, and return the steps over `threshold_us`.
+    """Run the command sequence `LIVES[name]` once, and return the commands over `threshold_us`.
 
-    The sequence grows a collection to `count` elements, and is cut off after `steps_max` steps. The
-    result maps each slow step's number to its time in microseconds and its command.
+    `count` is the collection size to reach, and `steps_max` limits the number of commands. The
+    result is {position in the sequence: (microseconds, command)}.
     """
     driver = Driver()
     steps = LIVES[name](driver, count)
@@ -594,14 +585,14 @@ def live(name: str, count: int, threshold_us: float,
 
 def longest(name: str, count: int,
             threshold_us: float = LIMIT_US) -> dict[int, tuple[float, str]]:  # fmt: skip
-    """Run a command sequence several times, and return the commands that were slow every time.
+    """Run the command sequence `LIVES[name]` repeatedly, and return the commands that stay slow.
 
-    `name` selects the sequence in LIVES, such as "hash", which grows a collection to `count`
-    elements. Slow means over `threshold_us`. The result maps each slow command's position in the
-    sequence to (its fastest time in microseconds, the command).
+    A command is returned only if it exceeds `threshold_us` in every run. `count` is the collection
+    size to reach. The result is {position in the sequence: (best time in microseconds, command)}.
     """
 
     def once(*args: int) -> dict[int, tuple[float, str]]:
+        # Use a new process each time. A reused heap would hide the cost of mapping new pages.
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as alone:
             return alone.submit(live, name, count, threshold_us, *args).result()
 
@@ -617,10 +608,10 @@ def longest(name: str, count: int,
 
 
 def measure(names: list[str], count: int, threshold_us: float = LIMIT_US) -> list[str]:
-    """Run the named command sequences in a subprocess. Return a line per slow command.
+    """Time commands on large collections in a subprocess, and return a line per slow command.
 
-    Each sequence (a "life") grows a collection to `count` elements and shrinks it again. A command
-    is slow if it takes over `threshold_us` in every repetition.
+    `names` are keys of LIVES, such as "hash". Each collection grows to `count` elements. A command
+    is slow if it exceeds `threshold_us` in every repetition.
     """
     words = [sys.executable, "-m", __name__, ",".join(names), str(count), str(threshold_us)]
     done = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True)
