@@ -19,10 +19,9 @@ def module_list(resp):
 def without_modules(reply):
     """Remove our built-in modules from a reply, so that it can be compared with Redis 7.2's.
 
-    The module list is emptied, and the modules' categories are dropped from an ACL CAT reply. Both
-    are matched byte for byte, so an unexpected list stays in the reply and shows up as a
-    difference.
+    MODULE LIST and HELLO get an empty module list, and ACL CAT loses the modules' categories.
     """
+    # Match the exact bytes, so that an unexpected list stays in the reply and fails the comparison.
     categories = b"$4\r\njson\r\n$6\r\nsearch\r\n$5\r\nbloom\r\n"
     categories += b"$6\r\ncuckoo\r\n$3\r\ncms\r\n$4\r\ntopk\r\n$7\r\ntdigest\r\n"
     categories += b"$10\r\ntimeseries\r\n$9\r\nvectorset\r\n"

@@ -18,12 +18,10 @@ PATIENCE_SECONDS = 60.0
 
 
 class Load:
-    """Client threads that know the exact reply that each of their commands must get.
+    """Client threads that run during a `with` block, and check every reply that they get.
 
-    Each of the `clients` threads runs one of seven workloads, assigned round-robin. The seventh is
-    pub/sub, which cannot survive a disconnect. Pass `clients=6` to leave it out.
-
-    Two loads with the same `clients` but different seeds use different keys.
+    Leaving the block fails the test if any reply was wrong. `clients` is the number of threads. The
+    seventh uses pub/sub, so pass `clients=6` if the test disconnects subscribers.
     """
 
     def __init__(self, server: Server, clients: int = 7, seed: int = 1) -> None:
@@ -39,6 +37,7 @@ class Load:
         self.threads = [
             threading.Thread(
                 target=self.guard,
+                # Loads of equal size with different seeds use different keys.
                 args=(kinds[i % len(kinds)], seed * clients + i, Random(seed + i)),
             )
             for i in range(clients)

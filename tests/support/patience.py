@@ -20,11 +20,10 @@ def attempts(
     pause_seconds: float | None = None,
     progress: Callable[[], int] = lambda: 0,
 ) -> Iterator[None]:
-    """Yield once per attempt, and fail after `seconds`. The caller leaves the loop on success.
+    """Drive a polling loop: yield once per attempt, and raise AssertionError after `seconds`.
 
-    `what` goes into the failure message; if it is callable, its result does. The pause between
-    attempts grows unless `pause_seconds` is given. The time limit restarts whenever the result of
-    `progress` increases.
+    The caller breaks out of the loop on success. `what` is a description for the error message, or
+    a function that returns one. The time limit restarts whenever `progress()` increases.
     """
     started, furthest = time.monotonic(), 0
     while True:

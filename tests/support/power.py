@@ -1,12 +1,12 @@
-"""Simulate the effect of a power failure on files, given a trace of their I/O.
+"""Simulate a power failure, to test what a server can recover from its files afterwards.
 
-tests/probes/disk_trace records the trace, and `Disk` replays it up to some point. `Disk.lose` then
-writes out the files as a power failure at that point could leave them:
+1. tests/probes/disk_trace records the server's file operations.
+2. `Disk` replays them up to the chosen moment of failure.
+3. `Disk.lose` writes out the files as that failure could have left them.
+4. `Loaded` loads the AOFs among them into shards that run in the test process.
 
-- A file keeps its synced data and a prefix of its later writes. The last write may be torn.
-- A directory keeps its synced entries and a prefix of the later creations, renames and deletions.
-
-`Loaded` starts shards in the test process, and loads their AOFs from those files.
+Whatever was fsynced survives. Of the later writes to a file, a random prefix survives, and the last
+of them may be torn. Likewise, a directory keeps a prefix of its later changes, such as renames.
 """
 
 from __future__ import annotations

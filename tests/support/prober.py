@@ -1,8 +1,7 @@
-"""Measure the latency of PING and GET from a separate process, until standard input closes.
+"""Measure a server's PING and GET latency while a test does other work.
 
-Run as `python -m tests.support.prober PORT KEY`. It prints the latencies in seconds, as a JSON
-list. It is a separate process because the test may be busy transferring large values, which would
-inflate the measurements.
+Tests use `latencies`, which runs this module as a child process. Measuring in the test process
+would inflate the results, because that process may be busy transferring large values.
 """
 
 from __future__ import annotations
@@ -77,5 +76,7 @@ def latencies(port: int, key: str = "probe") -> Iterator[Latencies]:
         process.communicate()
 
 
+# Usage: python -m tests.support.prober PORT KEY. Probes until stdin closes, then prints the
+# latencies in seconds as a JSON list.
 if __name__ == "__main__":
     print(json.dumps(probe(int(sys.argv[1]), sys.argv[2])))

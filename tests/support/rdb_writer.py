@@ -1,8 +1,8 @@
-"""Generates random RDB files up to version 11, independently of the server's own writer.
+"""Generate random RDB files, valid or corrupt, to test the RDB loader.
 
-It can deliberately corrupt numbers, such as offsets, stream IDs, and the lengths and counts of
-strings, collections, listpacks and ziplists. Everything around a corrupt number is valid, so that a
-loader gets far enough to use it.
+It supports RDB versions up to 11, and is independent of the server's own writer. A corrupt file has
+wrong numbers, such as lengths, counts or offsets. Everything around them is valid, so that the
+loader gets far enough to use them.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ def integer(word: bytes) -> int | None:
 def packed(number: int, forms: Sequence[tuple[int, int]], least: int = 0) -> bytes:
     """Encode `number` as a marker byte followed by a signed little-endian integer.
 
-    `forms` lists the possible (marker, size in bytes) pairs. The first one that can hold the number
-    is used, skipping sizes of `least` bytes or fewer.
+    `forms` lists (marker, size in bytes) pairs, and the first that fits is used. For example, 300
+    with [(0xC0, 1), (0xC1, 2)] gives C1 2C 01. Pass `least` to require more than that many bytes.
     """
     mark, size = next(
         (mark, size)

@@ -1,8 +1,7 @@
-"""A RESP client on a plain blocking socket that returns replies as raw bytes.
+r"""A blocking RESP2 and RESP3 client that returns each reply as raw bytes.
 
-Tests compare bytes, so replies are decoded only on request (`parse`). The client only determines
-where each RESP2 or RESP3 reply ends, even if it arrives in pieces. `ReplySplitter` never scans a
-byte twice, except in a line that is still incomplete.
+Tests compare replies byte for byte, so the client only finds where each one ends. For example,
+`call("PING")` returns b"+PONG\r\n". Use `parse` to decode a reply.
 """
 
 from __future__ import annotations
@@ -87,6 +86,7 @@ class ReplySplitter:
             return self._close_one()
         if self._position >= len(data):
             return False
+        # An incomplete line is the only data that is ever scanned twice.
         end = data.find(b"\r\n", self._position)
         if end < 0:
             if len(data) - self._position > LINE_BYTES_MAX:
@@ -221,16 +221,16 @@ class RespClient:
         self.socket.close()
 
     def send(self, data: bytes, cuts: Sequence[int] = (), *, receive: bool = True) -> None:
-        """Send bytes, split into separate writes at the offsets in `cuts`.
+        """Send `data`, split into separate writes at the offsets in `cuts`.
 
-        During large writes, incoming replies are buffered, to avoid a deadlock with a server that
-        stops reading until its replies are read. `receive=False` leaves them to another thread. If
-        the server has closed the connection, only the next read reports that.
+        A large write also buffers the replies that arrive meanwhile, so pass `receive=False` if
+        another thread reads them. A closed connection raises no error until the next read.
         """
         last = 0
         with contextlib.suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
             for cut in (*cuts, len(data)):
                 if receive and cut - last > UNREAD_BYTES_MAX:
+                    # Avoid a deadlock: the server may stop reading until its replies are read.
                     self._send_and_receive(memoryview(data)[last:cut])
                 elif cut > last:
                     self.socket.sendall(data[last:cut])

@@ -55,10 +55,10 @@ def run_script(shard: Shard, commands: Sequence[Sequence[Word]], *, commit: bool
 
 
 def contents(shard: Shard) -> dict[tuple[int, bytes], object]:
-    """Return {(database, key): serialized state} for all live keys, to be compared byte for byte.
+    """Return {(database, key): serialized key} for all live keys, to compare two states.
 
-    The state includes the value, encoding, expiry and LRU/LFU data. It omits the order within hash
-    tables and the node layout of lists.
+    The bytes cover the value, encoding, expiry and LRU/LFU data. They do not depend on the order
+    within a hash table, or on how a list is split into nodes.
     """
     context = shard.context
     found: dict[tuple[int, bytes], object] = {}

@@ -65,11 +65,11 @@ class SearchShard:
 
 
 def serialized_index(version: int) -> bytes:
-    """Return a sample search index definition in RediSearch's RDB format.
+    """Return a sample index definition as RediSearch stores it in an RDB file.
 
-    `version` is the encoding version of that format. The sample is what RediSearch 2.10 writes,
-    extended with the fields that later releases add for vectors and indexing rules.
+    `version` is RediSearch's encoding version.
     """
+    # As written by RediSearch 2.10, plus the vector and indexing rule fields of later releases.
     return bytes.fromhex(
         "0502690002800008d35b0207050274000200020102000281ffffffffffffffff020004000000000000004005"
         "027500020105027800020102020281ffffffffffffffff020104000000000000f03f05026700020002080242"

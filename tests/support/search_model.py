@@ -36,17 +36,13 @@ def words_of(document, name):
 
 @dataclass
 class Clause:
-    """A clause of a search query, with a model of what it matches and how it scores.
+    """A clause of a search query, with a model of what it matches and how it scores."""
 
-    `text` is the clause in DIALECT 2 syntax, and `matches(document)` says whether it matches.
-    `terms` is set only for leaf clauses that affect the score. `terms(document, weight)` returns a
-    (weight, frequency function) pair for each scored term. The function takes a document, and
-    returns the term's frequency in it.
-    """
-
-    text: str
-    matches: object
+    text: str  # in DIALECT 2 syntax
+    matches: object  # matches(document) returns a bool
     children: list = field(default_factory=list)
+    # Set only on leaf clauses that affect the score. terms(document, weight) returns one pair
+    # (weight, frequency) per scored term, where frequency(document) counts that term.
     terms: object = None
     weight: float = 1
 
@@ -70,19 +66,18 @@ def tag_frequency(tag):
 
 
 def term(text, test, names, stemmed=None):
-    """Return a Clause (query text plus a model of its matches) for the search term `text`.
+    """Return the Clause for a single search term, such as `run` or `ru*`.
 
-    A document matches if a word in one of the fields `names` passes `test(word)`. Only the
-    alphabetically first such word is scored.
-
-    To model stemming, pass the query word as `stemmed`. All forms of that word in the document,
-    such as "run" and "runs", are then scored.
+    `text` is the term in query syntax. A document matches if `test(word)` is true for a word in one
+    of the fields `names`. To model stemming, pass the query word as `stemmed`.
     """
 
     def terms(document, weight=1):
         found = {word for name in names for word in words_of(document, name) if test(word)}
         if stemmed is None:
+            # Only the alphabetically first matching word is scored.
             return [(weight, frequency_of((word,))) for word in sorted(found)[:1]]
+        # With stemming, all forms of the word are scored, such as "run" and "runs".
         forms = {STEMS.get(stemmed, stemmed): 1, stemmed: weight}
         scored = [(forms[word], frequency_of((word,))) for word in found & forms.keys()]
         if found & STEMS.keys():

@@ -1,15 +1,14 @@
-"""Start and stop the servers that tests talk to: the oracle (redis-server) and shardis.
+"""Start and stop the servers that tests talk to: shardis, and redis-server as the "oracle".
+
+Tests can run in parallel, because each server gets free loopback ports and its own directory. Each
+also runs in its own Unix session, so that all its processes can be found.
 
 Environment:
-  SHARDIS_ORACLE        a redis-server 7.2 binary to compare with; else see scripts/oracles.py
+  SHARDIS_ORACLE        the redis-server 7.2 binary to compare with (default: scripts/oracles.py)
   SHARDIS_TEST_WRAPPER  a prefix for the shardis command line, which `make asan` uses
-  SHARDIS_TEST_COMMAND  a command, containing {port}, that starts a "stand-in" instead of shardis.
-                        This checks the tests themselves against a server known to be correct.
-                        Tests of features that only shardis has are then skipped.
-
-Each server listens on free loopback ports and logs to its own directory. It also runs in its own
-session, so that all its processes can be found. `ServerPool` reuses running servers with the same
-configuration, because starting one costs far more than flushing it.
+  SHARDIS_TEST_COMMAND  a command, containing {port}, that starts another server instead of shardis.
+                        Use a server known to be correct, to check the tests themselves. Tests of
+                        features that only shardis has are then skipped.
 """
 
 from __future__ import annotations
@@ -65,11 +64,11 @@ class ServerError(Exception):
 
 
 def _hold(port: int) -> None:
-    """Reserve a port, so that tests running in parallel do not choose it too.
+    """Reserve a port against parallel tests, or raise OSError if it is already reserved.
 
-    The reservation is a UDP socket, which does not conflict with a server's TCP socket. Only the
-    latest HELD_PORTS_MAX reservations are kept. Raises OSError if the port is already reserved.
+    Only this process's latest HELD_PORTS_MAX reservations are kept.
     """
+    # Binding the UDP port leaves the TCP port free for the server.
     holder = socket.socket(type=socket.SOCK_DGRAM)
     try:
         holder.bind(("127.0.0.1", port))
@@ -93,15 +92,12 @@ def free_port() -> int:
 
 
 def free_ports(count: int) -> int:
-    """Reserve `count` consecutive free loopback ports, and return the first.
-
-    The cluster bus ports (port + 10000) of the first and last must be free too, but are not
-    reserved. All these ports are below the kernel's ephemeral range, so that no outgoing connection
-    takes one.
-    """
+    """Reserve `count` consecutive free loopback ports, and return the first."""
     for _ in range(1000):
+        # Stay below the kernel's ephemeral range, so that no outgoing connection takes a port.
         first = random.randrange(10_000, 20_000 - count)  # so no port is another's bus port
         with contextlib.ExitStack() as probes, contextlib.suppress(OSError):
+            # Also check the cluster bus ports (+10000) of the first and last, without reserving.
             for port in (*range(first, first + count), first + 10_000, first + 9_999 + count):
                 probe = probes.enter_context(socket.socket())
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -196,13 +192,13 @@ class Server:
 
     @property
     def slowness(self) -> float:
-        """A factor of at least 1 by which to multiply time limits on a slow machine.
+        """How much slower than usual the machine is, as a factor of at least 1 for time limits.
 
-        It is estimated from this server's startup time and the system load. It is capped at
-        SLOWNESS_MAX, so that a server that really is too slow still fails the test.
+        It is estimated from this server's startup time and the system load.
         """
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
         usual = USUAL_FORK_SECONDS if isinstance(self.process, Forked) else USUAL_START_SECONDS
+        # The cap makes sure that a server that really is too slow still fails the test.
         return min(max(1.0, self.seconds_to_pong / usual, load), SLOWNESS_MAX)
 
     def stop(self) -> None:
@@ -504,11 +500,7 @@ class Shardis(Server):
         return next(index for index, pid in self.worker_pids().items() if inodes & _sockets(pid))
 
     def _roles(self, role: str) -> dict[int, int]:
-        """Return {index: PID} for the processes whose role is `role`, "shard" or "worker".
-
-        Ask INFO first, and fall back to the process titles. As a last resort, treat the processes
-        that hold the listening socket as workers, and the others as shards.
-        """
+        """Return {index: PID} for the server's processes with this `role`, "shard" or "worker"."""
         living = set(self.pids()) - {self.pid}
         found: dict[int, int] = {}
         with contextlib.suppress(OSError):
@@ -517,6 +509,7 @@ class Shardis(Server):
                     found[int(index)] = int(pid)
         if found:
             return found
+        # INFO did not list them, so try the process titles.
         for pid in living:
             one = processes.process(pid)
             titles = (one.name if one else "", processes.command_line(pid))
@@ -525,6 +518,7 @@ class Shardis(Server):
                     found[int(match[2])] = pid
         if found:
             return found
+        # As a last resort, take the holders of the listening socket as workers, the rest as shards.
         inodes = _listening_inodes(self.port)
         chosen = [
             pid for pid in sorted(living) if bool(inodes & _sockets(pid)) == (role == "worker")
@@ -555,10 +549,10 @@ def _sockets(pid: int) -> set[str]:
 
 
 class ServerPool:
-    """Keeps shardis servers running for reuse, one per configuration, and hands them out empty.
+    """Reuses shardis servers between tests, since flushing one is much faster than starting one.
 
-    A server that has exited or stopped replying is replaced; the test that broke it fails on its
-    own. `close` reports every server that did not exit cleanly.
+    `get` returns an empty server with the requested configuration. It replaces a server that has
+    exited or stopped replying, and `close` reports that as an error.
     """
 
     def __init__(self) -> None:

@@ -1,8 +1,7 @@
-"""An in-process shard with a real executor and its own keyspace. The test acts as the workers.
+"""Run a shard inside the test process, with no server or sockets.
 
-`new_executor` builds just the executor, for the executor tests and the simulation. Runs are
-repeatable: the random number generator has a fixed seed, and the clock of a `Shard` advances only
-when the test changes `now_ms`.
+A test sends it the requests that an I/O worker would send, and reads the replies. Results are
+repeatable: the random seed is fixed, and the clock moves only when the test sets `Shard.now_ms`.
 """
 
 from __future__ import annotations

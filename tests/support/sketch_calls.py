@@ -1,7 +1,7 @@
-"""Seeded CF.*, CMS.*, TOPK.* and TDIGEST.* calls, and the replies that RedisBloom gave to them.
+"""Generate repeatable random CF.*, CMS.*, TOPK.* and TDIGEST.* commands.
 
-`python -m tests.support.sketch_calls PORT` records them, and flushes the server on that local port.
-The Top-K decay is 1 or nearly 0, since RedisBloom's random numbers cannot be reproduced.
+Tests compare our replies to them with replies recorded from RedisBloom. To record those again, run
+`python -m tests.support.sketch_calls PORT` against a local RedisBloom server. This flushes it.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ def count_min_calls(draw, key, items):
 def top_k_calls(draw, key, items):
     shape = draw.choice([1, 4, 9, 0]), draw.choice([5, 40]), draw.choice([1, 3, "x"])
     return [
+        # A decay of 1 or nearly 0 avoids RedisBloom's random numbers, which we cannot reproduce.
         *[("TOPK.RESERVE", key, *shape, draw.choice([1, "1e-30", 2]))] * 2,
         *[(f"TOPK.{name}", key, *items) for name in ("ADD", "ADD", "QUERY", "COUNT")],
         ("TOPK.INCRBY", key, *(word for item in items for word in (item, draw.randrange(5)))),

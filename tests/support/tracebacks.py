@@ -1,7 +1,7 @@
-"""Fails a test if a server logs a traceback during that test.
+"""Fail a test if a server logs a Python traceback during it.
 
-Clients often see nothing wrong: the supervisor restarts crashed processes, and most handlers just
-log unexpected exceptions. Code that starts a server must pass the server's log file to `watch`.
+The test could otherwise pass, because the server restarts crashed processes and carries on after
+most unexpected exceptions. Code that starts a server must pass its log file to `watch`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,17 @@
-"""Play a scenario of several clients with blocking commands, and record the replies to each step.
+"""Test blocking commands by running several clients' commands in a fixed order.
 
-A scenario, called a story, is a list of steps `(client, args)`. After each step, the test waits
-until every client has its reply or is blocked according to INFO. `tell` returns the replies that
-arrived in each step, as a sorted list of `(client, raw reply)`.
+A scenario, or "story", is a list of (client index, command) steps. For example:
 
-There are three pseudo-commands: ["CLOSE"] closes the client's connection, ["END"] shuts down its
-sending side, and ["NAP", ms] sleeps. An argument {N} stands for the CLIENT ID of client N.
+    [(0, ["BLPOP", "k", 0]), (1, ["RPUSH", "k", "v"])]
+
+`tell` runs the steps one at a time. After each, it waits until every client has its reply or is
+blocked, and records the replies. Here the first step has none, and the second has two.
+
+A step can also use these:
+
+- ["CLOSE"] closes the client's connection, and ["END"] shuts down only its sending side.
+- ["NAP", ms] sleeps.
+- The argument "{N}" stands for the CLIENT ID of client N.
 """
 
 from __future__ import annotations
@@ -116,14 +122,11 @@ def tell(
     port: int | None = None,
     expected: Replies | None = None,
 ) -> Replies:
-    """Flush `server`, run the (client, command) steps in `story`, and return the replies.
+    """Flush `server`, run the (client index, command) steps in `story`, and return the replies.
 
-    `clients` is the number of connections to open, to `port` if it is given. The result has one
-    sorted list of (client, reply) per step, since a step may also wake blocked clients.
-
-    `expected` is the result of the same story on Redis. If it is given, each step waits for the
-    clients that got a reply from Redis. INFO cannot show which replies are still to come, because
-    it counts a client as blocked while a cross-shard wake-up is in flight.
+    The result has a sorted list of (client index, raw reply) for each step. `clients` is the number
+    of connections to open. If `expected` has Redis's result for the same story, each step also
+    waits for the clients that Redis answered.
     """
     room = Room(server, clients, resp, port)
     with contextlib.closing(room):
@@ -131,6 +134,8 @@ def tell(
         found = []
         for (at, words), due in zip(story, expected or [[]] * len(story), strict=True):
             replies = room.step(at, words)
+            # INFO still counts a client as blocked while a cross-shard wake-up is on its way, so
+            # `step` may have returned before that client's reply.
             for client, _ in due:
                 if client in room.waiting and not room.clients[client].is_quiet(SETTLED_SECONDS):
                     replies += room.settle()

@@ -98,11 +98,10 @@ def _any_process(node: Node, random: Random, *roles: str) -> int:
 
 
 def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | None:
-    """Get ready to crash `node`, and return the time after which writes may be lost.
+    """Get ready to crash `node`, and return the time up to which all writes are replicated.
 
-    Writes that WAIT confirmed must survive even if they came after that time. Return None if no
-    write may be lost at all. That is so if the node is a replica, or if `is_durable` says that it
-    will recover from its AOF.
+    Return None if the crash must lose no write at all. That applies to a replica, and to a primary
+    that will recover from its AOF (`is_durable`).
     """
     if node is not group.primary:
         return None
@@ -115,11 +114,10 @@ def _prepare_crash(group: Group, node: Node, *, is_durable: bool) -> float | Non
 
 
 def _recover(group: Group, node: Node, random: Random, replicated: float | None) -> None:
-    """Recover from a shard crash on `node`. Fail over only if it is a primary that lost data.
+    """Wait for `node` to recover from a shard crash, and fail over if the primary lost data.
 
-    `replicated` is None if the crash must not lose any write. Otherwise it is a time before which
-    all writes are known to have reached the replicas. Later writes may be lost, unless WAIT
-    confirmed them.
+    `replicated` is the result of `_prepare_crash`. Raises DataLostError if writes may have been
+    lost and there is no replica.
     """
     node.await_loaded()
     if node is not group.primary:
@@ -131,4 +129,5 @@ def _recover(group: Group, node: Node, random: Random, replicated: float | None)
     else:
         if node.is_damaged:
             group.take_over(random.choice(group.replicas))
+        # Writes after that time may be lost, unless WAIT confirmed them.
         group.ledger.allow_loss(replicated)

@@ -1,7 +1,7 @@
-"""Actions of the randomized swarm test that use a server feature, or switch it on or off.
+"""Steps of the randomized swarm test that use a server feature, such as saving or failover.
 
-To add one, decorate a function with `@feature`. It will be called with the group of servers, the
-server to act on, and a random number generator.
+Each is a function decorated with `@feature`. Its arguments are all the servers (`group`), the one
+to act on (`node`), and a random number generator.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Record the outcome that clients saw for each write, and check the data against it.
+"""Track the swarm test's writes, to check later that the servers applied them correctly.
 
-Every tracked write adds a unique token to one or more lists, JSON documents, Bloom filters or index
-schemas. Later writes never overwrite it, so lost, repeated and torn writes all remain visible.
+Each write adds a unique string, its token, to one or more keys, for example with RPUSH. The ledger
+records whether the write was acknowledged, refused or never answered. No write overwrites a token,
+so counting the tokens reveals any write that was lost, repeated or only partly applied.
 """
 
 from __future__ import annotations
@@ -64,17 +65,14 @@ class Ledger:
         *,
         is_copy: bool = False,
     ) -> None:
-        """Assert that no write was lost, repeated, torn, or applied despite being refused.
+        """Assert that no write was lost, repeated, partly applied, or applied though refused.
 
-        Each write adds a unique string, its token, to some keys. `read` is called with a dict from
-        each key to the tokens sent to it. It must return a dict of the tokens that the server
-        really has.
+        Each write added a unique token to some keys. `read` takes {key: tokens sent}, and returns
+        {key: tokens on the server}. Writes acknowledged after the time `prefix_from` may be
+        missing, as long as all later writes are missing too.
 
-        Writes acknowledged after the time `prefix_from` may be lost, but must leave no gap: if one
-        is missing, all writes sent after its reply must be missing too.
-
-        Later checks expect exactly the tokens found now. Set `is_copy` to prevent that when the
-        server is only a copy, such as a restored backup.
+        What this check finds becomes the expected data for later checks. Set `is_copy` to prevent
+        that, for example when checking a restored backup.
         """
         sent = defaultdict(list)
         for write in self.writes:
@@ -90,6 +88,7 @@ class Ledger:
         for write, counts in counted:
             problem = self._problem(write, counts)
             if problem == "lost" and write.answered > prefix_from:
+                # It is a gap only if a surviving write was sent after this one's reply.
                 problem = "gap in the history" if write.answered < newest else ""
             if problem:
                 problems.append(f"{problem}: {write.token} ({write.outcome.value}) {write.places}")

@@ -1,8 +1,11 @@
-"""Derives a swarm test's plan (its topology, settings and steps) from a seed.
+"""Derive a swarm test's plan (its topology, settings and steps) from a seed.
 
-A seed that found a bug must keep its plan when features are added. So each random choice has its
-own RNG, seeded with the plan's seed and the choice's name. Also, add each new feature, fault or
-workload to FIRST_SEEDS, with the lowest seed that may use it.
+A seed that once found a bug must keep producing the same plan as the test grows. Two rules ensure
+that:
+
+- Each random choice has its own generator, so adding a choice does not affect the others.
+- Each new feature, fault or workload must be listed in FIRST_SEEDS, with the lowest seed that may
+  use it. Lower seeds never pick it.
 """
 
 from __future__ import annotations

@@ -27,10 +27,10 @@ tokens: set[bytes] = set()
 
 @contextlib.contextmanager
 def library_client(client: Client) -> Iterator[redis.Redis]:
-    """Yield a redis-py connection to the primary, turning expected failures into RefusedError.
+    """Yield a redis-py connection to the primary.
 
-    An error reply inside the `with` block is always expected. A failed assertion or a disconnect is
-    expected only if a fault or role change happened during the block.
+    An error reply in the `with` block is raised as RefusedError, which marks an expected failure.
+    So is a disconnect or a failed assertion, if a fault or failover overlapped the block.
     """
     group = client.group
     disruptions = group.disruptions
@@ -83,10 +83,8 @@ def unique_ids(client: Client) -> None:
 
 @workload(pause_seconds=1.5, backs_off=True)
 def slow_scripts(client: Client) -> None:
-    """Stall a shard with a slow script, then send a cross-shard read.
-
-    The read checks key expiry against one fixed time on all shards. Commands that are queued ahead
-    of it on the stalled shard then use that time too, rather than the current time.
-    """
+    """Stall a shard with a slow script and then send a cross-shard MGET, to test key expiry."""
     keys = some_keys(client, "id", 3)
+    # The MGET checks expiry against one fixed time on all shards. Commands queued ahead of it on
+    # the stalled shard then use that time too, rather than the current time.
     client.call(("EVAL", contenders.SPIN, 1, keys[0], 100), ("MGET", *keys))

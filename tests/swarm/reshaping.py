@@ -74,16 +74,13 @@ def interrupted_reshape(group: Group, node: Node, random: Random) -> None:
 
 
 def _prepare(group: Group, random: Random) -> int:
-    """Enable `shards auto` on all servers, and return a new shard count for the primary.
-
-    The count is at most four, so that replicas can match it on a machine with two CPUs. A replica
-    runs at most two shards per CPU.
-    """
+    """Enable `shards auto` on all servers, and pick a new shard count for the primary."""
     group.await_replication()
     with group.load.suspended("maintenance"):  # a manual slot move would turn it off again
         for member in (group.primary, *group.replicas):
             member.configure("shards", "auto")
     _await_shape(group)
+    # At most four, so that replicas can match it on two CPUs: they run at most two shards per CPU.
     return random.choice([count for count in range(1, 5) if count != group.primary.shard_count])
 
 

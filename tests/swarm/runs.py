@@ -1,7 +1,7 @@
-"""Runs one swarm test, which applies a random mix of features and faults to servers under load.
+"""Run one swarm test: start servers, put them under load, and take the steps of a `Plan`.
 
-A `Plan`, generated from a seed, lists the steps to take. On failure, the server logs are printed
-last, so that they appear at the end of pytest's output.
+Each step uses a feature, such as a failover, or injects a fault, such as a crash. Some steps are
+followed by a check of the data.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ def run(plan: Plan) -> None:
             print(f"requests served: {dict(load.served)}; through relays: {group.relayed}")
         except BaseException as error:
             error.add_note(f"Repeat this run with SHARDIS_SWARM_SEEDS={plan.seed}")
+            # Print the logs last, so that they appear at the end of pytest's output.
             for node in group.nodes:
                 print(f"\n--- {node.name}, port {node.port}\n{node.log(LOG_LINES)}")
             raise

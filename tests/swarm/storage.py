@@ -1,7 +1,7 @@
-"""Storage actions for the randomized swarm test: power failures, bad disks, copies and backups.
+"""Steps of the randomized swarm test that simulate disk faults, or copy and restore the data.
 
-A server that loads the data afterwards may lack the newest writes. But if it has a write, it must
-also have the earlier ones.
+After a power failure or a restore, the newest writes may be missing. But there must be no gap: a
+server that has a write must also have all earlier ones.
 """
 
 from __future__ import annotations
@@ -81,10 +81,10 @@ def _delay_syncs(node: Node, random: Random, delay: float, seconds: float) -> No
 
 @feature
 def copied_directory(group: Group, node: Node, random: Random) -> None:
-    """Copy the running primary's data directory file by file, and start a server on the copy.
+    """Copy the running primary's data directory, and check a server that starts on the copy.
 
-    The files are copied at different moments, so the new server may refuse to load them. If it
-    does, its log must name the bad file.
+    The copy may be inconsistent, since its files are copied one by one. The server must either load
+    valid data, or exit with an error that names the bad file.
     """
     durable, pause = _persist(group, random), random.choice([0, 0.02, 0.2])
     with _scratch_server(group, random) as scratch:

@@ -42,18 +42,15 @@ def test_lost_writes_and_wrong_indexes_are_noticed() -> None:
         is_noticed("the indexes are", "FT.DROPINDEX documents")
 
 
+# `present` has the writes that survived. `problem` matches the expected error, if there is one.
 @pytest.mark.parametrize(
     ("present", "problem"),
     [("a", ""), ("ab", ""), ("ac", ""), ("abcd", ""), ("", "lost: a"), ("abd", "gap .*: c")],
 )
 def test_only_a_prefix_of_the_history_may_survive(present, problem):
-    """`Ledger.check` rejects data that lacks a durable write, or that has a gap in its writes.
-
-    There are four writes: first "a", which is durable, then "b" and "c" concurrently, then "d".
-    `present` lists those that survived. `problem` is a regex for the expected error, or is empty if
-    the data is valid.
-    """
+    """The data check tolerates losing the newest writes, but not a gap or a lost durable write."""
     ledger = Ledger()
+    # "a" is durable. Then "b" and "c" run concurrently, and "d" follows both.
     for token, sent, answered in (("a", 0, 1), ("b", 2, 4), ("c", 3, 5), ("d", 6, 7)):
         ledger.writes.append(Write(token, (("key",),), Outcome.ACKNOWLEDGED, sent, answered))
     with pytest.raises(AssertionError, match=problem) if problem else nullcontext():

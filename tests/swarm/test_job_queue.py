@@ -1,8 +1,10 @@
-"""A primary, a replica and three sentinels keep BullMQ running through each fault, unattended.
+"""Test that a BullMQ job queue survives faults in its server without an operator's help.
 
-The servers start from the config file that `make serve` uses. Once a fault begins, the test sends
-only read commands. It ends the fault without an operator's help: a stopped process resumes, a full
-disk has space again, or a dead server is restarted as by a service manager.
+Each test runs a primary, a replica and three sentinels, and injects one fault into the primary.
+Jobs must flow again, and no confirmed job may be lost.
+
+The test sends no commands to repair anything. It only removes the cause, for example by freeing
+disk space, or by restarting a dead server as a service manager would.
 """
 
 from __future__ import annotations
@@ -78,6 +80,7 @@ CASES: dict[str, tuple[Fault, str, bool]] = {  # the fault, appendonly, whether 
 class Deployment(Fleet):
     def serve(self, name: str, **settings: str) -> Node:
         node = Node(name, {"shards": 3, "io-workers": 2, "repl-diskless-sync-delay": 0} | settings)
+        # Use the same config file as `make serve`.
         shutil.copy(ROOT / "configs/shardis.conf", node.directory)
         self.callback(node.kill)
         self.callback(lambda: print(f"--- {name}, port {node.port}\n{node.log(60)}"))

@@ -66,8 +66,7 @@ def test_the_ci_seeds_include_every_workload() -> None:
 def test_new_seeds_for_a_while(capsys: pytest.CaptureFixture[str]) -> None:
     """Run the swarm test with random seeds for SHARDIS_SWARM_SECONDS, by default an hour.
 
-    Each seed's result is printed as soon as it is known. After a failure, the test goes on with the
-    next seed, and fails at the end.
+    A failing seed is printed at once, but fails the test only at the end.
     """
     deadline = time.monotonic() + float(os.environ.get("SHARDIS_SWARM_SECONDS", "3600"))
     failed = []

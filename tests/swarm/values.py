@@ -44,11 +44,11 @@ def filter_items(token: str) -> list[str]:
 
 
 def read_tokens(client: RespClient, tokens: dict[str, list[str]]) -> dict[str, list[str]]:
-    """Return the tokens that each key holds. A token is the unique ID that one write adds.
+    """Return {key: tokens found in it}, given {key: tokens written to it}.
 
-    `tokens` has the tokens that were sent to each key. A Bloom filter cannot be listed, so it is
-    only probed for those.
+    A token is the unique string that one write adds.
     """
+    # A Bloom filter cannot be listed, so it is probed for the tokens that were written.
     replies = read(client, [_query(key, sent) for key, sent in tokens.items()])
     return {
         key: _tokens(key, sent, reply)

@@ -177,11 +177,7 @@ def json_writes(client: Client) -> None:
 
 @workload(pause_seconds=0.08)
 def bloom_additions(client: Client) -> None:
-    """Add new, unique items to one or two Bloom filters, so that a lost write can be detected.
-
-    The filters come in sets of four. The first of each set has a large capacity. The others start
-    small, so they keep growing by adding sub-filters.
-    """
+    """Add unique items to one or two Bloom filters, so that a lost write can be detected."""
     random = client.random
     related = client.group.related_keys(f"{FILTER}{random.randrange(2)}", 4)
     *keys, other = random.sample(related, 3)
@@ -189,6 +185,7 @@ def bloom_additions(client: Client) -> None:
     keys = keys[:1] if kind == "command" else keys
     write = client.group.ledger.begin(*zip(keys))
     items = filter_items(write.token)
+    # One of the four filters is large. The others start small, so they keep adding sub-filters.
     capacities = [30_000 if key == related[0] else 20 for key in keys]
     inserts = [
         ("BF.INSERT", key, "CAPACITY", capacity, "ERROR", "1e-6", "ITEMS")
@@ -280,10 +277,7 @@ def multi_key_writes(client: Client) -> None:
 
 @workload(clients=8, pause_seconds=2.0, backs_off=True)
 def slow_reads(client: Client) -> None:
-    """Make one shard fall many messages behind, with slow LCS commands.
-
-    Each pipeline ends with a 9 kB command as padding. It makes the worker send the pipeline at
-    once, instead of batching it with others into one message.
-    """
+    """Send slow LCS commands, so that many messages from the workers queue up at one shard."""
+    # A 9 kB command makes the worker send this pipeline at once, in a message of its own.
     padding = "LPOS", "{slow}padding", "x" * 9000
     client.call(("SET", "slow", "ab" * 1200, "NX"), ("LCS", "slow", "slow", "LEN"), padding)

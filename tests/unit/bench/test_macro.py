@@ -19,12 +19,13 @@ from tests.support.patience import attempts, until
 
 
 def result(rows: dict[str, float], failed: dict[str, str] | None = None) -> dict[str, Any]:
-    """Return a made-up benchmark result with three rounds, each slower than the one before.
+    """Return a made-up benchmark result that compares several server setups.
 
-    A row is one server setup under test. `rows` maps each row's name to its relative throughput,
-    which is the same in every round. `failed` maps the names of failed rows to their errors.
+    `rows` maps each setup's name to its relative throughput. `failed` maps the name of each setup
+    that failed to its error.
     """
     kinds = itertools.product(rows.items(), range(3), (1, 16, 50), TESTS)
+    # Each of the three rounds is slower than the last, but the ratios between setups stay the same.
     samples = [
         {
             **{"row": row, "round": number, "depth": depth, "test": test},

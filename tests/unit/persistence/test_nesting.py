@@ -1,7 +1,7 @@
-"""A crash while the AOF is moved between directories leaves one complete AOF in use.
+"""Tests that moving the AOF to another directory loses no data, even in a crash.
 
-The AOF moves from appendonlydir to appendonlydir/shards when a server grows beyond one shard. It
-moves back when the server starts with one shard.
+A server with one shard keeps its AOF in appendonlydir. The AOF moves to appendonlydir/shards
+("nest") when shards are added, and back ("unnest") when the server starts with one shard again.
 """
 
 import itertools

@@ -1,7 +1,7 @@
-"""Tests the COMMAND INFO replies that are generated from sample command declarations.
+"""Tests that the COMMAND INFO replies that we generate equal redis-server's.
 
-They must match redis-server's exactly, including computed fields such as the ACL categories. The
-sample commands did not change between Redis 7.0 and 7.2, so either version will do.
+The tests declare a few sample commands. Those are the same in Redis 7.0 and 7.2, so either version
+will do for the comparison.
 """
 
 import socket

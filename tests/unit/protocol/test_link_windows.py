@@ -1,8 +1,8 @@
-"""Which writes to a time series with compaction rules need a transaction.
+"""Tests which writes to a time series with compaction rules need a transaction.
 
-The "window" is the time range that lies in the current bucket of every rule. Adding a sample in
-that range changes no other key, so it needs no transaction. The test process acts as both worker
-and shard.
+A sample changes no other key if it falls in the current bucket of every rule. That time range is
+the "window", and writes inside it need no transaction. For example, with current buckets of 20-29
+and 0-24, the window is 20-24.
 """
 
 from __future__ import annotations

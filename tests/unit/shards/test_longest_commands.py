@@ -1,9 +1,8 @@
-"""Worst-case command latency: small commands on large collections, and huge numeric arguments.
+"""Tests that commands that should be cheap cannot stall a shard.
 
-No O(1) or O(log n) command should take a shard more than a millisecond, even if it triggers a
-resize or an encoding conversion. No numeric argument should keep a shard busy for seconds, or
-exhaust its memory. The tests use the grow-and-shrink sequences of tests/support/longest.py, and a
-table of commands with huge numbers.
+- An O(1) or O(log n) command should take at most 1 ms, even if it triggers a resize or an encoding
+  conversion.
+- A huge numeric argument should neither keep a shard busy for seconds nor exhaust its memory.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ pytestmark = pytest.mark.skipif(
 
 
 def grow_and_shrink(names: list[str], count: int) -> None:
-    """Grow each named kind of collection to `count` elements, and shrink it again.
+    """Grow and shrink each named kind of collection, and report commands that take over 1 ms.
 
-    Print the commands that took over 1 ms, and record their number for `make limits` to check. Fail
-    if a command returns an error or crashes.
+    `count` is the peak number of elements. Slow commands do not fail the test, but are counted for
+    `make limits` to check. An error reply or a crash does fail it.
     """
     slow = measure(names, count)
     print(*slow, sep="\n")
@@ -41,11 +40,8 @@ def grow_and_shrink(names: list[str], count: int) -> None:
 
 @pytest.mark.timed
 def test_no_small_command_stalls_a_collection() -> None:
-    """Report how many O(1) and O(log n) commands take over 1 ms as collections grow and shrink.
-
-    The collections get large enough for every encoding conversion and many resizes. The test itself
-    fails only on an error reply or a crash.
-    """
+    """Report how many O(1) and O(log n) commands take over 1 ms as collections grow and shrink."""
+    # This size is enough for every encoding conversion and many resizes.
     grow_and_shrink(list(LIVES), scaled(1_500, 5_000))
 
 

@@ -1,7 +1,7 @@
-"""Tests search queries that could match too many documents, or take too much time or memory.
+"""Tests search queries that could match too much, or take too much time or memory.
 
-For example, an empty pattern must match nothing rather than everything. Limits must be checked
-before the costly work. The expected matches and errors are those of RediSearch 2.10.
+For example, an empty pattern must match nothing, and a query over a limit must fail before it does
+the costly work. The expected results are those of RediSearch 2.10.
 """
 
 import json

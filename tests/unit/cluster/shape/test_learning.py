@@ -1,7 +1,7 @@
-"""Tests how the server derives key groups from a sample of requests.
+"""Tests how the server learns from sampled requests which keys to keep in one slot.
 
-A key group is a rule that keeps keys with a common prefix in one slot. The derived rules must
-depend on which keys are used together, not on what the keys are called.
+The result is a set of "key groups", which are rules on key prefixes. They must depend on which keys
+are used together, not on what the keys are called.
 """
 
 from random import Random
@@ -132,10 +132,9 @@ def test_any_names_give_valid_rules_that_separate_fewer_requests(seed):
 
 
 def test_the_work_is_bounded_whatever_the_sample_holds(monkeypatch):
-    """Learning key groups examines a bounded number of keys and prefixes, whatever the sample.
+    """Learning which keys belong together examines a bounded number of keys and prefixes.
 
-    A key group is a rule that keeps keys with a common prefix in one slot. The router is blocked
-    while it learns these rules from a sample of requests, so that must be cheap.
+    The limit matters because the router does nothing else in the meantime.
     """
     prefixes_of, counts = learning._prefixes_of, []
 

@@ -55,8 +55,7 @@ def test_always_leaves_nothing_unsynced_in_a_file_that_is_done(tmp_path: Path) -
 def test_the_only_part_of_a_transaction_shows_that_it_has_run(tmp_path: Path) -> None:
     """The AOF records a transaction's ID even if the transaction writes to only one shard.
 
-    Recovery needs the ID to know that the transaction ran. Regression: a shard that died before
-    replying redid the transaction on restart, so an INCR ran twice.
+    Without the ID, a shard that crashed before replying would run the transaction again on restart.
     """
     disk = Disk()
     shard = Shard()

@@ -209,12 +209,9 @@ def test_a_slot_map_fits_from_its_checkpoint_until_it_is_superseded(files):
 
 
 def interrupt_recovery(files, monkeypatch):
-    """Leave three shards' AOFs inconsistent, by crashing in the middle of a recovery.
+    """Crash an AOF recovery halfway, and return the contents of the undamaged AOFs.
 
-    Shard 1's AOF loses a write, so recovery must truncate the other two AOFs. It crashes after
-    truncating shard 0's. That file is now shorter than shard 2's AOF says it was at its last fsync.
-
-    Return the contents of all AOFs from before the write was lost.
+    The recovery has to truncate the AOFs of two shards, and crashes after the first.
     """
     earlier = files.contents()
     files.write(1, 1)
@@ -222,12 +219,14 @@ def interrupt_recovery(files, monkeypatch):
     files.sync(0)
     files.write(2, 3)
     whole = files.contents()
+    # Shard 1 loses its write, so recovery must drop the later writes of shards 0 and 2.
     put_back(files, 1, earlier)
     apply = repair.FileEdit.apply
     with monkeypatch.context() as patch:
         patch.setattr(repair.FileEdit, "apply", lambda edit, root: apply(edit, root) or 1 / 0)
         with pytest.raises(ZeroDivisionError):
             files.start()
+    # Shard 2's AOF records how much of shard 0's was fsynced, and shard 0's is now shorter.
     assert plan_recovery(scan_all(files.logs)).conflicts
     return whole
 

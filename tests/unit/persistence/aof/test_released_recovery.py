@@ -97,13 +97,10 @@ def test_what_is_left_is_whole_and_the_most_that_can_be(tmp_path, monkeypatch, s
 
 
 def test_only_incomplete_transactions_are_remembered(tmp_path):
-    """Matching up cross-shard transactions in the shards' AOFs needs little memory at recovery.
-
-    This holds even if one AOF is much shorter than the others. Here that is the AOF of shard 2,
-    which takes part in few transactions.
-    """
+    """Recovery needs little memory to match up cross-shard transactions in the shards' AOFs."""
     rng, logs, incomplete = random.Random(1), [[KILLED] for _ in range(3)], set()
     for id in range(1, 30_000):
+        # Shard 2 takes part in few transactions, so its AOF is much shorter than the others.
         shards = rng.choices([(0, 1), (0, 2), (0, 1, 2)], [50, 1, 1])[0]
         if id % 200 == 0:
             incomplete.add(id)

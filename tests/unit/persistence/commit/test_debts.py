@@ -41,11 +41,10 @@ def test_what_a_process_noted_before_its_death_is_there_and_nothing_half_noted()
 
 
 def test_a_shard_that_serves_again_owes_nothing_whether_workers_have_heard_or_not() -> None:
-    """Once a restarted shard is ready, its redo records for cross-shard transactions are void.
+    """Once a restarted shard is ready, it is not asked to redo the same transactions again.
 
-    Regression: a shard redid its part of a transaction on restart, but the redo record remained,
-    because the worker that should have removed it was stopped. After an AOF rewrite and a second
-    crash, the shard applied that part again.
+    This must hold even if the worker that should delete the redo records is stalled. Regression:
+    after an AOF rewrite and a second crash, the shard applied a transaction twice.
     """
     settlement = InDoubtResolver([], [], kill=Mock(), end=Mock(), has_logs=Mock(), on_doubt=Mock())
     debts = settlement.debts[0]

@@ -71,10 +71,10 @@ def save(
 def save_as_released(directory: Path, value: str) -> None:
     """Save a snapshot in which every key holds `value`, as an older shardis release would.
 
-    Such a release does not update the merged copy, the single RDB file at dir/dbfilename. It also
-    leaves unchanged any lines of the snapshot manifest that it does not recognize.
+    Such a release writes one RDB file per shard, but does not update the merged dump.rdb.
     """
     before = layout.read_manifest(directory) or layout.Manifest(SLOTS)
+    # Older releases keep the manifest lines that they do not recognize.
     snapshot_set.commit(directory, NAME, replace(before, saving=write_shards(directory, value)))
 
 

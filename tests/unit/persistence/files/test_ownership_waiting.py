@@ -70,12 +70,10 @@ def test_a_killed_shard_is_exiting_until_its_last_thread_has_ended(tmp_path, mon
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_root_in_a_container_sees_the_idle_aof_of_another_user(tmp_path, monkeypatch) -> None:
-    """Even without CAP_LEASE, root detects that another user's AOF is open.
+    """Root detects that another user's AOF is open, even without CAP_LEASE, as in Docker."""
 
-    The check tries to take a file lease (F_SETLEASE). Without CAP_LEASE, which Docker withholds,
-    only the file's owner may do that. So root retries in a child process that runs as the owner.
-    """
-
+    # The check takes a file lease, which only the file's owner may do without CAP_LEASE. Root must
+    # therefore retry in a child process that runs as the owner.
     def without_cap_lease(file, command: int, argument: int) -> int:
         if command == fcntl.F_SETLEASE and os.geteuid() != 999:
             raise OSError(errno.EACCES, os.strerror(errno.EACCES))

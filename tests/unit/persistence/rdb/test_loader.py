@@ -189,13 +189,10 @@ def test_oldest_versions_have_no_checksum() -> None:
 
 
 @pytest.mark.parametrize("kind", [12, 17], ids=["ziplist", "listpack"])
+# Regression: a set with -inf or equal scores looked unsorted, and rebuilding it turned -0 into 0.
 @pytest.mark.parametrize("first", [b"-inf", b"0", b"-1"])
 def test_a_packed_score_of_minus_zero_keeps_its_sign(kind: int, first: bytes) -> None:
-    """A score of -0 stays -0 when a ziplist or listpack sorted set is loaded.
-
-    Regression: with equal scores or a score of -inf, the loader mistook the set for unsorted. It
-    then rebuilt the set, which turned -0 into 0.
-    """
+    """A score of -0 stays -0 when a ziplist or listpack sorted set is loaded."""
     writer = Writer(Random(1))
     packed = (writer.ziplist if kind == 12 else writer.listpack)([b"a", first, b"b", b"-0"])
     shard = load(sealed(bytes([kind]) + b"\x01z" + writer.string(packed)))

@@ -42,8 +42,8 @@ def start_often(base: str, failures: multiprocessing.queues.Queue[str]) -> None:
 def test_concurrent_starts_leave_each_other_s_directory_alone(base: Path) -> None:
     """Servers that start at the same time do not delete each other's socket directories.
 
-    At startup, a server deletes leftover directories, meaning those that nobody has locked.
-    Regression: in 37 of 2,400 starts, it deleted another server's new directory, not yet locked.
+    Regression: startup deletes unlocked directories as leftovers. In 37 of 2,400 starts, it deleted
+    one that another server had just created and not yet locked.
     """
     context = multiprocessing.get_context("fork")
     failures = context.Queue()

@@ -601,10 +601,9 @@ def test_what_a_file_says_of_saving_stays(tmp_path: Path) -> None:
 
 
 def test_a_shard_begins_with_the_defaults_of_the_directives() -> None:
-    """The defaults in a shard's `Settings` equal those of the config directives.
+    """A shard that is created without a config has the same defaults as the server.
 
-    `Settings` has its own copy, because shard code cannot import the directives. Tests and tools
-    rely on that copy when they create shards without a config file.
+    The defaults are defined twice, because shard code cannot import the router's config directives.
     """
     defaults = {one.name: one.default_value() for one in DIRECTIVES}
     begun, configured = Settings({}), Settings(defaults)

@@ -1,7 +1,7 @@
 """Tests the checks that keep a Sentinel failover from losing acknowledged writes.
 
-A server polls the other servers and the sentinels of its group. From their answers, it decides
-whether the min-sync-replicas guarantee holds, and which primary it may follow.
+Each server polls its peers and the sentinels. Their answers tell it which primary it may replicate
+from, and whether writes acknowledged under `min-sync-replicas` would survive a failover.
 """
 
 import asyncio
@@ -108,14 +108,14 @@ def test_the_guarantee_is_inactive_while_a_member_denies_the_shared_configuratio
 
 
 def test_a_member_without_its_volume_asks_every_sentinel_for_its_promise():
-    """A server that lost its disk must learn all sentinels' votes before it follows a primary.
+    """A server that lost its disk follows no primary until every sentinel has reported its vote.
 
-    Two of three sentinels, A and B, elected a leader in epoch 5. A ran on this server's machine, so
-    its vote was lost with the disk. Only B still knows of epoch 5, and it is slow to answer. The
-    server must not follow a primary of an older epoch in the meantime.
+    Otherwise it could miss the latest election, and follow an outdated primary.
     """
     member = Member(stored_epoch=0)
+    # Sentinels 0 and 1 elected a leader in epoch 5. Sentinel 0 lost its vote with the same disk.
     member.votes[SENTINELS[0]] = Votes("new", 0, 3, "")
+    # Only sentinel 1 still knows of that election, and it has not answered yet.
     del member.votes[SENTINELS[1]]
     member.survey()
     assert not member.would_follow(1)

@@ -55,12 +55,9 @@ def test_a_position_holds_only_for_the_files_that_it_was_stored_with(case):
 
 
 def test_an_aof_from_before_the_epoch_is_behind_its_first_byte():
-    """An AOF that lost writes of the previous epoch ranks behind all data of the new epoch.
-
-    Here the stored position is offset 0 of election epoch 7, and the AOF has shrunk since.
-    Subtracting the lost bytes from that offset would not work, because offsets restart at 0 after a
-    crash.
-    """
+    """An AOF that lost writes from before the last election counts as older than any data since."""
+    # The stored position is offset 0 of election epoch 7, and the AOF has since lost 200 bytes.
+    # Subtracting them from the offset cannot work, because offsets restart at 0 after a crash.
     record = replace(RECORD, checkpoint=at(7, 0))
     assert at(7, 0).is_ahead_of(record.of_aof({BASE: 90, INCR: 300}, 0, has_keys=True))
 

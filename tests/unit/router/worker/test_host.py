@@ -165,12 +165,10 @@ def array(*items: bytes) -> bytes:
 def with_reply(reply: bytes, used: bytes = b"*0\r\n", *given: bytes) -> bytes:
     """Encode a shard's reply to SHARDIS.WITH, which runs a command on copies of remote keys.
 
-    `reply` is the command's own reply. The other arguments report which copies the command
-    accessed. `used` covers the copies that SHARDIS.BORROW sent earlier, and `given` covers those in
-    the SHARDIS.WITH request itself. The count of keyspace misses is always 0. See `with_keys` in
-    shards/commands/internal.py for the format.
+    `reply` is the command's own reply. `used` and `given` report which copies it accessed; see
+    `with_keys` in shards/commands/internal.py for their format.
     """
-    return array(bulk(reply), used, b":0\r\n", *map(bulk, given))
+    return array(bulk(reply), used, b":0\r\n", *map(bulk, given))  # 0 keyspace misses
 
 
 def hop(host: PlayedHost, shard: int, *data: bytes) -> list[list[list[bytes]]]:
@@ -409,16 +407,13 @@ def test_who_leaves_while_it_begins_to_track_is_no_tracker(host: PlayedHost) -> 
 
 
 def is_changed(host: PlayedHost, client: Client) -> bool:
-    """Run MULTI/EXEC, and return whether EXEC aborts as if a watched key had changed.
-
-    The fake shards report no change, so an abort is the worker's own decision. The worker aborts if
-    a WATCH has been lost, for example in a shard restart.
-    """
+    """Run MULTI/EXEC, and return whether the worker aborts it because a WATCH was lost."""
     client.session.push(encode("MULTI") + encode("CLIENT", "INFO") + encode("EXEC"))
     for _ in range(3):
         host.tick()
         for shard in range(3):
             for run in host.runs(shard):
+                # No shard reports a changed key, so only the worker can decide to abort.
                 host.played[shard].answer(reply_to(run, b":1\r\n" * len(run.commands)))
     host.tick()
     return client.take().endswith(b"*-1\r\n")
@@ -462,8 +457,7 @@ def test_a_watched_key_that_has_moved_is_not_watched_by_the_next_watch(host: Pla
 def test_a_shard_that_only_holds_locks_takes_no_part_in_the_commit(host: PlayedHost) -> None:
     """A shard that only locks keys for a transaction is not sent the COMMIT.
 
-    If the worker crashes, that shard writes nothing to its AOF for the transaction. Recovery must
-    therefore not expect an AOF record from it.
+    It writes nothing to its AOF, so crash recovery must not expect a record from it.
     """
     client = client_of(host)
     watch(host, client, 1)

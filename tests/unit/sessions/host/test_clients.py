@@ -450,14 +450,11 @@ def test_who_has_said_auth_once_may_be_slow_again_after_reset(rig: Rig) -> None:
 
 
 def test_a_read_of_many_large_replies_ends_at_the_hard_limit(rig: Rig) -> None:
-    """A client that exceeds the output buffer's hard limit is closed in mid-pipeline.
-
-    The remaining requests do not run, even though they arrived in the same socket read. The test
-    sends COMMAND, because its request is short, its reply is long, and it needs no shard.
-    """
+    """A client that exceeds the hard output buffer limit is closed before its pipeline ends."""
     rig.dispatcher.set_output_limits([(1_000_000, 0, 0)] * 3)
     client = Lazy(rig, 1)
     before = rig.dispatcher.counts.commands
+    # All these requests arrive in one read. COMMAND has a long reply, and needs no shard.
     client.session.push(b"COMMAND\n" * 1000)
     assert client.closed
     assert rig.dispatcher.counts.commands - before < 100

@@ -111,16 +111,13 @@ def test_what_a_pause_holds_back_is_forgotten_when_the_client_goes(
 def test_what_stands_behind_a_large_reply_keeps_no_processor_busy(
     rig: Rig, connection: socket.socket
 ) -> None:
-    """The event loop must not spin while the worker waits for a shard's large reply.
-
-    The reply to the client's next command is ready and the socket is writable. But replies go out
-    in order, so nothing can be sent yet.
-    """
+    """The event loop does not spin while a worker waits for the body of a shard's large reply."""
     connection.sendall(encode("GET", rig.key(0)) + encode("PING"))
     rig.tick()
     (run,) = rig.shards[0].runs()
     rig.shards[0].answer(reply_to(run, b"", bulk=1))
     rig.tick()
+    # The PONG is ready and the socket is writable, but replies must go out in order.
     assert received(connection) is None
     assert not is_readable(rig.reactor.fileno())
     rig.shards[0].bulk.post(b"$70000\r\n" + b"x" * 70_000 + b"\r\n")

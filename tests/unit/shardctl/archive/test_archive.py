@@ -53,12 +53,10 @@ def commands(script):
 
 @pytest.mark.parametrize("seed", range(scaled(4, 300)))
 def test_every_mark_restores_its_history_through_failovers_kills_and_retention(tmp_path, seed):
-    """Restoring to any point in time in the archive gives the data as it was at that time.
-
-    Two simulated backup processes archive the same replication stream. The dataset is modelled as
-    the stream's bytes so far, so a snapshot is a prefix of the stream.
-    """
+    """Restoring to any point in time in the archive gives the data as it was at that time."""
     rng, store = random.Random(seed), DirectoryStore(tmp_path)
+    # `history` is the replication stream so far. It also stands for the dataset, so a snapshot is
+    # just a prefix of it. `followers` are two backup processes that both archive the stream.
     replid, history, truth, followers = A, b"", {}, {}
     for now in range(1000, 61_000, 1000):
         if rng.random() < 0.1:  # the followers may be ahead of the new primary, or behind it
@@ -104,10 +102,9 @@ def test_every_mark_restores_its_history_through_failovers_kills_and_retention(t
 
 @pytest.fixture
 def pieces(tmp_path):
-    """Write a small backup archive, and return the paths of its files in time order.
+    """Write a small backup archive, and return the paths of its six files in time order.
 
-    It has a snapshot, replication stream segments for seconds 100 to 102, another snapshot, and a
-    segment for second 110. The segment for second 102 ends with FLUSHALL.
+    They are a snapshot, three segments of the replication stream, a snapshot and one more segment.
     """
     paths, offset = [put(tmp_path, snapshot_stem(A, 0, 99_000), [EMPTY_RDB])], 0
     for second, script in {

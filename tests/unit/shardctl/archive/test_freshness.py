@@ -1,7 +1,7 @@
-"""Tests how a continuous backup and a restore decide whether the backup is up to date.
+"""Tests how continuous backup and restore decide whether a backup is up to date.
 
-The backup must not trust the replication offset of a stalled server. A restore must not conclude
-that the backup process has stopped just because listing its files was slow.
+Two things could mislead them. A stalled server reports an outdated replication offset. And if
+listing the backup's files is slow, even the newest file looks old, as if the backup had stopped.
 """
 
 from __future__ import annotations

@@ -307,17 +307,15 @@ def test_compaction_goes_around_a_corrupt_segment(store, tmp_path):
 
 @pytest.mark.parametrize("seed", range(scaled(6, 200)))
 def test_two_followers_compact_at_once_and_crash_at_any_request(store, tmp_path, monkeypatch, seed):
-    """A backup stays restorable while two backup processes (followers) compact it at once.
-
-    Any request to the object store may fail. Between two requests of one process, the other may run
-    a whole compaction, or the test may restore the backup.
-    """
+    """A backup stays restorable while two processes compact it at once, even if they crash."""
     rng = random.Random(seed)
     monkeypatch.setattr(compaction, "in_parallel", map)
     monkeypatch.setattr(compaction, "PACK_BYTES_MAX", rng.choice([200, 5000]))
     server = Server(store, tmp_path)
     server.compact_if_due = lambda: None
 
+    # Wraps the object store. Before any request, the process may crash, the other process may run a
+    # whole compaction, or the test may restore the backup.
     class Interrupted:
         def __init__(self, depth):
             self.depth = depth

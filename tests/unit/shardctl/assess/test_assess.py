@@ -20,11 +20,10 @@ QUEUE = ["EVALSHA abc 1 q:id secret", "lua INCR q:id", "lua HSET q:job:@ data se
 
 
 def capture(commands, rounds=600, clients=50, gap=20e-6):
-    """Return MONITOR output that repeats `commands` `rounds` times, with lines `gap` seconds apart.
+    """Return fake MONITOR output in which `commands` are repeated `rounds` times.
 
-    Each round comes from the next of `clients` clients, and "@" in a command becomes the round's
-    number. A prefix overrides the sender: "lua GET k" comes from a script, and "bob> GET k" from
-    the client "bob".
+    "@" in a command becomes the round's number. The `clients` take turns, one round each, unless a
+    command names its sender: "lua GET k" or "bob> GET k". Lines are `gap` seconds apart.
     """
     lines = []
     for number in range(rounds):

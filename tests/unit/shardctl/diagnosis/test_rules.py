@@ -1,7 +1,7 @@
-"""Tests the key groups (rules that keep keys in one slot) that shardctl recommends.
+"""Tests the rules that shardctl recommends for keeping related keys in one slot.
 
-If keys like `rate:USER` and `usage:USER` are used together, it must recommend one rule for each of
-the two prefixes, not one for each user.
+For example, if `rate:USER` and `usage:USER` are used together, it must recommend one rule per
+prefix, not one per user.
 """
 
 from itertools import product

@@ -291,13 +291,12 @@ def test_a_pattern_that_backtracks_elsewhere_ends() -> None:
 
 @pytest.mark.parametrize("line", ["SET 1", "MERGE 1", "NUMINCRBY 1", "DEL", "CLEAR"])
 def test_a_write_pays_for_the_names_that_lead_to_each_match(line: str) -> None:
-    """A write fails with "path evaluation limit exceeded" if the matched paths are too long.
+    """A JSON write is refused if the paths of all its matches are too long in total.
 
-    The limit caps the work done for one JSONPath. For each match, the lengths of the member names
-    in its path count as work. Otherwise a write to a small document could copy and compare
-    gigabytes of names.
+    Without that limit, a write to a small document could copy and compare gigabytes of names.
     """
     client = Handlers()
+    # The 50,000-byte name counts towards the limit once for each array element that matches.
     client.run("JSON.SET", "k", "$", json.dumps({"x" * 50_000: [7] * 5000}))
     name, *operands = line.split()
     assert client.run(f"JSON.{name}", "k", "$.*[*]", *operands) == error(errors.PATH_TOO_COSTLY)

@@ -205,10 +205,10 @@ UNNAMED_CHANGE = (b"", 1)  # counted, but without a keyspace event
 
 class Recorder(Handlers):
     def told(self, command: str) -> list[tuple[Any, ...]]:
-        """Run `command`, and return its side effects as one list of tuples.
+        """Run `command`, and return one list of the commands it logs, then the events it raises.
 
-        The list starts with the commands written to the AOF, omitting any that equal `command`. It
-        ends with one (event name, increase in the dirty count) pair per keyspace event.
+        Each command for the AOF is a tuple of arguments, and is left out if it equals `command`.
+        Each keyspace event is (name, increase in the dirty count).
         """
         args = command.encode().split()
         self.run(*args)
@@ -267,15 +267,12 @@ def test_deliveries_are_logged_as_claims() -> None:
     ]
 
 
+# `read` is the increase per stream read, which applies even if nothing is pending.
 @pytest.mark.parametrize(("has_74", "read"), [(False, 1), (True, 0)])
 def test_a_read_of_a_history_is_a_change_before_74(
     shard: Shard, monkeypatch: pytest.MonkeyPatch, has_74: bool, read: int
 ) -> None:
-    """XREADGROUP with ID 0 raises the dirty count in Redis 7.2, but not in 7.4.
-
-    In 7.2 it does so even if nothing is pending. `read` is the expected increase per stream.
-    Creating a consumer counts as a change in both versions.
-    """
+    """XREADGROUP with ID 0 raises the dirty count in Redis 7.2, but not in 7.4."""
     monkeypatch.setattr("protocol.version.REPORTED.has_74", has_74)
 
     def changes(words: str) -> int:
@@ -286,6 +283,7 @@ def test_a_read_of_a_history_is_a_change_before_74(
     for key in ("s", "t"):
         shard.call("XADD", key, "1-1", "f", "v")
         shard.call("XGROUP", "CREATE", key, "g", "0")
+    # Creating a consumer adds 1 in both versions.
     assert changes("XREADGROUP GROUP g c NOACK STREAMS s 0") == 1 + read
     assert changes("XREADGROUP GROUP g d STREAMS s 0") == 1 + read
     assert changes("XREADGROUP GROUP g d STREAMS s 0") == read

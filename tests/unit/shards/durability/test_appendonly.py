@@ -144,10 +144,9 @@ def test_a_sync_that_an_answer_waits_for_is_made_whatever_is_promised_by_then(
 
 
 def test_what_could_not_be_written_is_not_in_the_next_log(logged: Logged) -> None:
-    """A write that a full disk kept out of the AOF is not logged after the AOF is re-enabled.
+    """Turning the AOF off and on discards the writes that a full disk had left in its buffer.
 
-    Regression: such a write went into the new incr file, although the new base file already
-    included it. A restart then applied it twice.
+    The new base file already includes them, so logging them too would apply them twice on restart.
     """
     logged.fill_disk()
     logged.answered("INCR", "n")
@@ -203,10 +202,9 @@ def test_logs_go_on_in_new_files_only_with_all_before_written(logged: Logged) ->
 
 
 def test_what_could_not_be_written_before_a_cut_keeps_its_database(logged: Logged) -> None:
-    """A record that is carried over to a new AOF file is preceded by a SELECT of its database.
+    """A write that is still buffered when the AOF switches files gets a SELECT in the new file.
 
-    Records can still be unwritten when the AOF switches files. Clients are paused for the switch,
-    but keys can still expire.
+    Clients are paused during a switch, but an expiring key can still cause such a write.
     """
     logged.fill_disk()
     logged.answered("SET", "a", 1, database=3)
@@ -295,8 +293,7 @@ def test_a_manifest_names_no_file_that_a_power_failure_takes(
 ) -> None:
     """When the AOF moves to a new directory, its incr file is durable before a manifest lists it.
 
-    Regression: only the old directory, which still holds the manifest, was fsynced. A power failure
-    could therefore lose the incr file in the new directory.
+    Regression: only the old directory was fsynced, so a power failure could lose the new file.
     """
     trace, root = tmp_path / "trace", tmp_path / "new"
     trace.mkdir()
@@ -370,16 +367,13 @@ def test_a_shard_that_cannot_load_its_log_again_ends(
 
 @pytest.mark.parametrize("is_installed", [True, False])
 def test_committing_a_manifest_that_is_gone(logged: Logged, is_installed: bool) -> None:
-    """A shard commits its first AOF rewrite, but the pending manifest (`*.next`) is gone.
-
-    If the router has already renamed it into place, as on `CONFIG SET appendonly no`, the commit
-    succeeds. If the file was deleted, the shard must raise an error.
-    """
+    """An AOF rewrite commits if its new manifest is already installed, but fails if it is lost."""
     logged.begin_anew()
     logged.log.rewrite.begin_base().write_bytes(b"base")
     logged.do(logged.log.rewrite.finish_base())
     (pending,) = logged.log.files.directory.glob("*.next")
     if is_installed:
+        # The router does this on CONFIG SET appendonly no.
         pending.rename(pending.with_suffix(""))
         logged.do(logged.log.rewrite.commit_base())
         assert logged.log.files.manifest.base.name == "appendonly.aof.2.base.rdb"

@@ -1,7 +1,7 @@
-"""Tests the sampler that records requests and their keys for `shards auto`.
+"""Tests how a shard samples requests and their keys, so that `shards auto` can plan a split.
 
-It records an EXEC or a script as one request. Each sample has a weight, the number of requests that
-it stands for, and the weights must add up to the real traffic.
+A whole EXEC or script counts as one request. Each sample has a weight, which is the number of
+requests that it represents. The weights must add up to the real traffic.
 """
 
 import pytest
@@ -24,13 +24,12 @@ class Sampled(Shard):
         self.runner.sample_requests(self.sampler)
 
     def sample(self, *runs):
-        """Execute `runs`, each a batch of one client's commands, and return the samples taken.
+        """Execute batches of commands, and return the samples taken of them.
 
-        A sample describes one request as (command names, is_exec, command count, weight, keys). A
-        weight of 10 means that the sample stands for 10 requests.
-
-        An extra GET is sent last, because a sample is complete only when the next request begins.
+        A sample is (command names, is_exec, command count, weight, keys). Its weight is the number
+        of requests that it represents.
         """
+        # Add a GET, because a sample is complete only when the next request begins.
         self.send(*runs, run([["GET", "end"]]))
         self.parts()
         return [

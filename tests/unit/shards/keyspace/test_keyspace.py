@@ -431,10 +431,9 @@ def test_a_slot_grows_and_shrinks_past_the_bits_that_a_bucket_knows() -> None:
     """A slot's hash table still works when it grows beyond 2^20 buckets and shrinks again.
 
     A bucket stores only 20 bits of its key's hash, so larger tables must hash the keys again.
-    Tables grow at 0.75 entries per bucket, so 850,000 keys are enough.
     """
     keyspace = Keyspace()
-    count = 850_000
+    count = 850_000  # enough, since a table grows at 0.75 keys per bucket
     for n in range(count):
         keyspace.set_string(0, b"{t}%d" % n, b"")
     keyspace.check()
@@ -550,11 +549,9 @@ def test_a_string_that_must_not_be_an_int_is_kept_as_text(keyspace: Keyspace) ->
 
 
 def test_indexes_that_are_kept_cost_no_later_key_anything() -> None:
-    """After `keep_indexes`, an empty database uses about as much memory as one with a key.
+    """After `keep_indexes`, the first key in an empty database adds almost no memory.
 
-    A database indexes its keys by slot, which takes 384 KiB. `keep_indexes` keeps that memory
-    allocated while the database is empty. The test adds one key and flushes it, with a tolerance of
-    32 KiB for malloc's rounding.
+    Otherwise that key would also allocate the database's per-slot tables, which take 384 KiB.
     """
     keyspace = Keyspace()
     keyspace.now_ms = NOW_MS
@@ -562,6 +559,7 @@ def test_indexes_that_are_kept_cost_no_later_key_anything() -> None:
     idle_memory = keyspace.used_memory
     for lazily in (False, True):
         keyspace.set_string(0, b"key", b"x", expire_ms=NOW_MS + 1000)
+        # Allow 32 KiB for malloc's rounding.
         assert abs(keyspace.used_memory - idle_memory) < 32 * 1024
         keyspace.check()
         assert keyspace.flush(0, lazily=lazily) == 1

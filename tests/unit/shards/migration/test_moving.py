@@ -135,14 +135,14 @@ def test_it_is_sealed_with_the_last_keys_unless_some_are_locked(pair: Pair) -> N
 
 
 def test_it_is_not_sealed_under_an_exec_that_has_the_whole_shard(pair: Pair) -> None:
-    """A shard does not stop serving its migrating slots while an EXEC has locked the whole shard.
+    """A shard does not hand over a migrating slot while an EXEC has locked the whole shard.
 
-    An EXEC on a shard's own port takes that lock without naming its keys. Regression: the cutover
-    began in the middle of such an EXEC, whose remaining commands were then refused.
+    Regression: it did so in the middle of the EXEC, and then refused the remaining commands.
     """
     pair.begin()
     pair.copy()
     executor = pair.source.shard.executor
+    # An EXEC on the shard's own port takes this lock, which names no keys.
     ticket = executor.lock_alone(lambda granted: None)
     assert not pair.source.read(seals=True)["sealed"]
     executor.unlock(ticket)
@@ -191,10 +191,9 @@ def test_the_target_serves_with_the_last_keys_until_that_is_taken_back(pair: Pai
 
 
 def test_sealing_a_slot_ends_only_the_watches_at_the_shard_port(pair: Pair) -> None:
-    """When a shard gives up a migrating slot, only its direct clients lose their WATCHes.
+    """Handing over a slot invalidates WATCHes only for clients of the shard's own cluster port.
 
-    Direct clients are those connected to the shard's own port. A client of the server's main port
-    keeps its WATCH, which is registered on the target shard too.
+    Clients of the server's main port keep theirs, which are registered on the target shard too.
     """
     watches = pair.source.shard.executor.watches
     watches.watch(1, 0, b"k")  # before any worker's run, so it counts as a port client
@@ -259,11 +258,7 @@ def test_all_keys_of_a_slot_are_forgotten_however_many(pair: Pair) -> None:
 
 
 def test_keys_that_go_from_a_hidden_slot_by_themselves_are_counted_rightly(pair: Pair) -> None:
-    """All keys of a slot that has moved away get deleted, even if some of them expire first.
-
-    The shard deletes those keys in the background. Regression: if some expired in the meantime, the
-    rest were never deleted.
-    """
+    """The background cleanup of a migrated slot deletes all its keys, even if some expire first."""
     keyspace = pair.source.shard.keyspace
     keys = [b"{tag}%d" % number for number in range(300)]
     for key in keys:
@@ -377,15 +372,12 @@ def test_a_large_key_that_is_locked_is_copied_later(pair: Pair) -> None:
 
 
 def test_half_of_a_list_move_does_not_restart_the_copy(pair: Pair) -> None:
-    """A cross-shard RPOPLPUSH does not restart the migration of the list that it pops from.
-
-    The list's shard runs only the pop, although it sends the whole RPOPLPUSH to replicas. Its AOF
-    records just the pop. The migration's target shard can replay that record on its copy of the
-    list.
-    """
+    """A cross-shard RPOPLPUSH does not restart the migration of the list that it pops from."""
     pair.source.call("RPUSH", "large", *("z" * 500 for _ in range(4000)))
     pair.begin()
     pair.copy()
+    # Replicas get the whole RPOPLPUSH, but this shard runs only the pop and logs it in its AOF. The
+    # migration's target can replay that pop on its copy of the list.
     whole = b"*3\r\n$9\r\nRPOPLPUSH\r\n$5\r\nlarge\r\n$1\r\no\r\n"
     pair.source.call("SHARDIS.PART", 1, whole, "SHARDIS.POP", "large", "RIGHT")
     assert pair.source.read(seals=True)["sealed"]
@@ -543,8 +535,7 @@ def test_a_large_key_that_was_evicted_does_not_come_back_as_a_part(pair: Pair) -
 def test_a_large_key_that_is_found_twice_is_sent_once(pair: Pair, shrinks: bool) -> None:
     """A migration sends a large key only once, even if its scan returns the key twice.
 
-    A scan can do so when the hash table shrinks. Regression: the migration then waited forever to
-    forward the writes that were queued for that key.
+    Regression: the migration waited forever to forward the writes to such a key.
     """
     source = pair.source
     for side in (source, pair.target):
@@ -563,6 +554,7 @@ def test_a_large_key_that_is_found_twice_is_sent_once(pair: Pair, shrinks: bool)
         assert pair.target.ask("slots-put", **source.read())
     for key in large:
         source.call("LTRIM", key, 1, 1 if shrinks else -1)
+    # Shrinking the hash table makes the scan repeat keys.
     source.call("DEL", *small)
     leaving.keys_at_once = len(small)
     assert pair.copy_some(1000)

@@ -170,9 +170,8 @@ def test_exec_looks_at_the_cluster_again(port: Port) -> None:
 def test_nobody_makes_a_key_that_is_about_to_come_back(port: Port) -> None:
     """While a slot's migration is being cancelled, commands on missing keys get TRYAGAIN.
 
-    Cancelling a manual migration moves the keys back to the source shard. Regression: an INCR was
-    redirected with ASK, and reached the target shard after its key had moved back. It created a new
-    key there, which was later deleted.
+    The keys are moving back to the source shard. After an ASK redirect, an INCR could arrive too
+    late and create a second copy of its key on the target, where it would be lost.
     """
     again = b"-TRYAGAIN Multiple keys request during rehashing of slot\r\n"
     moved = b"-MOVED %d host:1\r\n" % slot(THERE)
@@ -256,16 +255,12 @@ def test_the_clock_moves_between_commands(port: Port) -> None:
 
 
 @pytest.mark.parametrize("size", [1000, 60_000, 100_000])
+# The last command of the pipeline, which concerns a key, the connection or the whole server.
 @pytest.mark.parametrize("behind", [("INCR", HERE + b"n"), ("RESET",), ("CONFIG", "GET", "port")])
 def test_a_client_over_its_limit_is_executed_for_no_longer(
     port: Port, size: int, behind: tuple[bytes | str, ...]
 ) -> None:
-    """Once a client exceeds its output buffer limit, its remaining commands do not run.
-
-    The pipeline has many GETs of a `size`-byte value, followed by the command `behind`. That
-    command must not run, whether it affects a key (INCR), the connection (RESET) or the whole
-    server (CONFIG GET).
-    """
+    """Once a client exceeds its output buffer limit, the rest of its pipeline does not run."""
     hard = 500_000
     port.dispatcher.set_output_limits([(hard, 0, 0)] * 3)
     port.dispatcher.set_slots([(0, 16383, 0)])

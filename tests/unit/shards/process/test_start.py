@@ -148,9 +148,7 @@ def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
 ) -> None:
     """After FLUSHALL, a shard delays replies until the empty dataset is saved, but not for long.
 
-    It releases them early if the disk is slow, or if a transaction blocks the save. Regression: the
-    save waited for an EXEC's locks while the EXEC waited for a delayed reply, a deadlock that
-    lasted 5 s.
+    It stops waiting if the disk is slow, or if a transaction's locks block the save.
     """
     is_slow = why == "the disk is slow"
     monkeypatch.setattr(flush_gate, "FLUSHED_SECONDS_MAX", 0.05 if is_slow else 1000)
@@ -165,6 +163,8 @@ def test_answers_wait_for_the_file_after_flushall_but_not_for_long(
         assert router.operations == ["flushed", "save-flushed"]
         assert worker.fetch() is None
         if not is_slow:
+            # Regression: the save waited for an EXEC's locks while the EXEC waited for a delayed
+            # reply. That deadlock lasted 5 s.
             shard.executor.lock_alone(lambda _: None)
             shard._on_control({"op": "hold", "alone": False})
         await asyncio.wait(shard.flush_gate.flushes)

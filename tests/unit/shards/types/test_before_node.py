@@ -117,10 +117,9 @@ def test_what_changes_nothing_names_none(kind: str, look: Change, size: int) -> 
 
 
 def test_a_large_structure_is_named_in_parts() -> None:
-    """A large hash announces its changes node by node, rather than for the hash as a whole.
+    """A large hash calls the `before_node` hook for each node it changes, not once for the hash.
 
-    It does so by calling the `before_node` hook just before it changes a node. This lets a snapshot
-    save a large structure piece by piece.
+    This lets a snapshot save just the part that is about to change.
     """
     ctx, nodes = filled("hash", LARGE)
     for word in words(LARGE):

@@ -160,13 +160,11 @@ def test_what_is_no_listpack_is_refused(data: bytes) -> None:
 
 
 def test_an_element_that_reaches_into_its_back_length_is_refused() -> None:
-    """A listpack is invalid if an element's back-length field overlaps the element's data.
-
-    Here the element is the byte 0x00, and its back-length is 0x81 instead of 0x01. The high bit
-    makes a backward reader treat the element's byte as part of the length. The length still decodes
-    to 1, but it would be wrong as soon as the element changed.
-    """
+    """A listpack is invalid if an element's back-length field overlaps the element's data."""
     assert validate_listpack(b"\x09\0\0\0\x01\0\x00\x01\xff")
+    # The element is 0x00, and its back-length is now 0x81. The high bit makes a backward reader
+    # take the element as part of the length. That still gives 1, but only until the element
+    # changes.
     assert not validate_listpack(b"\x09\0\0\0\x01\0\x00\x81\xff")
 
 

@@ -30,11 +30,7 @@ def layout(probe: QuicklistProbe) -> list[tuple[int, bytes]]:
 @pytest.mark.parametrize("fill", [-1, -2, -3, -4, -5, 1, 4, 128, 32767])
 @pytest.mark.parametrize("depth", [0, 1, 2])
 def test_the_nodes_are_those_of_redis_server(oracle: Oracle, fill: int, depth: int) -> None:
-    """After the same random changes, our quicklist and Redis's have byte-identical nodes.
-
-    `fill` is list-max-listpack-size, and `depth` is list-compress-depth. LINSERT is tested only
-    against Redis 7.2, because we estimate node sizes as 7.2 does, and 7.0 does it differently.
-    """
+    """After the same random changes, our quicklist and Redis's have byte-identical nodes."""
     random.seed(fill * 10 + depth)
     with oracle.client() as client:
         version = client.call(b"INFO", b"server")
@@ -52,6 +48,7 @@ def test_the_nodes_are_those_of_redis_server(oracle: Oracle, fill: int, depth: i
         for n in range(600):
             index = random.randrange(len(probe))
             value = b"%d:" % n * random.randrange(1, 60)
+            # Use LINSERT only against 7.2, since Redis 7.0 estimates node sizes differently.
             choice = random.randrange(5 if b"redis_version:7.2" in version else 4)
             if choice == 0:
                 probe.replace(index, value)

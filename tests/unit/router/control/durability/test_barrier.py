@@ -19,10 +19,10 @@ from router.control.supervisor.child import Child, Role
 
 
 class Shard:
-    """A fake shard that is slow to pause for a snapshot, because requests are still queued.
+    """A fake shard that must work through queued requests before it pauses for a snapshot.
 
-    The router keeps polling it for progress. Each poll gets the next number from `progress`, or no
-    answer if that item is None. Once the items run out, the shard confirms that it has paused.
+    `progress` has its answers to the router's polls: the number still queued, or None for no
+    answer. The shard pauses when they run out.
     """
 
     def __init__(self, progress: Iterable[int | None]) -> None:

@@ -64,6 +64,7 @@ def cannot_sync(rewriter: Rewriter) -> None:
     rewriter.fsync_failed()
 
 
+# Each case has the outcome of the last AOF flush, SHUTDOWN's options, and whether the server exits.
 @pytest.mark.parametrize(
     ("settle", "flags", "ends"),
     [
@@ -77,13 +78,7 @@ def cannot_sync(rewriter: Rewriter) -> None:
 def test_a_server_ends_when_its_log_has_all(
     settle: Callable[[Rewriter], None], flags: list[str], ends: bool
 ) -> None:
-    """SHUTDOWN is refused if the AOF cannot be written or fsynced, unless it has NOSAVE or FORCE.
-
-    `settle` simulates the result of the last AOF write and fsync. `flags` are SHUTDOWN's options,
-    and `ends` is whether the shutdown should go ahead.
-
-    Regression: the server exited after a failed fsync, although the AOF might lack writes.
-    """
+    """SHUTDOWN without NOSAVE or FORCE is refused if the AOF cannot be written or fsynced."""
 
     async def end() -> bool:
         rewriter, admin = server(settle)

@@ -12,11 +12,10 @@ from router.control.supervisor.fence import Report, end_transactions, verdict
 
 
 class Shard:
-    """A fake control connection to a shard. It answers every request with `report`.
+    """A fake connection to a shard, which answers every request with its open transactions.
 
-    `report` maps the ID of each open transaction to a number. That is 0 if the shard has not
-    executed the transaction, and otherwise the number assigned to its commit. The shard dies on
-    request number `dies_at`, counting from 0.
+    `report` maps each transaction's ID to its commit number, or to 0 if the shard has not executed
+    it. The shard dies after answering `dies_at` requests.
     """
 
     def __init__(self, report: Report, dies_at: int = 9) -> None:

@@ -138,11 +138,9 @@ def test_a_read_needs_no_locks_where_everything_is_ordered_here(rig: Rig) -> Non
 
 
 def order_all(rig: Rig) -> Journal:
-    """Turn on global command ordering in the worker, and give it a new intent log. Return the log.
+    """Make all shards run commands in one global order, as they do outside cluster mode.
 
-    With global ordering, all shards run commands on shared keys in one agreed order. A real worker
-    uses it unless the shards have their own ports. The intent log records cross-shard transactions,
-    for recovery after a worker crash.
+    Return the worker's new intent log, in which it records cross-shard transactions for recovery.
     """
     journal = Journal(1 << 12)
     rig.dispatcher.coordinator.orders_all = True
@@ -440,18 +438,15 @@ def test_few_are_open_whose_replies_are_large(rig: Rig) -> None:
 
 
 def test_others_do_not_wait_for_room_for_large_replies(rig: Rig) -> None:
-    """Commands with small replies do not wait behind cross-shard MGETs with large replies.
-
-    A worker limits the estimated total size of the replies in flight, so large MGETs have to queue.
-    Regression: one large MGET made all cross-shard commands run one at a time for a while.
-    """
+    """Commands with small replies do not wait behind cross-shard MGETs with large replies."""
     coordinator = rig.dispatcher.coordinator
+    # Limit the estimated size of all replies in flight, so that only one MGET runs at a time.
     coordinator.reply_bytes_max = 200_000
     both = read_much(rig)
     for _ in range(3):
         rig.send(rig.client(), ["MGET", *both])
         rig.send(rig.client(), ["EXISTS", *both])
-    assert coordinator.open == 1 + 3
+    assert coordinator.open == 1 + 3  # one MGET and all three EXISTS
 
 
 def test_buffers_go_that_no_transaction_has_needed_for_a_while(rig: Rig) -> None:

@@ -510,10 +510,9 @@ def test_a_shard_hears_what_was_read_of_its_replies_on_both_links(rig: Rig) -> N
 
 
 def half_answered(rig: Rig, shard: int, behind: int | None = None) -> Client:
-    """Return a client that is waiting for the body of a large reply from `shard`.
+    """Return a client for which `shard` has announced a large reply, but not yet sent its body.
 
-    The shard has only announced the reply, which will follow on a separate link for large values.
-    If `behind` is a shard index, the client first sends that shard a GET that stays unanswered.
+    If `behind` is a shard index, the client is also waiting for an earlier GET on that shard.
     """
     client = rig.client()
     if behind is not None:
@@ -543,8 +542,7 @@ def test_a_death_disconnects_who_waits_for_a_large_reply_of_that_shard_only(rig:
 def test_a_death_leaves_no_large_reply_behind_other_replies(rig: Rig) -> None:
     """A client is disconnected if a shard dies before sending the body of its large reply.
 
-    Here that reply is queued behind a pending reply from another shard. Regression: the worker
-    freed the large reply, and later sent it to the client anyway.
+    Regression: if that reply was queued behind another, the worker freed it but still sent it.
     """
     client = half_answered(rig, 0, behind=1)
     rig.dispatcher.shard_down(0)
@@ -574,10 +572,10 @@ def test_bulk_numbers_begin_anew_with_an_incarnation(rig: Rig) -> None:
 
 
 def give_back(rig: Rig, client: Client, *commands: Sequence[bytes | str | int]) -> Part:
-    """Make shard 1 hand a command back to the worker, while an earlier GET is still unanswered.
+    """Pipeline a GET and `commands`, and have shard 1 return its command to the worker unexecuted.
 
-    `client` sends that GET to shard 0, followed by `commands`. One of them goes to shard 1, which
-    declines to run it. Return shard 0's reply to the GET, for the caller to deliver later.
+    Exactly one of `commands` must go to shard 1. The GET goes to shard 0 and stays unanswered.
+    Return its reply, for the caller to deliver later.
     """
     rig.send(client, ["GET", rig.key(0)], *commands)
     (read,), (run,) = rig.shards[0].runs(), rig.shards[1].runs()
@@ -644,17 +642,14 @@ def test_the_reply_of_a_command_that_came_back_is_still_not_wanted(rig: Rig) -> 
 
 
 def test_a_large_script_is_forgotten_once_it_has_run(rig: Rig) -> None:
-    """The worker frees a script call's args as soon as the shard has answered it.
-
-    It keeps them until then, in case the script needs other shards and must be rerun. Regression:
-    they were kept until the client's next script.
-    """
+    """The worker frees an EVAL's arguments as soon as the shard has replied."""
     client = rig.client()
     tracemalloc.start()
     try:
         rig.send(client, ["EVAL", "return 1", "1", rig.key(0), "x" * MIB])
         rig.shards[0].bulk.fetch()
         (run,) = rig.shards[0].runs()
+        # The arguments are still kept, in case the script needs other shards and must be rerun.
         assert tracemalloc.get_traced_memory()[0] > MIB
         rig.shards[0].answer(reply_to(run, b":1\r\n"))
         rig.tick()
@@ -682,11 +677,9 @@ def test_a_very_large_command_holds_back_its_own_client_only(rig: Rig) -> None:
 
 
 def test_a_very_large_reply_is_reported_for_what_it_counts(rig: Rig) -> None:
-    """A worker acknowledges a very large reply as only 2 MiB.
+    """After reading a 20 MiB reply, a worker acknowledges only 2 MiB to the shard.
 
-    For flow control, a shard counts the reply bytes that the worker has not acknowledged, and
-    counts at most 2 MiB per reply. A larger acknowledgment would also cover replies that are still
-    unread.
+    The shard's flow control counts at most 2 MiB per reply, and the two sides must agree.
     """
     client = rig.client()
     rig.send(client, ["GET", rig.key(0)])

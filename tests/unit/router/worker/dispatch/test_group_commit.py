@@ -108,12 +108,9 @@ def test_a_client_that_does_not_come_is_not_waited_for_long() -> None:
 
 
 def test_who_has_waited_in_vain_tries_that_less_and_less_often() -> None:
-    """A worker delays writes so that they share an fsync, but less often if that does not help.
-
-    The backoff is exponential. Here delaying never helps: two groups of clients alternate, and
-    neither writes until the other has its replies.
-    """
+    """If delaying writes to share an fsync does not help, a worker tries it less and less often."""
     disk = Disk(3)
+    # Delaying never helps here: each group of clients writes only after the other has its replies.
     here, there = disk.clients[:1], disk.clients[1:]
     disk.write(*here)
     disk.write(*there)

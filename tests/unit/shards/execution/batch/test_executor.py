@@ -46,10 +46,10 @@ INLINE_BYTES = 64 << 10  # a lower limit, so that small values take the bulk lin
 
 
 def large(command: list[bytes | str | int], bulk: int, **more: int) -> Run:
-    """Return a request (Run) for one command whose data is sent separately, as for a large value.
+    """Return a request that has only the header of `command`, as for a very large command.
 
-    The data is in message number `bulk` on the connection for large values, counting from 1. `more`
-    sets other fields of the Run.
+    The command's bytes must be sent separately, as message number `bulk` (from 1) on the connection
+    for large values. `more` sets other fields of the request.
     """
     return Run(commands=[header(command)], bulk=bulk, flags=RUN_BULK, **more)
 
@@ -200,10 +200,9 @@ def test_only_very_large_replies_take_the_bulk_link(size: int, is_inline: bool) 
 
 @pytest.mark.parametrize("count", [1, 6])
 def test_both_halves_of_a_large_reply_travel_in_one_message(count: int) -> None:
-    """The reply bytes before and after a large value are sent to the worker in one message.
+    """A large value is sent on its own, but the reply bytes before and after it share one message.
 
-    The value itself travels separately. Regression: if the shard crashed between two such messages,
-    the client got half a reply and then an error.
+    With two messages, a shard crash between them would give the client half a reply and an error.
     """
     shard = Shard()
     shard.executor.answers.inline_bytes_max = INLINE_BYTES
@@ -453,10 +452,9 @@ def test_a_borrowed_key_that_can_t_be_unpacked_leaves_nothing_behind() -> None:
 
 
 def test_a_borrowed_key_leaves_the_copy_that_has_come_with_its_slot() -> None:
-    """Regression: dropping the temporary copy of a key also deleted its migrated copy.
+    """Dropping a temporary copy of a key does not delete the copy that a slot migration made.
 
-    A shard gets a temporary copy of another shard's key to run a cross-shard command. If the key's
-    slot is being migrated to that shard at the time, it can hold both copies.
+    A shard has both if it borrows a key for a cross-shard command while importing that key's slot.
     """
     shard, source = Shard(), Shard()
     source.call("SADD", "lent", "a")
@@ -547,11 +545,7 @@ def test_a_large_collection_that_does_not_arrive_whole_leaves_nothing_behind() -
     ("kind", "words"), [("SADD", 1), ("HSET", 2), ("RPUSH", 1), ("ZADD", 2), ("XADD", 2)]
 )
 def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: int) -> None:
-    """A key that is deleted while it is being copied to another shard still arrives complete.
-
-    The key is locked during the copy, and expiry only hides a locked key. The test therefore has to
-    delete it through the keyspace API.
-    """
+    """A key that is deleted while it is being copied to another shard still arrives complete."""
     source, target = Shard(), Shard()
     members: list[list[bytes | str | int]] = [[f"{n}"] * words for n in range(10**4, 10**5, 4)]
     if kind == "XADD":
@@ -570,6 +564,7 @@ def test_a_large_key_that_goes_while_it_is_lent_arrives_whole(kind: str, words: 
             source.now_ms += 100
             assert source.call("EXISTS", "k") == b":0\r\n"
             assert source.keyspace.size(0) == 2
+            # Expiry only hides a locked key, so delete it directly.
             source.keyspace.delete(0, b"k")
             source.keyspace.check()
         raw = lease.hop(0, ["SHARDIS.PIECE", "k"])
@@ -720,14 +715,12 @@ def test_a_worker_that_does_not_read_is_not_executed_for() -> None:
 
 
 def test_a_very_large_reply_leaves_room_for_those_of_others() -> None:
-    """One huge unread reply does not stop a shard from serving other clients.
-
-    A shard stops running a worker's requests once that worker has 8 MiB of unread replies. A huge
-    reply counts as only 2 MiB towards this limit.
-    """
+    """One huge unread reply does not stop a shard from serving other clients."""
     shard = Shard()
     shard.call("SET", "small", "v")
     shard.call("SETRANGE", "large", 20 << 20, "v")
+    # A shard stops serving a worker that has 8 MiB of unread replies. Each 20 MiB reply counts as
+    # only 2 MiB, so it takes four to get there.
     for client in range(3):
         shard.send(run([["GET", "large"]], client=client))
         shard.send(run([["GET", "small"]], client=10 + client))

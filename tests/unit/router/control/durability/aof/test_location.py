@@ -91,16 +91,13 @@ def test_a_directory_that_was_dir_for_a_while_leads_to_no_logs(directories: list
 
 
 def test_old_logs_go_on_leading_to_the_new_ones(directories: list[Path]) -> None:
-    """After a second CONFIG SET dir, the previous `dir` still points to the current AOF.
-
-    CONFIG SET dir does not move the AOF, but writes a pointer file with its location. Here the
-    previous `dir` also holds an outdated AOF. Without the pointer file, a server started there
-    would load stale data.
-    """
+    """A server started in an earlier `dir` finds the current AOF, not a stale one kept there."""
     a, b, c = directories
     values = config(a)
     place = AofLocation(values)
+    # The AOF stays in `a`. CONFIG SET dir only writes a file in `b` that points to it.
     change_dir(place, values, b)
+    # Give `b` a stale AOF of its own. The pointer must then survive the next change of `dir`.
     (b / "log").mkdir()
     (b / "log" / "appendonly.aof.manifest").touch()
     change_dir(place, values, c)
@@ -128,13 +125,10 @@ def test_no_note_stays_when_logging_ends(directories: list[Path]) -> None:
 
 
 def test_logs_that_are_in_use_are_followed_by_nobody(directories: list[Path]) -> None:
-    """A server refuses to start on AOFs that another server is using.
-
-    This also holds if it starts in a different directory, where CONFIG SET dir has left a file that
-    points to those AOFs. Regression: two servers wrote to the same AOFs.
-    """
+    """A server refuses to start on AOFs that another server is using, even via another `dir`."""
     a, b, _ = directories
     place, values = started_in(a)
+    # This leaves the AOFs in `a`, and writes a file in `b` that points to them.
     change_dir(place, values, b)
     with pytest.raises(LayoutError, match="which another server is using"):
         found_from(b)

@@ -18,15 +18,11 @@ def number(transaction: int, participants: int) -> int:
 
 
 class Debts:
-    """A fake InDoubtResolver, which commits or aborts transactions left open by a crash.
-
-    `owed` maps a shard's index to the commits and aborts that the shard has yet to apply. `over()`
-    returns once all transactions are resolved. To make it wait, clear the `settled` event.
-    """
+    """A fake InDoubtResolver, which commits or aborts transactions left open by a crash."""
 
     def __init__(self) -> None:
-        self.owed: dict[int, Owed] = {}
-        self.settled = asyncio.Event()
+        self.owed: dict[int, Owed] = {}  # by shard: the commits and aborts it has yet to apply
+        self.settled = asyncio.Event()  # clear it to make `over` wait
         self.settled.set()
         self.asked: list[int] = []
 
@@ -41,11 +37,7 @@ class Debts:
 
 
 class Start:
-    """Fake shards that ask the router to recover their AOFs at startup.
-
-    The router picks one shard to recover all the AOFs. That shard does no real work, but reports
-    that the AOF of shard i ends at sequence number 10 + i.
-    """
+    """Fake shards that ask the router to recover their AOFs at startup."""
 
     def __init__(self, shards: int = 2) -> None:
         self.shards = [Child(Role.SHARD, index) for index in range(shards)]
@@ -60,6 +52,8 @@ class Start:
         answer = await self.recovery.answer(self.shards[index], {"op": "recover"})
         if answer is None or "lead" not in answer:
             return answer
+        # The router has picked this shard to recover all the AOFs. Pretend that it did, and that
+        # the AOF of shard i ends at sequence number 10 + i.
         self.orders.append(answer)
         positions = [(1, 10 + shard.index) for shard in self.shards]
         result = {"op": "recovered", "released": False, "serial": 77}

@@ -37,10 +37,9 @@ async def begin_generation(rewriter: Rewriter) -> None:
 
 
 def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) -> None:
-    """No slot changes owner while a backup of the AOFs is running.
+    """No slot moves to another shard while the AOFs are being backed up.
 
-    Regression: CLUSTER SETSLOT did not wait for the backup to finish. The backup's slot map then
-    assigned the slot to a shard whose AOF lacked its keys.
+    Otherwise the backup could assign the slot to a shard whose AOF lacks the slot's keys.
     """
 
     async def scenario() -> None:
@@ -73,17 +72,14 @@ def test_slots_keep_their_owners_while_the_logs_are_backed_up(tmp_path: Path) ->
 
 
 class Shards:
-    """Two fake shards that record the requests they get in `told`.
-
-    Shard 1 dies on the request named by `dies_at`, and restarts immediately if `is_back` is set.
-    The AOF is switched off on the request named by `switched_at`.
-    """
+    """An AOF rewriter with two fake shards, which can be set to fail at a chosen request."""
 
     def __init__(self, directory: Path = Path("/nowhere")) -> None:
         self.shards = [Child(Role.SHARD, index, ready=True) for index in range(2)]
-        self.told: list[tuple[int, str]] = []
+        self.told: list[tuple[int, str]] = []  # (shard, op) of each request received
+        # The op at which shard 1 dies, and the op at which the AOF is switched off.
         self.dies_at = self.switched_at = ""
-        self.is_back = False
+        self.is_back = False  # whether shard 1 restarts immediately after dying
         for shard in self.shards:
             shard.link = Mock(start_request=lambda message, shard=shard: self.ask(shard, message))
         supervisor = Mock(shards=self.shards, workers=[], coordinators=[], ask=AsyncMock())
@@ -120,14 +116,14 @@ class Shards:
         return {"error": "", "copied": 0}
 
 
+# The shard dies at the request `at`, and restarts immediately if `is_back`.
 @pytest.mark.parametrize("at", ["rewrite-prepare", "hold", "settle-log"])
 @pytest.mark.parametrize("is_back", [False, True])
 def test_a_cut_in_which_a_shard_dies_begins_no_era(at: str, is_back: bool) -> None:
     """If a shard dies while an AOF rewrite is starting, no shard switches to new AOF files.
 
-    Regression: only the restarted shard began a new AOF generation, so the next startup dropped its
-    parts of cross-shard transactions. A shard that restarted immediately (`is_back`) kept its old
-    incr file instead, and the writes in that file were applied twice.
+    Otherwise the shards' AOFs would disagree. The next startup could then drop parts of cross-shard
+    transactions, or apply the writes in an old incr file twice.
     """
     shards = Shards()
     shards.dies_at, shards.is_back = at, is_back
@@ -187,15 +183,15 @@ async def rewrite(shards: Shards) -> None:
 
 @pytest.mark.parametrize("fails_at", ["saved", "rewrite-finish", "rewrite-commit"])
 def test_a_rewrite_that_fails_in_one_shard_leaves_no_base_in_others(fails_at: str) -> None:
-    """If an AOF rewrite fails in one shard, the other shards discard their new base files.
+    """If an AOF rewrite fails in one shard, the other shards delete their new base files.
 
-    They keep the files if the failure comes during the commit, since the files may be in use by
-    then. Regression: a leftover base file kept the disk full, so every retry failed.
+    Otherwise those files could keep the disk full, so that every retry fails.
     """
     shards = Shards()
     shards.dies_at = fails_at
     asyncio.run(rewrite(shards))
     assert shards.rewriter.failed
+    # Once the commit has begun, the new files may be in use, so they must stay.
     told = (0, "rewrite-forget") in shards.told
     assert told == (fails_at != "rewrite-commit"), "what may count by then stays"
 
@@ -310,15 +306,14 @@ def loads_log(directory: Path) -> bool:
     return place.is_loaded
 
 
+# `saved` is the RDB's time (None for no RDB), and the AOF's is 1500. `is_log` means the AOF wins.
 @pytest.mark.parametrize(("saved", "is_log"), [(None, True), (1000, True), (2000, False)])
 def test_a_log_without_a_base_yet_leaves_what_is_youngest(
     tmp_path: Path, saved: int | None, is_log: bool
 ) -> None:
-    """If a crash interrupted enabling the AOF, startup loads the newer of an older AOF and the RDB.
+    """After a crash while enabling the AOF, startup loads the previous AOF or the RDB.
 
-    The older AOF was written at time 1500, and the RDB at time `saved` (None for no RDB). `is_log`
-    says whether the AOF should win. Regression: with no RDB, the server started empty and deleted
-    the older AOF.
+    It picks whichever is newer. Regression: with no RDB, it started empty and deleted that AOF.
     """
     log, manifest = tmp_path / "appendonlydir", Manifest("appendonly.aof")
     log.mkdir()
@@ -335,10 +330,9 @@ def test_a_log_without_a_base_yet_leaves_what_is_youngest(
 
 
 def test_a_log_that_has_begun_counts_also_when_it_changes_its_place(tmp_path: Path) -> None:
-    """Loading an AOF at startup removes a leftover marker file that says it is incomplete.
+    """Loading a complete AOF removes the "incomplete" marker left by its first rewrite.
 
-    The marker is created when the AOF's first rewrite starts. Regression: the marker was never
-    removed. After a change of the shard count moved the AOF, it was treated as incomplete.
+    Regression: the marker stayed. When a new shard count moved the AOF, it looked incomplete again.
     """
     manifest = tmp_path / "appendonlydir" / "appendonly.aof.manifest"
     manifest.parent.mkdir()
@@ -376,10 +370,8 @@ def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
 ) -> None:
     """If a crash interrupts the commit of an AOF rewrite, the next startup completes it.
 
-    All shards then use their new base files, and the matching slot map (which shard owns which
-    slots). `renamed` is how many shards had installed their new manifest before the crash.
-
-    Regression: new base files were loaded with old ones or the old slot map, which deleted keys.
+    All shards must get their new files, together with the matching assignment of slots to shards.
+    Regression: startup mixed old and new, which deleted keys.
     """
     paths = [
         path_of(tmp_path / f"shard-{index}" / "appendonlydir", "appendonly.aof")
@@ -394,6 +386,7 @@ def test_a_rewrite_with_the_aof_off_commits_atomically_with_its_slot_map(
     shards.config["appendonly"] = False
     shards.dies_at = "rewrite-commit"
     asyncio.run(rewrite(shards))
+    # Some shards had installed their new manifest before the crash.
     for path in paths[:renamed]:
         log_layout.next_of(path).rename(path)
     (tmp_path / "shards.slots").write_text("later map")

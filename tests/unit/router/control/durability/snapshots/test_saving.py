@@ -88,8 +88,7 @@ def test_a_scheduled_save_that_fails_is_tried_again(monkeypatch: pytest.MonkeyPa
 def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: str) -> None:
     """Cancelling a save or an AOF rewrite resumes the shards that it had paused.
 
-    `what` is the operation. It is cancelled while it waits for a shard to answer the message `at`.
-    Regression: the shards stayed paused, so writes hung, and so did the save on SIGTERM.
+    Regression: they stayed paused, so writes hung, and so did the save on SIGTERM.
     """
     told: list[str] = []
 
@@ -98,6 +97,7 @@ def test_who_gives_up_a_save_leaves_nothing_held(tmp_path: Path, what: str, at: 
 
         async def answer(message: dict[str, Any]) -> dict[str, Any]:
             told.append(message["op"])
+            # Never answer the message `at`, so that the operation is cancelled at that point.
             if message["op"] == at:
                 reached.set()
                 await asyncio.Event().wait()
@@ -176,11 +176,11 @@ class OneIsDown:
         return {"error": "", "copied": 0, "changes": 0, "keys": 0, "slots": []}
 
 
+# The shard dies on receiving the message `dies_at`. With "", it is still loading instead.
 @pytest.mark.parametrize("dies_at", ["", "hold", "save", "saved"])
 def test_writes_are_not_refused_since_a_shard_is_down(tmp_path: Path, dies_at: str) -> None:
     """A save that fails because a shard is down does not make the server refuse writes.
 
-    The shard dies on receiving the control message `dies_at`. If that is "", it is still loading.
     Regression: while one shard loaded for minutes, writes to all other shards got MISCONF.
     """
     server = OneIsDown(tmp_path, dies_at)
@@ -400,10 +400,9 @@ def test_flushall_waits_if_the_timer_starts_the_save_first(
 def test_not_all_clients_wait_for_what_others_do_after_flushall(
     monkeypatch: pytest.MonkeyPatch, saves: bool
 ) -> None:
-    """FLUSHALL does not make all clients wait for a running save or AOF rewrite.
+    """FLUSHALL does not delay all clients' replies until a running save or AOF rewrite ends.
 
-    Regression: it delayed every reply until that operation had finished. This could deadlock,
-    because the operation could itself be waiting for one of those replies.
+    That could deadlock, because the save or rewrite may itself be waiting for one of those replies.
     """
 
     async def scenario() -> None:

@@ -24,15 +24,14 @@ STILL_OPEN = (1, 9000, 0, 1)
 
 
 def test_a_slot_that_has_its_new_owner_is_not_open_after_a_crash(tmp_path: Path) -> None:
-    """A slot that has changed owner is no longer marked as migrating after a crash.
+    """After a crash, a slot that had already changed owner is no longer marked as migrating.
 
-    Regression: the mark stayed if the server was killed after writing the slot map, but before
-    writing nodes.conf. The stale mark then kept the server from ever starting with a different
-    shard count.
+    A stale mark would keep the server from ever starting with a different shard count.
     """
     path = str(tmp_path / "nodes.conf")
     file = NodesFile(path)
     file.open(PORTS, BEFORE)
+    # The server was killed after it saved the slots' new owners, but before it updated nodes.conf.
     file.save(BEFORE, [GIVES, COMES, STILL_OPEN], {7: 0})
     file.close()
 

@@ -138,8 +138,7 @@ def test_copying_is_as_slow_as_it_is_to_be() -> None:
 def test_what_is_left_is_known_at_once_however_slowly_it_is_copied() -> None:
     """A rate-limited slot migration sleeps before it copies more keys, not after the last ones.
 
-    Regression: it slept at the end. Keys that changed during that sleep then had to be copied in
-    the final phase, while clients were paused.
+    Keys that changed during a final sleep would have to be copied while clients are paused.
     """
 
     async def copy() -> None:
