@@ -95,10 +95,11 @@ def _cpu_during(pids: list[int], work: Callable[[], None]) -> tuple[dict[str, fl
 
 
 def table(rounds: int, slots: int, trees: Sequence[Path]) -> Iterator[str]:
-    """Benchmark CLUSTER SETSLOT on shardis and Redis, and yield the lines of a Markdown table.
+    """Benchmark CLUSTER SETSLOT on shardis and Redis, and yield a Markdown table's lines.
 
-    In each round, each server's cluster migrates `slots` slots. `trees` lists other built checkouts
-    of shardis to include in the comparison.
+    In each round, the servers' clusters take turns to migrate `slots` slots. The CPU ratio is the
+    median of the per-round ratios. `trees` lists other built checkouts of shardis to include in the
+    comparison.
     """
     if (rounds + 1) * slots >= SLOTS_MAX:
         raise ValueError(f"the rounds and the warm-up must move fewer than {SLOTS_MAX} slots")

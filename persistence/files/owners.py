@@ -12,8 +12,9 @@ Owner = tuple[int, int]
 def service_owner(directory: Path) -> Owner | None:
     """Return the (uid, gid) that root should give to new files in a data directory.
 
-    This is normally the directory's owner. Return None if this process is not root, or if no owner
-    other than root is found. Raises OSError.
+    This is normally the owner of the directory or, if it does not exist, of its nearest existing
+    parent. Return None if this process is not root, or if no owner other than root is found. Raises
+    OSError.
     """
     if os.geteuid():
         return None

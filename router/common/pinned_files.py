@@ -62,8 +62,8 @@ class PinnedFile:
     def restore(self) -> int:
         """Return the descriptor of a new in-memory file that has the original contents.
 
-        Raises OverwrittenError if they are lost because the file was overwritten in place. May also
-        raise OSError.
+        Raises OverwrittenError if they are lost because the file was overwritten in place. An
+        overwrite that keeps the file's size is not detected. May also raise OSError.
         """
         contents = memoryview(self._copy)
         if self._address:

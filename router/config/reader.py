@@ -49,10 +49,10 @@ def source_text(content: bytes) -> str:
 
 
 def normalized(content: bytes) -> bytes:
-    """Return a config file's content as UTF-8, without a byte order mark.
+    """Strip the byte order mark from a config file's content, and convert UTF-16 to UTF-8.
 
-    UTF-16, which PowerShell writes, is converted. If the file contains no LF, every CR is replaced
-    with LF.
+    PowerShell writes UTF-16. Other encodings are not converted. If the file contains no LF, every
+    CR is replaced with LF.
     """
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         content = content.decode("utf-16", "replace").encode()

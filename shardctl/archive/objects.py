@@ -169,10 +169,10 @@ def stream_order(mark: Mark) -> tuple[int, int]:
 def pack_head(
     replid: str, start: int, end: int, time_ms: int, marks: Collection[Mark]
 ) -> tuple[str, bytes]:
-    """Return (name without checksum, first line) for a pack: an object of merged stream data.
+    """Return (name without checksum, first line) for a pack: an object of stream data.
 
     The pack holds the offsets from `start` to `end`. `marks` are its restore points. The first line
-    lists them all, and the name only the first and last.
+    lists them all. The name lists only the first and last, both by time and by offset: up to four.
     """
     ordered = sorted(marks)
     ends = {*ordered[:1], *ordered[-1:]}

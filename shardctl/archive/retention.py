@@ -4,8 +4,9 @@ It keeps what is needed to restore:
 
 - Any time in the retention period. Only time that the backup has recorded counts: a period of
   7 days keeps the newest 7 days' worth of stream. So an outage or a clock jump expires nothing.
-- The last state under each of the server's former replication IDs, such as the state before a
-  crash. These are kept until the operator runs `shardctl backup --forget-before`.
+- The last state under each former replication ID, such as the state before a crash, until the
+  operator runs `shardctl backup --forget-before`. This does not apply if a later ID has inherited
+  all of its writes, as after a clean failover.
 """
 
 from __future__ import annotations

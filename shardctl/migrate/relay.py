@@ -136,9 +136,10 @@ class Relay(Link):
         return Replication(id=self._replid, offset=self._stream.offset)
 
     def catch_up(self, source: Server, target: Server) -> int:
-        """Wait until the target has applied every write that `source` has made so far.
+        """Wait until the target has applied all writes that the primary `source` made so far.
 
-        Return the replication offset that the target has reached.
+        Return the replication offset that the target has reached. Raises SourceChanged if `source`
+        has failed over or restarted, and MigrationError on a timeout.
         """
         feed = next(one for one in self._feeds if one.address == source.address)
         goal = source.replication()

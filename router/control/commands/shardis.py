@@ -289,10 +289,10 @@ def parse_slots(text: bytes) -> list[int]:
 
 
 def _require_own_port(config: Config, caller: Caller) -> None:
-    """Raise CommandError if the client connected to `primary-port` instead of the main port.
+    """Raise CommandError if the client connected to `primary-port` in a sentinel group.
 
-    In a sentinel group, `primary-port` forwards clients to whichever server is the primary. The
-    command could therefore reach the wrong server.
+    That port forwards clients to whichever server is the primary. The command could therefore reach
+    the wrong server.
     """
     if caller.get("primary-port") and config["sentinel-group"]:
         raise CommandError(

@@ -1,7 +1,8 @@
-"""Runs the old server's side of a live upgrade. upgrade_new.py runs the new server's side.
+"""Runs the old server's side of a live upgrade. upgrade_new.py runs the new side.
 
 A live upgrade replaces the running server with the installed version. The listening sockets stay
-open throughout, so new connections wait instead of being refused.
+open, so new connections wait instead of being refused. The exception is a sentinel group's
+`primary-port`, which closes so that clients use the group's other servers.
 
 1. Prepare: start the new server with the same command line, and send it the listening sockets.
    Keep serving clients until it has checked its configuration and imported its code.
@@ -9,8 +10,9 @@ open throughout, so new connections wait instead of being refused.
    workers and shards.
 3. Hand over: wait until the new server serves clients, then notify the init system and exit.
 
-If the new server fails in step 3, this process restarts its own workers and shards. That fallback
-is why the upgrade starts a second process instead of calling exec, which would keep the PID.
+If the new server fails in step 3, this process restarts its workers and shards from the old code,
+which it still has in memory. That fallback is why the upgrade starts a second process instead of
+calling exec, which would keep the PID.
 
 Clients must reconnect. Handing over their connections would require both versions to agree on all
 session state.

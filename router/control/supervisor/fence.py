@@ -13,8 +13,9 @@ Step 3 is possible because no part executes until every shard has received its o
 commits are the exception, so the worker logs their parts in shared memory. The router sends those
 along in step 1, and each shard executes any that it missed.
 
-If a shard dies too, only its AOF shows whether it executed its part. All shards then reload their
-AOFs, and recovery applies each transaction everywhere or nowhere (persistence/aof/recovery).
+If a shard dies too, only its AOF shows whether it executed its part. With the AOF on, all shards
+then reload their AOFs, and recovery applies each transaction everywhere or nowhere
+(persistence/aof/recovery). With it off, the surviving shards' reports decide.
 """
 
 from __future__ import annotations

@@ -90,10 +90,10 @@ def single_key_calls(command: Command, args: Args) -> list[Args]:
 
 
 async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
-    """Run commands that append to time series, such as TS.ADD, and return their raw replies.
+    """Run commands that append to time series, such as TS.ADD, and return raw replies.
 
-    The appends normally take one round trip. A second one writes any samples that compaction rules
-    produce to their destination series.
+    The appends normally take one round trip, as they never need the links of other keys. A second
+    one writes any samples that compaction rules produce to their destination series.
     """
     pieces = [single_key_calls(*call) for call in calls]
     flat = [args for some in pieces for args in some]

@@ -100,10 +100,11 @@ def is_unplanned(ctx: Context) -> bool:
 
 
 def admit(ctx: Context, keys: Iterable[bytes]) -> None:
-    """Check that the running TS.* command may access the other time series `keys`.
+    """Check that the running TS.* command may access `keys`, its linked time series.
 
-    They may be on other shards. If access is not allowed, raise CommandError. Inside a script or a
-    batch of commands, raise NeedKeys instead, which has the request rerun across shards.
+    These are its compaction source or destinations, and may be on other shards. If access is not
+    allowed, raise CommandError. Inside a script or a batch of commands, raise NeedKeys instead,
+    which has the request rerun across shards. A request at a shard port is never rerun.
     """
     if _plans or ctx.own_slots is None or ctx.replaying or ctx.runner.gate is not None:
         return
