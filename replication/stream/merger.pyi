@@ -41,7 +41,7 @@ class Merger:
 
     @property
     def merged(self) -> int:
-        """The stamp up to which the last `merge` emitted every write that shards had published."""
+        """The stamp up to which the last `merge` emitted or deferred every published write."""
 
     @property
     def blocked_on(self) -> int:

@@ -186,8 +186,8 @@ class Stream:
     def set_urgent(self, is_urgent: bool, *, outlasts_shards: bool = False) -> None:
         """Set how hard the stream tries to deliver writes to replicas despite stalls and crashes.
 
-        With `is_urgent`, it skips a stalled shard after a short wait, and survives a crash of the
-        replication process. With `outlasts_shards`, it delivers the remaining writes for some
+        With `is_urgent`, it skips a stalled shard after a short wait, and can survive a crash of
+        the replication process. With `outlasts_shards`, it delivers the remaining writes for some
         seconds after a shard has crashed.
         """
         if (is_urgent, outlasts_shards) == (self._is_urgent, self._outlasts_shards):

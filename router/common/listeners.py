@@ -215,7 +215,7 @@ def describe(listener: socket.socket) -> str:
 
 
 def fields(settings: Settings) -> list[str]:
-    """Return the values of INFO's listenerN fields, one for each configured kind of listener."""
+    """Return the values of INFO's listenerN fields, for TCP, Unix and TLS if configured."""
     texts: list[str] = []
     binds = "".join(f",bind={address}" for address in settings["bind"].split())
     if settings["port"]:

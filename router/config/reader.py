@@ -114,7 +114,7 @@ def read_lines(
             raise ValueRefused("Unbalanced quotes in configuration line")
         if not words:
             return
-        words[0] = words[0].lower()
+        words[0] = words[0].lower()  # `apply` expects the directive's name in lower case
         if words[0] != "include" or len(words) != 2:
             apply(words)
         elif depth >= INCLUDE_DEPTH_MAX:

@@ -25,7 +25,8 @@ def default_shards(*, cluster: bool = False, cpus: int = 0) -> int:
     """Return the number of shards that makes full use of `cpus` CPUs (0 means all available).
 
     That is about one shard per three CPUs, which leaves the rest for workers. With `cluster`, it is
-    one per CPU, because clients then connect to the shards directly.
+    one per CPU, because clients then connect to the shards directly. `shards auto` never chooses
+    more.
     """
     cpus = cpus or processors()
     return cpus if cluster else max(min(cpus, 2), round(cpus * SHARD_CPU_SHARE))

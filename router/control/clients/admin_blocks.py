@@ -156,7 +156,7 @@ class AdminBlocks:
             self._release(block)
             return
         if self._pause.for_block == EXCLUSIVE and self._is_held_up():
-            # Let PING, SCRIPT KILL and reads through. For a read-only EXEC, allow writes too.
+            # Let PING, SCRIPT KILL and reads through. If the EXEC `observes`, allow writes too.
             self._suspend("" if block.observes else "write")
         self._timer = asyncio.get_running_loop().call_later(POLL_SECONDS, self._watch, block)
 
