@@ -15,7 +15,7 @@ class Log:
     always: bool  # appendfsync always
     timestamps: bool  # aof-timestamp-enabled
     pause_us: int  # sleep this long before each write (DEBUG AOF-FLUSH-SLEEP)
-    slow_ns: int  # report a write or fsync that takes this long to `on_slow`; 0 disables that
+    slow_ns: int  # report a write or `always` fsync this slow to `on_slow`; 0 disables that
     on_slow: Callable[[str, int], object]
     on_synced: Callable[[], object]
     # Called with an errno when the disk is full, and with 0 once there is space again.

@@ -11,7 +11,7 @@ class LoggedLink(Link):
     inner: Link
     def __init__(self, inner: Link, log: Log, census: Census | None = None) -> None: ...
     def release(self) -> bool:
-        """Send the queued messages whose writes have been fsynced.
+        """Send the queued messages that no longer wait for an fsync or a `hold`.
 
         Return True if the caller must poll the connection, because sending may have consumed its
         wake-up event.

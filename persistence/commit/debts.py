@@ -74,7 +74,7 @@ class Debts:
     """One worker's record of the transactions that crashed shards must redo or discard.
 
     It is kept in an in-memory file that is shared across a fork. Only that worker writes to it,
-    except that the router process calls `mark_redone`.
+    except that the router process calls `mark_redone` and `clear`.
     """
 
     def __init__(self) -> None:

@@ -1,6 +1,6 @@
 """Reads and writes dir/shards.groups, which keeps the key groups across restarts.
 
-A key group is a rule that puts keys with a common prefix in the same slot. The server uses the
+A key group is a rule that gives keys an implied hash tag by prefix. The server uses the
 rules in this file if its configuration has no `key-group` directive.
 
 Multi-shard snapshots and AOFs also record the rules that they were written with. So a stale or
@@ -29,7 +29,7 @@ LEARNED: Final = "\nlearned "
 
 
 def read_groups(directory: Path) -> KeyGroups | None:
-    """Read the key groups (rules that map a key prefix to one slot) from the data directory.
+    """Read the key groups (rules that give keys an implied hash tag) from the data directory.
 
     Return None if their file does not exist. Raises LayoutError, OSError.
     """
@@ -44,7 +44,7 @@ def read_groups(directory: Path) -> KeyGroups | None:
 
 
 def write_groups(directory: Path, groups: KeyGroups) -> None:
-    """Save the key groups (rules that map a key prefix to one slot) in the data directory.
+    """Save the key groups (rules that give keys an implied hash tag) in the data directory.
 
     Raises OSError.
     """

@@ -1,7 +1,7 @@
 """Manages the dataset ID, a random ID that reveals mixed-up files in a data directory.
 
 At startup, the main process takes the ID from the existing files or generates one, and its child
-processes inherit it. Every manifest and slot map that they write then has this line:
+processes inherit it. The slot maps and multi-shard manifests that they write have this line:
 
     format 4 dataset 5f0c...
 

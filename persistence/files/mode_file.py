@@ -71,7 +71,7 @@ def use_mode(record: ModeRecord | None) -> None:
 
 
 def has_mode() -> bool:
-    """Return whether this server records its shard count mode (auto or fixed) in shards.mode.
+    """Return whether this server records its shard count mode (such as auto) in shards.mode.
 
     It does if its data was created with `shards auto`, or if an operator has set the mode since.
     """

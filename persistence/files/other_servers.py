@@ -91,8 +91,8 @@ def _servers() -> Iterator[Process]:
 def server_in(directory: Path, data: Iterable[Path], *, unlocked_only: bool = False) -> str:
     """Describe a server whose working directory is `directory`, or return "" if there is none.
 
-    If a server's working directory cannot be read, it counts if its user owns one of the `data`
-    files. With `unlocked_only`, ignore servers that have locked `directory`.
+    Another user's server whose working directory cannot be read counts if that user owns one of the
+    `data` files. With `unlocked_only`, ignore servers that have locked `directory`.
     """
     for process in _servers():
         try:

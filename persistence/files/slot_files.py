@@ -178,7 +178,7 @@ def shard_counts(directory: Path) -> dict[int, int]:
     """Return the history of the shard count, as {Unix time: count from then on}, oldest first.
 
     For example, {0: 2, 1798052300: 4} means that the server grew from 2 shards to 4. Return {} if
-    no slot moves are recorded. Raises LayoutError, OSError.
+    there is no history file. Raises LayoutError, OSError.
     """
     path, slots, counts = directory / MOVED_SLOTS, read_slot_map(directory), {}
     if slots is not None and path.exists():
