@@ -208,7 +208,7 @@ def render(
 
 
 class NodesFile:
-    """A running server's nodes.conf, which is saved whenever the nodes or slots change.
+    """A running server's nodes.conf, which is saved whenever what startup reads back changes.
 
     Each save replaces the file atomically. The file stays locked from `open` until `close`, because
     two servers that shared it would have the same node IDs.

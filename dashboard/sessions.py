@@ -1,7 +1,7 @@
 """Manages dashboard sessions. Each belongs to an ACL user and has its own server connection.
 
-The panels' reads and actions run as that user, so the server's ACLs apply. The dashboard checks
-permissions only to decide which buttons to show.
+The panels' reads and actions run as that user, so the server's ACLs apply. Signing in requires the
+right to run INFO. The dashboard checks other permissions only to decide which buttons to show.
 """
 
 from __future__ import annotations

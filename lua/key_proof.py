@@ -2,7 +2,7 @@
 
 The check is conservative, so it rejects some harmless scripts. A script passes only if:
 
-- Every call has the form `redis.call("NAME", ...)` or `redis.pcall("NAME", ...)`.
+- Every command call has the form `redis.call("NAME", ...)` or `redis.pcall("NAME", ...)`.
 - Every key argument is `KEYS[i]`, or a local variable that is set to `KEYS[i]` and never changed.
 
 The check looks only at tokens, and assumes valid Lua. That is safe, because a script that does not

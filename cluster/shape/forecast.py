@@ -73,8 +73,8 @@ class Forecast:
     def share(self, kind: Kind, shards: int) -> float:
         """Predict the fraction of all requests that are of type `kind` and span several shards.
 
-        For example, Kind.EXEC gives the share of cross-shard transactions. `shards` is the shard
-        count to assume.
+        For example, Kind.EXEC gives the share of cross-shard transactions of independent commands.
+        `shards` is the shard count to assume.
         """
         spanning = (
             count * _chance_to_span(slots, shards)

@@ -1,7 +1,8 @@
 """Tracks, on a replica, the slot migrations of its Redis 8 or Valkey 9 primary.
 
 The replica needs to know about them in case it is promoted. The primary announces them as CLUSTER
-commands in the replication stream, and `follow` applies each such command.
+commands in the replication stream, and `follow` applies each such command. They are passed on by
+replication/replica/cluster_commands.py.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ def follow(state: State, notice: list[bytes]) -> None:
                 _set_slot(state, slot_of(slot), action.upper(), rest)
             case [b"SYNCSLOTS", step, *rest]:
                 _track_import(state, step.upper(), rest)
-            case [b"RESYNCED"]:
+            case [b"RESYNCED"]:  # not the primary's: this replica adds it after a full sync
                 if state.table.migrating or state.table.importing:
                     state.changed()
                 ownership.forget_migrations(state)

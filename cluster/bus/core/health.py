@@ -120,7 +120,7 @@ def on_pong(state: State, node: Node) -> None:
 def assess(state: State) -> None:
     """Decide whether this node sees the cluster as up, and store the answer in `state.ok`.
 
-    This is the `cluster_state` of CLUSTER INFO.
+    The server may serve keys only while it is true.
     """
     now, settings = state.now, state.settings
     # A primary may have been replaced while it was down, unhealthy or partitioned. It therefore
