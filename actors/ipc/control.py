@@ -185,6 +185,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
         self._on_request = on_request
         self._on_close = on_close
         # Called before each frame is sent, so that the owner can update shared memory first.
+        # `request_now` does not call it.
         self.before_send: Callable[[], None] = lambda: None
         self._frames = Frames()
         # Messages received but not yet handled. `request_now` can leave some here, and the next
@@ -277,7 +278,7 @@ class ControlLink(asyncio.Protocol, Generic[M]):
                             raise ControlFailure(str(body))
                         return body
                     answer = on_request(body) if kind == REQUEST else NotImplemented
-                    if answer is NotImplemented:
+                    if answer is NotImplemented:  # notifications also wait until after this call
                         self._arrived.append((kind, number, body))
                     else:
                         _write_now(end, Frames.encode_answer(number, answer), deadline)

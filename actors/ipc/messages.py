@@ -428,7 +428,8 @@ Migration = OnSlots | OnMask | FitSlots | CountKeys | HaveKeys | _Transfer
 # To shards: other messages
 
 
-# Close the connections to a dead worker. See router/control/supervisor/fence.py.
+# Disconnect a worker that has died, or whose connection has failed.
+# See router/control/supervisor/fence.py.
 class Fence(Op[Literal["fence"]]):
     worker: int
     epoch: int

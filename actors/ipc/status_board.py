@@ -18,8 +18,8 @@ from actors.ipc.vitals import shared_words
 class StatusBoard:
     """The server status in shared memory, from which workers answer INFO, ROLE and CONFIG GET.
 
-    Shards and workers write their own counters, and the router writes the rest. Create it before
-    the first fork.
+    Shards and workers write their own counters, shards also their AOF state, and the router the
+    rest. Create it before the first fork.
     """
 
     # The router refreshes its fields before it sends any control message, so the recipient never

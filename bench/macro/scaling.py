@@ -92,7 +92,8 @@ def sweep(
 ) -> dict[str, Any]:
     """Measure each workload's throughput at each CPU count, and return the results.
 
-    Every count runs on emulated CPUs, and also on real ones if this machine has enough.
+    The counts run on emulated CPUs, and also on real ones if this machine has enough. Without
+    `cpu_counts`, each method has its own default counts. REPLICATED runs only on real CPUs.
     """
     cpus = usable_cpus()
     releases = [release for release in THREADED if oracles.find(release)]
