@@ -34,7 +34,7 @@ FORMER_COMMANDS: Final = {
 }
 """The command (BGSAVE or SHUTDOWN) of each subcommand's older spelling.
 
-ACL rules and rename-command lines that restrict that command also restrict the subcommand.
+By default, ACL rules and rename-command lines that restrict it also restrict the subcommand.
 """
 
 

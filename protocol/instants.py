@@ -17,7 +17,7 @@ TTL_IN_SECONDS: Final = "EXPIRE", "HEXPIRE", "SETEX"
 TTL_IN_MILLISECONDS: Final = "PEXPIRE", "HPEXPIRE", "PSETEX", "RESTORE"
 TTL_IN_OPTION: Final = "SET", "GETEX", "MSETEX", "HSETEX", "HGETEX", "INCREX"
 LOCK_WAIT_MS_MAX: Final = 50
-"""The longest wait for locks after which a transaction's frozen time is still used.
+"""The longest wait for locks after which a transaction's first frozen time is still used.
 
 After a longer wait, the transaction restarts with a later time and a later position in the global
 order.

@@ -32,7 +32,7 @@ FIXES: Final = {
     SKIPS_FILTERED_MEMBERS: (20621, 20814, 80002, 80201),
     KEEPS_EMPTY_ROOT: (80100,),
 }
-"""For each flag, the first RedisJSON release without that behavior in each release branch."""
+"""For each flag, the first RedisJSON release without it, in each branch that got the fix."""
 
 
 def rules_of_redis(module_version: int) -> int:

@@ -73,7 +73,7 @@ class Validated:
     """
 
     check: bytes
-    """The name of a read-only command that takes keys and values, and fails as the write would."""
+    """The name of a read that takes one key with its values, and fails as the write would."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,8 +181,8 @@ class Compute:
     selective: Selection | None = None
     """Set if the command may read only part of a large source.
 
-    It then runs on the shard of its largest source, since copying that could cost more than the
-    command itself.
+    If a source is large, the command then usually runs on the shard of the largest one, since
+    copying that could cost more than the command itself.
     """
     only_if: Predicate | None = None
     """If set, `selective` applies only to calls whose arguments satisfy this predicate."""
@@ -260,8 +260,8 @@ class Survey:
 class FanOut:
     """The strategy for a keyless command that runs on every shard, such as DBSIZE.
 
-    All shards run it at the same position in the global order of cross-shard transactions. It
-    takes locks only if it writes or makes several round trips.
+    All shards run it at the same position in the global order of cross-shard transactions. Outside
+    an EXEC or script, it takes locks only if it writes or makes several round trips.
     """
 
     merge: Response | Callable[[Args, list[bytes]], bytes]
@@ -284,7 +284,7 @@ class FanOut:
 class Local:
     """The strategy for a command that involves only the connection, such as CLIENT SETNAME.
 
-    In a MULTI block, it runs after the shards have run the other commands, so it must not affect
+    In a MULTI block, it may run after the shards have run the other commands, so it must not affect
     them. SELECT does affect them, and is handled as a special case.
     """
 

@@ -114,7 +114,7 @@ class FullSync:
                     await self.changed.wait()
 
     async def _end(self, marker: bytes) -> None:
-        """Send the EOF `marker`, and complete each replica's sync once its send buffer has drained.
+        """Send the EOF `marker`, and complete each replica's sync once its send buffer has room.
 
         The shards have already finished their snapshots.
         """

@@ -172,7 +172,7 @@ class Replicator(Worker):
     def connection_closed(self, session: Session) -> None:
         """Do nothing, since the replicator has no client connections that count towards maxclients.
 
-        Its only session is the one that applies the commands from this server's primary.
+        Its sessions are internal, such as the one that represents this server's primary.
         """
 
     def _on_control(self, message: ToChild) -> Any:

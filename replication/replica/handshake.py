@@ -69,7 +69,8 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
                 option[0].decode(),
                 printable(reply),
             )
-    # Valkey sends hash field TTLs only to replicas that send a version. Redis rejects the option.
+    # Valkey sends hash field TTLs only to replicas that announce a recent enough version. Redis
+    # rejects the option.
     reply = yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
     if reply.startswith(b"-ERR Unrecognized"):
         return (yield from _json_rules())
@@ -83,7 +84,8 @@ def _json_rules() -> Generator[bytes, bytes, int]:
     Return flags that make this replica run JSON commands exactly as that version does.
     """
     # Read the RedisJSON version from HELLO, because INFO would need an ACL permission. A bare
-    # SHARDIS always fails, so its error marks the end of HELLO's reply.
+    # SHARDIS always fails, so its error marks the end of HELLO's reply. That error also tells
+    # shardis 0.2.0 from Redis.
     lines = [(yield encode([b"HELLO"]) + encode([b"SHARDIS"])), (yield b"")]
     while not ERROR.match(lines[-1]):
         if len(lines) == HELLO_LINES_MAX:
