@@ -1,7 +1,7 @@
 """Implements Valkey 9's CLUSTER MIGRATESLOTS commands, which move slots between shards.
 
-In cluster mode, each shard acts as a cluster node with its own port. A command sent to that port
-applies to the shard's slots. A command sent to the server's main port applies to all slots.
+With `cluster-member shards`, each shard acts as a cluster node with its own port. A command sent to
+that port applies to the shard's slots. One sent to the server's main port applies to all slots.
 """
 
 from __future__ import annotations

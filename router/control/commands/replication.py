@@ -202,7 +202,7 @@ async def failover(
 ) -> None:
     """Start swapping roles with a replica, or abort that.
 
-    By the time of the reply, every process has paused writes, or resumed them after ABORT.
+    By the time of the reply, any client's next write is paused, or accepted again after ABORT.
     """
     if is_cluster_node(config.values) or "node" in call.caller:
         raise CommandError(

@@ -229,8 +229,8 @@ async def shardis_elect(call: Call, config: Config, elections: Elections | None)
 async def shardis_forget_replicas(call: Call, replication: Replication) -> None:
     """Stop expecting the disconnected replicas to come back.
 
-    A server that expects replicas stops serving if one of its shards loses data. This protects the
-    replicas' copy of that data, which their next full sync would delete.
+    By default, a server that expects replicas stops serving if a shard loses data. This protects
+    the replicas' copy of that data, which their next full sync would delete.
     """
     await replication.forget_replicas()
     await DATA_DISK.drain()  # reply only once the marker file is gone from disk

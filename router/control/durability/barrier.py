@@ -1,7 +1,8 @@
 """Pauses all shards at one point in time, with no transaction half done, as for a snapshot.
 
 Workers number their batches of requests from one shared counter, and shards admit the batches in
-that order (actors/ipc/rounds). The pause takes one position in this order:
+that order (actors/ipc/rounds). The router sends no batches, so the pause takes its position in this
+order as follows:
 
 1. The router picks a position far ahead of the counter, and announces it to every shard.
 2. Once all shards know the position, the router advances the counter to it.
@@ -112,8 +113,8 @@ class Barrier:
     async def hold(self, alone: bool) -> None:
         """Pause writes on all shards at one point in time; with `alone`, pause reads too.
 
-        Replication and key expiry also stop. To resume, call `release` for the commands and
-        `pause(False)` for replication and expiry. Raises SaveError.
+        If the server uses replication, that and key expiry also stop. To resume, call `release` for
+        the commands and `pause(False)` for replication and expiry. Raises SaveError.
         """
         try:
             while not await self._try_hold(alone):

@@ -1,7 +1,8 @@
 """Lets one BGSAVE or BGREWRITEAOF answer the same command sent to every shard.
 
-In cluster mode, each shard acts as a node with its own port, and clients send these commands to
-every node. The first request starts a job that covers all shards, so the others can share that job.
+With `cluster-member shards`, each shard acts as a node with its own port, and cluster clients send
+these commands to every node. The first request starts a job that covers all shards, so the others
+can share that job.
 """
 
 from __future__ import annotations

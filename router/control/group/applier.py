@@ -45,8 +45,8 @@ class Applier:
         """Apply the sentinel group's ACL changes, and disconnect clients with revoked passwords.
 
         `was_stale` means that this server's ACL may have been out of date, so all clients of the
-        changed users are disconnected. The client with ID `caller` (0 for none) always stays
-        connected.
+        changed users are disconnected. The client with ID `caller` (0 for none) is spared,
+        unless it has lost its user or a subscribed channel.
         """
         if (message := self._state.adopt_users()) is None:
             return

@@ -107,8 +107,8 @@ class Rewriter:
         self.rewrites = 0
         self.failures = 0  # consecutive failures
         self.copied_bytes = 0
-        # False from enabling the AOF until its first rewrite ends. A shard that dies meanwhile
-        # loads its last snapshot.
+        # False from enabling the AOF until a rewrite succeeds or the AOF is disabled. A shard that
+        # dies meanwhile loads its last snapshot.
         self.has_base = True
         self.is_whole = asyncio.Event()  # set unless the AOF lacks a base or an fsync failed
         self.is_whole.set()

@@ -57,8 +57,9 @@ def settle_copy(directory: Path, name: str) -> None:
 def begin_restore(directory: Path, name: str) -> bool:
     """Return whether to load the RDB file directory/name instead of the shards' own RDB files.
 
-    That is the case if an operator has put a backup there, or if the shards' files are incomplete.
-    Return False if there is no per-shard snapshot at all. Raises LayoutError, OSError.
+    That is the case if an operator has put a backup there, or if the file is the fallback for
+    incomplete shard files. Return False if there is no per-shard snapshot at all. Raises
+    LayoutError, OSError.
     """
     if is_restored := snapshot_set.is_restored(directory, name):
         logger.warning(
