@@ -92,7 +92,7 @@ class Publisher:
         """Return the current values behind INFO's status fields, such as whether a save is running.
 
         When the result changes, the workers' cached INFO text is outdated. Statistics are not
-        included.
+        included, nor is state that only an admin command can change.
         """
         parts = self._parts
         saver, rewriter, resync, bus = parts.saver, parts.rewriter, parts.resync, parts.bus

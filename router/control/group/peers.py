@@ -143,7 +143,7 @@ class Peers:
             return [one for one in self.others if one.tried < round and not one.is_slow]
 
         await self.wait(round, lambda: is_enough(round), WAIT_SECONDS_MAX)
-        # Give the remaining servers at least GRACE_SECONDS, unless they are known to be slow.
+        # Give the others until GRACE_SECONDS after the start, unless they are known to be slow.
         await self.wait(round, lambda: not awaited(), started + GRACE_SECONDS - time.monotonic())
         for peer in awaited():
             peer.is_slow = True

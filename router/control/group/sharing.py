@@ -223,11 +223,11 @@ class Sharing:
         return bool(others) and not (self._is_informed or any(one.answered for one in others))
 
     def _has_heard_enough(self) -> bool:
-        """Whether enough servers have replied for us to know every acknowledged config change."""
+        """Whether enough servers have replied for us to know every confirmed config change."""
         heard = [one for one in self.peers.others if one.answered]
         if any(one.is_primary for one in heard):
             return True
-        # Every acknowledged change is stored on two servers, so one server's copy may be missing.
+        # A change is confirmed once two servers store it, so one server's copy may be missing.
         # If ours was not on disk at startup, it is the missing one.
         return len(heard) >= max(self.peers.size - self._had_record, 1)
 
@@ -405,6 +405,7 @@ class Sharing:
                 or self._answers(round) >= self.peers.size
             )
 
+        # Only with both directives does a cut-off primary stop serving (on primary-port).
         if has_arrived() or not (config["primary-port"] and config["min-replicas-to-write"]):
             return
         if users.has_restricted(self.state.ledger, stamp):

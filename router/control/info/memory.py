@@ -95,7 +95,7 @@ def script_memory(figures: Figures) -> Fields:
     """Return the Lua fields of INFO memory.
 
     Memory is summed over the processes. The numbers of scripts, functions and libraries are not,
-    because every shard has the same ones.
+    because the shards hold copies of the same ones.
     """
     shards = figures.shards
     eval_bytes = total([*figures.workers, *shards], "lua_bytes")

@@ -1,8 +1,8 @@
 """Preserves CONFIG SET and ACL changes in a live upgrade from a version that cannot send them.
 
-The new server connects to the old one as the default user, and runs CONFIG GET and ACL LIST. Any
-value that differs from the config or ACL file counts as a runtime change, and is kept. But if the
-file was edited after the old server started, the file wins.
+The new server connects to the old one as the default user, and runs CONFIG GET and ACL LIST. The
+old server does not remember what it loaded, so a value that differs from the config or ACL file
+counts as a runtime change. But if the file was edited after the old server started, the file wins.
 
 The old server may deny this access although the files allow it. That means that it was locked down
 at run time. The upgrade is then refused, because it would remove that protection.
