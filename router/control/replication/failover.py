@@ -48,8 +48,8 @@ class Failover:
     def _crashes(self) -> int:
         """The number of times that a shard or the replication process has crashed.
 
-        FAILOVER stops waiting for its target if this count changes, because PSYNC FAILOVER cannot
-        be sent after a crash.
+        If this count changes after the server has become a replica, FAILOVER stops waiting for its
+        target, because PSYNC FAILOVER is then no longer sent.
         """
         replicator = self._replication.replicator.child
         return self._replication.crashes + (0 if replicator is None else replicator.restarts)

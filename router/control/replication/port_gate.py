@@ -29,7 +29,7 @@ This is longer than a replica needs to switch to a new primary.
 class PortGate:
     """Keeps `primary-port` open only while this server is the primary or can relay to it.
 
-    The port starts closed. The server does not report itself ready until the port first opens.
+    The port starts closed. The server normally reports itself ready only after it first opens.
     """
 
     _replication: Replication

@@ -50,6 +50,7 @@ def set_aside_unloadable(
     if not child.unloadable:
         return
     respawns = rewriter.respawns
+    # Wait out the grace period, so that a transient failure costs no data.
     can_sync = replication.primary is not None and plan.health.culprit == child.number
     gives_up = can_sync or child.index in respawns.abandoned
     if child.index in respawns.pinned or (config["appendonly"] and rewriter.has_base):

@@ -190,6 +190,7 @@ class Tracker:
         return replication.is_link_up or (has_history and status.link.state != "sync")
 
     async def _as_primary(self, status: Status) -> Position | None:
+        # An elected primary of min-sync-replicas uses its election's epoch, not `next_epoch`.
         epoch = self.elected_epoch() or self._record.epochs.get(status.replid)
         if epoch is None:
             # Data with a higher epoch counts as newer. So only the real primary may start an epoch,

@@ -65,7 +65,7 @@ class ShardMode:
         return stored
 
     async def change(self, record: ModeRecord) -> None:
-        """Switch to the shard count mode in `record` (automatic or fixed), and save `record`.
+        """Switch to the shard count mode in `record` (auto, fixed or manual), and save `record`.
 
         If it cannot be written to disk, the error is logged and the new mode stays in effect.
         """

@@ -28,7 +28,7 @@ COUNTERS: Final = PROCESSOR_TIME | {
     *("held_replies", "held_us", "held_timeouts"),
     *("denied_auth", "denied_command", "denied_key", "denied_channel", "denied_tls_cert"),
 }
-"""The counters (see stats.py) that carry over when a process is replaced. Other stats do not."""
+"""The single-number counters (see stats.py) that carry over when a process is replaced."""
 
 Answer = Any
 """A process's reply to the kind of stats request that a `Ledger` accumulates."""

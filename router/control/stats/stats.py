@@ -152,7 +152,8 @@ class WorkerStats(ProcessStats, ClientStats, total=False):
     cron_us: int  # periodic work
     hits: int  # keyspace hits of SCAN with TYPE: see protocol.scan_pages
     cross_shard: int  # commands that used several shards
-    # The next three fields are estimated by sampling the requests that `dependent` counts.
+    # The next three fields are estimated by sampling the requests that `dependent` counts. The
+    # prefixes and samples also cover the other cross-shard EXECs.
     cross_keys: list[tuple[bytes, int]]  # the most frequent keys, as (key, requests)
     # The prefixes that all keys of a request share, as (prefix, colons in it, requests).
     cross_prefixes: list[tuple[bytes, int, int]]

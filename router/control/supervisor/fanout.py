@@ -90,7 +90,7 @@ class Fanout:
     async def broadcast(self, request: ToChild) -> None:
         """Send a request to every child process, and wait for the replies.
 
-        Do not wait for a process that is stuck or running a slow script. It handles the request
-        later.
+        Do not wait for a stuck process, or for a shard that is running a slow script. It handles
+        the request later.
         """
         await self.supervisor.ask(self.supervisor.everyone, request, patient=False)
