@@ -91,7 +91,7 @@ def _connect_to_sentinel(target: Target) -> tuple[Client, str]:
 
     If `target` is itself a sentinel, connect to it and return "" as the group.
     """
-    from router.config.endpoints import endpoints_of  # lazy, to keep shardctl's startup fast
+    from router.config.endpoints import endpoints_of  # lazy: it needs the compiled extensions
 
     with Client(target, exact=True) as client:
         if "_mode:sentinel" in client.call("INFO", "server"):

@@ -59,5 +59,5 @@ def read_elements(server: Server, key: str, names: Sequence[str]) -> dict[str, o
 def _element(vector: Any, attribute: Any) -> object:
     if not isinstance(vector, list):
         return None
-    # Floats are compared as text, because NaN != NaN. An empty attribute counts as no attribute.
+    # Floats are compared as text, because NaN != NaN. Redis may keep an empty attribute: ignore it.
     return vector[:2], [repr(float(scale)) for scale in vector[2:]], attribute or None

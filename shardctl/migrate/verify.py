@@ -4,8 +4,8 @@
 2. Retry the keys that differ, since they may have been written between the two reads.
 3. Compare the few that keep changing once more at the end, while writes are paused.
 
-Large values are not read in full, to keep each command short. They are compared by length and, if
-their elements are ordered, by their first elements.
+Large values are not read in full, to keep each command short. They are compared by length and, for
+strings, lists, sorted sets and streams, by their start. Large vector sets are read in batches.
 """
 
 from __future__ import annotations

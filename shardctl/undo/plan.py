@@ -161,7 +161,7 @@ def compare(client: Client, transfer: Transfer, policy: Policy) -> None:
 
 
 def _counters(client: Client, transfer: Transfer) -> list[bytes]:
-    """Return the keys that hold one integer in the backup, and a different one on the server.
+    """Return the conflicting keys that look like ID counters in the backup and on the server.
 
     At most BATCH_KEYS_MAX keys are checked on the server, so the list may be incomplete.
     """
