@@ -74,7 +74,7 @@ class RedirectListener:
         return path
 
     async def drain(self) -> None:
-        """Wait until other processes have delivered their pending invalidations to this one.
+        """Wait until other processes have delivered the invalidations for all writes so far.
 
         These are the CLIENT TRACKING REDIRECT messages for this process's clients. Every process
         that is connected to this listener is asked to flush them.

@@ -26,8 +26,8 @@ def read_mark(client: Client) -> tuple[Mark, dict[str, str]]:
     the upload.
     """
     mark, info = read_position(client)
-    # WAIT puts a REPLCONF GETACK into the replication stream. That makes an idle backup process
-    # upload what it has received, even if it is connected to a replica.
+    # A WAIT that blocks puts a REPLCONF GETACK into the replication stream. That makes an idle
+    # backup process upload what it has received, even if it is connected to a replica.
     with contextlib.suppress(ServerError):
         client.call("WAIT", UNREACHABLE_REPLICAS, "200")
     return mark, info

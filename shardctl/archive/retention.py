@@ -164,7 +164,7 @@ def _window(catalog: Catalog, segments: list[Segment], now: Mark, seconds: float
 
     covered, total, recent = SortedList(), 0, set()
     for one in sorted(segments, key=age):
-        if total <= seconds:
+        if total <= seconds:  # overshoot, to keep the newest state before the retention period
             recent.add(one)
             total += sum(merge_range(covered, a.second - 1, b.second) for a, b in one.spans)
         elif abs(now.time_ms - one.time_ms) <= seconds * 1000:

@@ -103,9 +103,9 @@ class Segmenter:
     def finish(self, time_ms: int | None) -> None:
         """Write the last segment, after the stream has ended.
 
-        `time_ms` is when the last bytes arrived, by the server's clock. The backup is recorded as
-        complete up to that time. Pass None if the server is known to have writes that did not
-        arrive.
+        `time_ms` is when the last bytes arrived, by the server's clock. Writes after the last mark
+        become restorable as of that time. Pass None if the server is known to have writes that did
+        not arrive.
         """
         if time_ms is not None and (self._written > self._marked or not self._has_marked):
             self._add(Mark(max(time_ms, self._time_ms), self.replid, self.offset))

@@ -180,7 +180,7 @@ def _require_main_port(info: dict[str, str], tls_port: int) -> None:
 
     The message names `tls_port` as the port that was queried, or INFO's tcp_port if that is 0.
     """
-    # In cluster mode each shard has its own port, where INFO lists only that shard and no workers.
+    # On a shard's own port, in cluster mode, INFO lists only that shard and no workers.
     listed = [index for index in range(int(info["shards"])) if f"shard{index}" in info]
     if info.get("redis_mode") == "cluster" and len(listed) == 1 and "worker0" not in info:
         port = tls_port or int(info["tcp_port"])
