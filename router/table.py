@@ -34,8 +34,8 @@ def as_of_74(command: Command) -> Command:
 def as_before_8(command: Command) -> Command:
     """Return `command` with the flags that it had before Redis 8.
 
-    Commands are declared with Redis 8's flags. Only HEXPIRE and its variants are affected: they had
-    DENYOOM in Redis 7.4.
+    Commands that Redis 7.4 added are declared with Redis 8's flags. Only HEXPIRE and its variants
+    are affected: they had DENYOOM in Redis 7.4.
     """
     if command.name in ("HEXPIRE", "HPEXPIRE", "HEXPIREAT", "HPEXPIREAT"):
         return replace(command, flags=command.flags | F.DENYOOM)

@@ -125,7 +125,7 @@ class Handover:
             ids = defaultdict(list)
             for wait in waits:
                 del displaced[wait]
-                if not wait.shards:  # it is in no wait queue, and polls while its slot is migrating
+                if not wait.shards:  # in no wait queue: it polls during a key-by-key migration
                     wait.wake()
                 for shard in wait.shards:
                     ids[shard].append(b"%d" % wait.id)

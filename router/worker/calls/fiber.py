@@ -51,6 +51,7 @@ async def run_in_fiber(host: Barriers, function: Callable[..., T], *args: object
     fiber = Fiber(function)
     request = fiber.run_until_it_waits(*args)
     while not fiber.dead:
+        # The fiber may also switch out with a Transaction, whose last reply then resumes it.
         is_direct = isinstance(request, Transaction)
         try:
             result = await (RoundTrips(host, fiber, request).done if is_direct else request)

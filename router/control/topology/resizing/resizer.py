@@ -100,8 +100,8 @@ class Resizer:
     def check(self, changes: dict[str, Any], in_exec: bool) -> None:
         """Raise SetError if the CONFIG SET `changes` cannot set `shards` now.
 
-        A `shards` of 0 is replaced in `changes` by the default for this machine. `in_exec` says
-        whether the command is inside MULTI/EXEC, where the count cannot change.
+        A `shards` of 0 is replaced in `changes` by the count that uses the whole machine. `in_exec`
+        says whether the command is inside MULTI/EXEC, where the count cannot change.
         """
         if "shards" not in changes:
             return

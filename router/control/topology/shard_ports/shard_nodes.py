@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 class ShardNodes:
     """Holds each shard's cluster node ID and listeners, and the nodes file.
 
-    All fields are empty unless the shards have their own ports.
+    These are empty unless the shards have their own ports.
     """
 
     nodes: list[list[Any]] = field(default_factory=list)  # fields of sessions.cluster.cluster.Node

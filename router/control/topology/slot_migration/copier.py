@@ -152,7 +152,7 @@ class Copier:
         """Send a request to a shard while clients are paused, and wait briefly for its reply.
 
         Raises Lost if the request times out, so the migration must start over. Raises Again if
-        there was no time left to send it, so only the pause must be retried.
+        there was no time left to start a read, so only the pause must be retried.
         """
         if not (seconds := self._holds.timeout(HELD_SECONDS_MAX)) and message["op"] == "slots-read":
             # No data is in transit, so the keys copied so far remain valid.

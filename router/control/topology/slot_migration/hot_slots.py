@@ -24,7 +24,7 @@ HOT_SAMPLES_MIN: Final = 16
 GROUP_SAMPLES_MIN: Final = 64
 """A set of hot slots becomes a group once it has appeared in this many more samples."""
 PARTNER_SAMPLES_MIN: Final = 8
-"""A less used slot joins a hot slot if they appear together in this many samples of a window."""
+"""A less used slot joins a hot slot only if they share this many samples of a window."""
 
 
 @dataclass(eq=False, repr=False)
@@ -86,6 +86,7 @@ class HotSlots:
 
         Do nothing if they are all on one shard.
         """
+        # Weighing by traffic keeps a hot slot with the slots that were moved to it earlier.
         shards: Counter[int] = Counter()
         for slot in sorted(slots, key=lambda slot: (-self._slots[slot], slot)):
             shards[self._shard_of(slot)] += self._slots[slot]

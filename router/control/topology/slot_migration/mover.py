@@ -11,6 +11,7 @@ shard (`giver`) to the target shard (`taker`) in four steps:
 4. Resume. All processes receive the new map, and the waiting commands run on the target.
 
 If step 2 or 3 takes too long, clients resume on the source, and both steps are retried later.
+If a shard is late with the last keys, the batch starts over from step 1.
 
 After a crash, the slot map decides. Before the commit, the source still owns the slots, and the
 target's copies are deleted. No save or AOF rewrite runs during a move, because it would contain the

@@ -4,7 +4,7 @@
 2. Rebalancing starts once the most loaded shard has exceeded its share by
    `auto-rebalance-threshold` percent for `auto-rebalance-delay` seconds.
 3. Slots move in small steps, chosen as for `shardctl rebalance`.
-4. It stops only when the excess is well below the threshold, so that a fluctuating load does not
+4. It goes on until the excess is well below the threshold, so that a fluctuating load does not
    move slots back and forth.
 """
 
