@@ -4,8 +4,8 @@ The shard keeps serving clients during the transfer, so the keys must be protect
 locks them, sends them to the target, deletes those that arrived, and then unlocks them. With COPY,
 nothing is deleted, so it just reads all the keys at once.
 
-If the slot is migrating to another shard of this same server, an I/O worker moves the keys instead
-(router/worker/commands/key_moves.py).
+If the slot is migrating and the target is another shard of this same server, an I/O worker moves
+the keys instead (router/worker/commands/key_moves.py).
 """
 
 from __future__ import annotations

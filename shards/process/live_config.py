@@ -24,7 +24,7 @@ class LiveConfig:
     """Applies CONFIG SET to a running shard.
 
     It updates two copies of the configuration. `values` is a dict of all directives. `settings` has
-    only the directives that command handlers read.
+    only the directives that command handlers and periodic jobs read.
     """
 
     def __init__(

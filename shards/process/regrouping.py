@@ -1,7 +1,7 @@
 """Moves keys to their new slots when the key groups change on a running one-shard server.
 
-A key group is a rule that puts all keys with a given prefix in one slot, as a hash tag would.
-Changing the rules therefore changes the slots of existing keys.
+A key group is a rule that gives keys with a given prefix an implied hash tag, fixed or taken from
+the key. Changing the rules therefore changes the slots of existing keys.
 
 The router (router/control/topology/key_groups) sends the shard the new rules, and then asks for one
 short step of work at a time until all keys have moved.

@@ -16,7 +16,7 @@ The two functions work in one of three ways:
   batch, the worker then reruns that request across shards.
 
 Replicas get the client's command, and update the peers themselves. A shard's AOF records only the
-changes to that shard's keys, so replaying it never updates a peer.
+changes to that shard's keys, in a form that does not update peers when it is replayed.
 """
 
 from __future__ import annotations

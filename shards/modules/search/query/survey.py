@@ -5,7 +5,8 @@ round trips can reduce what the shards return:
 
 - Before ranking, a *survey* collects term statistics from all shards. Without them, a shard cannot
   compute final scores, and must return every match that might rank high enough. That is tens of
-  matches for a one-term query, but thousands for a union of ten terms.
+  matches for a one-term query, but thousands for a union of ten terms. With SORTBY, the survey
+  collects the top matches' sort values instead.
 - After ranking, a last round trip loads only the documents of the requested page. Without it, a
   query with a large offset also loads the documents of all earlier pages.
 """
