@@ -90,7 +90,7 @@ class Sources:
     """Gathers the source keys of one command, such as SINTER or ZUNION, on the shard that runs it.
 
     `reduction` says how each shard can combine its own keys before sending them. It is None if they
-    must be sent separately.
+    must be sent separately, or if the command may fail.
     """
 
     def __init__(
@@ -226,8 +226,8 @@ class Sources:
     async def _send_bound(self, targets: dict[int, bytes], beside: list[bytes]) -> None:
         """Copy the source key `self.bound` to other shards, which use it to filter their own keys.
 
-        `targets` maps each of those shards to a key name that is free for temporary results.
-        `beside` lists all source keys on the shard of `self.bound`.
+        `targets` maps each of those shards to one of its keys. That name is free for temporary
+        results on the shard of `self.bound`. `beside` lists all source keys on that shard.
         """
         transaction, bound = self.shards.transaction, self.bound
         shard, _, _, members = self.operands[bound]

@@ -58,7 +58,7 @@ class RoleView:
     def state(self) -> RoleState | None:
         """The server's replication role and status, or None if the router has published none.
 
-        The router publishes them in shared memory.
+        The router publishes them in shared memory. The result is also None if they do not fit.
         """
         if self._bulletin.version[0] != self._version:
             self._version, fields = self._bulletin.read()

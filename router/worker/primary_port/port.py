@@ -307,8 +307,8 @@ class PrimaryPort:
     ) -> bytes:
         """Try to proxy `client` to the server at `route`, and return that server's handshake reply.
 
-        The reply is +OK if proxying has begun, or else an error. Return b"" if there is no reply by
-        `deadline`, if the primary changes, or if the client leaves (`is_present()` is False).
+        The reply is +OK if proxying has begun, or else an error. Return b"" if there is no reply in
+        time, if the primary changes, or if the client leaves (`is_present()` is False).
         """
 
         def is_wanted() -> bool:

@@ -31,9 +31,9 @@ class Declarations:
     def of_block(self, session: Session, calls: list[list[bytes]]) -> int | None:
         """Return the combined command flags, such as WRITE, of the script `calls` in a MULTI.
 
-        WRITE and DENYOOM are set if any script has them, and STALE if all do. Return None if the
-        shards must be asked first. `session` is then resumed once they have replied, and must call
-        this again.
+        WRITE and DENYOOM are set if any script has them, and STALE if all do. Scripts without a
+        shebang are ignored. Return None if the shards must be asked first. `session` is then
+        resumed once they have replied, and must call this again.
         """
         names: set[Name] = set()
 

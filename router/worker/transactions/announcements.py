@@ -34,7 +34,7 @@ def needs_announcement(needs: Needs) -> bool:
     That is the case if it may change a time series' compaction rules, or start a new bucket.
     """
     # A transaction that locks the whole server cannot restart to announce a key later. So it
-    # announces all keys up front, if any series has a compaction rule (`has_marks`).
+    # announces all keys up front, if any series has had a compaction rule (`has_marks`).
     return (bool(needs.announced) or (needs.mode == EXCLUSIVE and has_marks())) and has_joined()
 
 

@@ -59,7 +59,7 @@ KEY_BYTES_MAX: Final = knob("lock-key-bytes", 16 << 10, lowest=16)
 A larger request would delay other traffic on the main link.
 """
 STAGED_BYTES_MIN: Final = 256 << 10
-"""A copied value of at least this size is written to the AOF in pieces, before the commit."""
+"""A copied value of at least this size may be written to the AOF in pieces, before the commit."""
 PIECES_AT_ONCE: Final = 2
 LRU_TICK_MS: Final = 1000
 
