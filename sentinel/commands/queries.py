@@ -73,7 +73,8 @@ async def leader_epoch(service: Service, caller: Caller, args: list[bytes], repl
 
     - `epoch`: the epoch of its latest vote, or the config epoch if that is higher.
     - `sentinels`: how many sentinels it knows, including itself.
-    - `error`: empty, unless a server denies it SHARDIS ELECT, a command needed for failovers.
+    - `error`: empty, unless a server denies it SHARDIS ELECT, which failovers need when
+      min-sync-replicas is set.
     """
     group = group_named(service.state, args[2])
     reply.array(3)

@@ -155,7 +155,7 @@ class Accounts:
             self._logins[slot] = client, user, sha256(password).hexdigest().encode()
 
     def is_revoked(self, slot: int, client: int, user: int) -> bool:
-        """Whether the password that a client logged in with has been removed from its user.
+        """Whether a client logged in with a password that its user no longer accepts.
 
         `slot` is the index of the client's session, not a hash slot. `client` and `user` are the
         IDs of the client and its ACL user.

@@ -137,7 +137,9 @@ class Session:
     @property
     def debugs(self) -> int: ...  # the mode last set by `debug_scripts`
     def debug_scripts(self, how: int) -> None: ...  # 0: NO; 1: YES (roll back); 2: SYNC (commit)
-    reader: Any  # the script debugger or other input consumer during a barrier, or None
+    # The script debugger or other input consumer during a barrier, or None. Its `wake` is called
+    # when input arrives.
+    reader: Any
     def take_input(self) -> bytes: ...
     def release_pushes(self) -> None: ...
     def say(self, data: bytes) -> None: ...  # send data before the running barrier's reply

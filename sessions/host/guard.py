@@ -2,8 +2,9 @@
 
 The router gives such an order while the data is loading, for example.
 
-A period of bad health, such as when a shard is down, is called a fault. Each process detects faults
-for itself (actors/ipc/health), so this works even if the router is stuck.
+A period of bad health, such as when a shard of a replicated server is stuck, is called a fault.
+Each process detects faults for itself (actors/ipc/health), so this works even if the router is
+stuck.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ class TlsAcceptor:
         error and is disconnected.
         """
         stream = None if self.context is None else TlsStream(self.context, connection.fileno())
-        # Only the main port passes no `on_session`. Its clients may use the connections beyond
+        # Only `primary-port` passes `on_session`. Other clients may use the connections beyond
         # maxclients that are kept for replicas and sentinels (sessions/net/reserve).
         is_main_port = on_session is None
         if stream is None or self._admission.admit(connection, is_main_port=is_main_port):
