@@ -112,7 +112,7 @@ def check_triplets(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def mset(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Set several JSON values. If the command fails, none of them is set. O(values)
 
-    A value is skipped if its path neither exists nor can be created. The reply is then null.
+    A value may be skipped, for example if its parent object does not exist. The reply is then null.
     """
     applied: list[bytes] = []
     for number, (key, path, value) in enumerate(validate_triplets(ctx, args, write=True)):

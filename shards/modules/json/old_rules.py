@@ -214,6 +214,6 @@ def log_write(ctx: Context, key: bytes, path: Path, has_repeats: bool = False) -
     Otherwise do nothing, so that the command itself is propagated. `path` must come from
     `path_for_write`. `has_repeats` means that it matched the same value twice.
     """
-    # `path_for_write` leaves `old_steps` set only if another version would match other values.
+    # `path_for_write` leaves `old_steps` set only if another version may match other values.
     if (path.old_steps or has_repeats) and ctx.logs:
         ctx.propagate(result_of(ctx, key, path))

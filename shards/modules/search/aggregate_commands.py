@@ -104,7 +104,7 @@ def merge_parts(args: list[bytes], replies: list[bytes]) -> bytes:
 def needs_rounds(args: list[bytes]) -> bool:
     """Whether an FT.AGGREGATE needs several round trips to the shards instead of one.
 
-    It does if it has a cursor or a large offset, or must gather scoring statistics first.
+    It does if it has a cursor or a large offset, or is cheaper with scoring statistics up front.
     """
     if ROUND_KEYWORDS.isdisjoint(map(bytes.upper, args)):
         return False

@@ -136,7 +136,7 @@ def _select(rows: Rows, *state: Any) -> State:
 
 
 def _first_column(count: int, groups: Rows, values: Column, *others: Column) -> Column:
-    """Return `values`, which has one value per group, with null in place of missing values.
+    """Return `values` (one per group, in group order), with null in place of missing values.
 
     This is the `Reducer.result` function of reducers such as COUNT and MIN, which have nothing left
     to compute. It ignores its other arguments.

@@ -256,7 +256,8 @@ class Catalog:
     def run_slice(self, seconds: float) -> bool:
         """Do a little background work, such as indexing keys. Return whether work remains.
 
-        Each kind of work may take about `seconds`, so the whole call can take a few times that.
+        Call this outside any command. Each kind of work may take about `seconds`, so the whole call
+        can take a few times that.
         """
         has_more = self.follower.run_slice(seconds)
         touched, until = self.follower.touched, monotonic() + seconds
