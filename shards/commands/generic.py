@@ -167,7 +167,7 @@ def copy_for_redis(ctx: Context, request: bytes) -> tuple[list[bytes], int] | No
     """Return a RESTORE to replicate instead of `request`, a COPY (in RESP) that has just run.
 
     A Redis replica cannot COPY some module types. For those, return (RESTORE command, database to
-    run it in). For all other types, return None.
+    run it in). For all other types, or if replication is off, return None.
     """
     args = decode(request)
     database = copy_options(args, ctx.databases, ctx.database).database

@@ -311,8 +311,8 @@ def copies(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
         budget  stop copying once this many bytes have been copied
         unread  how many of the first keys have values that the commands never read
-        groups  "", or a one-byte group number per key. The keys of a group are only used together,
-                as in one PFCOUNT, so they may be merged into a single copy.
+        groups  "", or a byte per key for its group, if any (protocol/probes). A group's keys are
+                only used together, as in one PFCOUNT, so they may be merged into a single copy.
 
     The reply is one string: a byte of flags for each key (see protocol/probes), then the copies. A
     large key is only flagged, and not copied.
@@ -387,9 +387,9 @@ def order(ctx: Context, args: list[bytes], reply: Reply) -> None:
     Requests are identified by their server-wide sequence numbers. The reply has three integers,
     each 0 if there is no such request:
 
-    1. The number of the first request that is waiting for this transaction's locks.
+    1. A lower bound on the number of the first request that waits for this transaction's locks.
     2. The number of the last request that used any of the keys.
-    3. The time of the first waiting request, in Unix ms.
+    3. The time of the first waiting request, in Unix ms, or 0 if that is not fixed yet.
 
     O(keys + waiting requests)
     """

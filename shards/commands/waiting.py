@@ -104,8 +104,8 @@ def expect(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def unblock(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Remove a blocked client from this shard's wait queues, unless it has data to read. O(keys)
 
-    The client is the one that the current transaction queued, and the arguments are its keys. Reply
-    0 if it was removed. Reply 1 if it stays, because a key exists or it has already been woken.
+    The client is the one that the current transaction queued. Reply 0 if it was removed. Reply 1 if
+    it stays, because one of the given keys exists or it has already been woken.
     """
     id, serving = ctx.transaction.id, ctx.serving
     stays = serving.is_reserving(id) or serving.has_any(ctx.database, args[1:])

@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Recovered:
-    """What a shard learns by replaying its AOF, such as the transactions that it must redo."""
+    """What a shard learns from crash recovery, such as the transactions that it must redo."""
 
     generation: Generation | None = None
     is_released: bool = False  # the AOFs are in a format that does not record the slot map
