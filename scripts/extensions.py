@@ -218,7 +218,10 @@ def _digest(*inputs: object) -> str:
 
 
 def translate(module: str, sources: dict[str, str], directives: dict[str, Any]) -> None:
-    """Run Cython on these texts, and write the C file beside the .pyx."""
+    """Translate `module` to C with Cython, and write the C file beside its .pyx.
+
+    Cython reads the texts in `sources`, {path: text}, instead of the files on disk.
+    """
     from Cython.Build import cythonize
     from Cython.Compiler import Main
 

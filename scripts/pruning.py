@@ -32,7 +32,10 @@ class Statement(NamedTuple):
 
 
 class Pruner:
-    """Reads each file once, so all extensions of a build see the same declarations."""
+    """Removes the unused declarations from the .pxd files that an extension cimports.
+
+    Each file is read once, so all extensions of a build see the same version of it.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -40,7 +43,10 @@ class Pruner:
         self._statements: dict[str, list[Statement]] = {}
 
     def sources(self, module: str) -> dict[str, str]:
-        """The text of every file needed to translate a module, by relative path."""
+        """Return {path: text} for each file that Cython needs to translate `module` to C.
+
+        The module's own files are complete. Cimported .pxd files keep only what it uses.
+        """
         stem = module.replace(".", "/")
         own = {path: text for path in (f"{stem}.pyx", f"{stem}.pxd") if (text := self._read(path))}
         used = {"*", *WORD.findall("\n".join(own.values()))}

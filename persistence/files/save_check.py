@@ -29,7 +29,7 @@ SKEW_SECONDS_MAX: Final = 60
 
 
 def name_key(name: str) -> str:
-    """Percent-encode a dbfilename, so that it is one word in the manifest."""
+    """Percent-encode a dbfilename, so that it can be stored as one word in shards.manifest."""
     return quote(os.fsencode(name), safe="") or "/"
 
 

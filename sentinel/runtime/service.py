@@ -48,7 +48,7 @@ class Service(Barriers):
     """
 
     def __init__(self, system: System) -> None:
-        """Set up the session layer for the sentinel's clients. Raises RenameError."""
+        """Prepare to serve clients. Raises RenameError for an invalid `rename-command` line."""
         super().__init__(asyncio.get_running_loop())
         self.system, self.state = system, system.state
         self.config, self.settings = system.config, system.config.values

@@ -1,4 +1,7 @@
-"""Random numbers, time and iteration order behave as in Redis, in any process that runs Lua."""
+"""Tests that a Lua script gets the same results whether a worker or a shard runs it.
+
+This covers random numbers, the time, and the order of the elements of a hash or set.
+"""
 
 from __future__ import annotations
 

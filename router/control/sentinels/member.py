@@ -171,9 +171,9 @@ class Member:
             logger.warning("The handover timed out")
 
     async def _take_role(self) -> str:
-        """Become the primary or a replica, according to which primary the sentinels name.
+        """Try to become the primary or a replica, according to which primary the sentinels name.
 
-        Return why this server has to keep waiting for its role, or "" if there is no reason.
+        If the role cannot be decided yet, return the reason. Otherwise return "".
         """
         replication, before = self._replication, self._replication.primary
         views = list((await self.queries.views()).values())

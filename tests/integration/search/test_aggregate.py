@@ -1,4 +1,4 @@
-"""FT.AGGREGATE, its cursors and vector queries through a server."""
+"""Tests FT.AGGREGATE, cursors and vector queries against a running server."""
 
 from __future__ import annotations
 

@@ -91,7 +91,11 @@ class Colocator:
         logger.info("auto-unite: moving hot slots %s to shard %d", strays, target)
 
     def _review_last(self) -> None:
-        """Back off if the last `auto-unite` move failed, or else pin its slots where they are."""
+        """Act on the outcome of the last slot move that `auto-unite` started.
+
+        If it failed, delay the next one. Otherwise, keep its slots from moving again for
+        STAYS_SECONDS.
+        """
         if self._last is None:
             return
         (job, group), self._last = self._last, None

@@ -160,9 +160,9 @@ class Group:
         return Groups(len(firsts), keys, condensed)
 
     def accumulate(self, parts: Iterable[Groups], budget: Budget) -> Groups:
-        """Merge a stream of partial GROUPBY results into one.
+        """Merge a stream of partial GROUPBY results into one, in linear time.
 
-        Pending parts are merged whenever their size has doubled, so the total time is linear.
+        Parts are buffered, and merged once the buffer is twice the size of the last merged result.
         """
         pending: list[Groups] = []
         held = 0
