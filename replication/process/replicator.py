@@ -467,6 +467,7 @@ class Replicator(Worker):
         facts = (
             (link.state, link.failover, link.primary_port),
             (len(replicas.all), replicas.good_count, replicas.relays, self._is_unused),
+            (replicas.sends_snapshot, [replica.state for replica in replicas.counted]),
             replicas.follower_seen_ms,
         )
         if facts != self._reported and self.control is not None:

@@ -25,7 +25,7 @@ def simulated_time(monkeypatch):
 
     def use(clock):
         create(clock)
-        time.monotonic = lambda: clock.now_us / 1e6
+        time.monotonic = time.time = lambda: clock.now_us / 1e6
         time.perf_counter = itertools.count(0, WORK_SECONDS).__next__
 
     monkeypatch.setattr(Clock, "__init__", use)

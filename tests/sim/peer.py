@@ -23,8 +23,8 @@ CONTINUE = re.compile(rb"\+CONTINUE (\w+)\r\n")
 
 
 class ModelReplica(asyncio.Protocol):
-    def __init__(self, *, sync: bool = False) -> None:
-        self.sync = sync
+    def __init__(self, *, sync: bool = False, is_backup: bool = False) -> None:
+        self.sync, self.is_backup = sync, is_backup
         self.data: Counter[str] = Counter()
         self.replid, self.offset = "?", -2
         self.full_syncs = self.getacks = 0
@@ -35,7 +35,9 @@ class ModelReplica(asyncio.Protocol):
         reply = server.result_of(server.admin([b"PSYNC", b"?", b"-1"], {}))
         if reply.startswith(b"-"):
             return reply
-        handshake = Handshake("peer", PORT, eof=True, psync2=True, sync=self.sync)
+        handshake = Handshake(
+            "peer", PORT, eof=True, psync2=True, sync=self.sync, is_backup=self.is_backup
+        )
         request = SyncRequest(1, "peer", handshake, self.replid, self.offset + 1)
         self.loop, self.is_online = server.loop, False
         self.input, self.scanner, self.unit = b"", Scanner(), []

@@ -71,6 +71,19 @@ def test_a_replica_that_stalls_in_a_full_sync_is_dropped_and_blocks_nobody(serve
     assert server.replicator.replicas.stats.limit_disconnections == 1
 
 
+@pytest.mark.parametrize("is_backup", [False, True])
+def test_the_router_learns_that_a_full_sync_has_ended_without_asking(server, is_backup):
+    """Regression: its cached status kept showing a backup's sync, which blocked every resize."""
+    server.replicator.settings["repl-diskless-sync-delay"] = 0
+    handle, replica = server.replication.replicator, ModelReplica(is_backup=is_backup)
+    replica.attach(server)
+    server.run_until(lambda: handle.status.sends_snapshot)
+    server.run_until(lambda: replica.is_online)
+    server.sleep(SECOND_US)
+    assert not handle.status.sends_snapshot
+    assert [one.state for one in handle.status.replicas] == ["online"] * (not is_backup)
+
+
 def test_failover_waits_for_writes_in_flight_and_in_the_rings(
     server: Server, replica: ModelReplica
 ) -> None:
