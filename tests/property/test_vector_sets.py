@@ -369,7 +369,7 @@ def test_bad_input_changes_nothing(shard, command, error):
 
 @pytest.fixture(scope="module")
 def large():
-    """A pair: a shard that holds two large vector sets, and that shard's RDB file as bytes.
+    """A pair: the digest of a dataset with two large vector sets, and its RDB file as bytes.
 
     The sets are large enough that the incremental RDB loader pauses partway through them.
     """
@@ -377,7 +377,7 @@ def large():
     fill(shard, Random(0), 200, 1024, "NOQUANT", "EF", 4)
     for command in (("COPY", "k", "j"), ("PEXPIREAT", "k", 2**42), ("SET", "other", 1)):
         query(shard, *command)
-    return shard, save(shard.keyspace)
+    return digest(shard), save(shard.keyspace)
 
 
 def test_a_full_sync_pauses_in_a_large_set_and_may_end_there(large, monkeypatch):
@@ -389,7 +389,7 @@ def test_a_full_sync_pauses_in_a_large_set_and_may_end_there(large, monkeypatch)
     pauses = sum(iter(lambda: follower.stage(b"", is_last=True), False))
     assert follower.answer({"step": "commit", "libraries": []}) == 3
     assert pauses > 20
-    assert digest(shard) == digest(large[0])
+    assert digest(shard) == large[0]
     shard.keyspace.check()
 
 
@@ -399,7 +399,7 @@ def test_an_aof_rewrite_converts_a_large_set_in_pieces(large, shard):
     for command in replies(b"".join(pieces)):
         if (words := decode(command))[0] != b"SELECT":
             assert shard.call(*words) == b"+OK\r\n"
-    assert digest(shard) == digest(large[0])
+    assert digest(shard) == large[0]
     assert shard.call("PEXPIRETIME", "k") == b":%d\r\n" % 2**42
 
 
