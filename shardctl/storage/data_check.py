@@ -14,6 +14,7 @@ from persistence.aof.manifest import ManifestError
 from persistence.aof.parts import LogError, whole_until
 from persistence.aof.recovery import plan_recovery, scan_all, stored_slot_map
 from persistence.aof.repair import FOLDER_PREFIX, PENDING
+from persistence.aof.scanner import Scanner
 from persistence.aof.stored import unfinished_change
 from persistence.directory import Names, expected_logs, validate
 from persistence.files import replacement, slot_files, snapshot_set
@@ -66,18 +67,24 @@ def _recovery_warnings(root: Path, names: Names) -> list[str]:
         return [f"{pending[0]} marks an unfinished recovery. A start resumes it"]
     logs = [(log, names.read_manifest(log)) for log in expected_logs(root, names, 0)]
     logs = [(log, manifest) for log, manifest in logs if manifest.parts]
-    if not logs and (single := root / names.appendfilename).is_file():  # from Redis before 7.0
-        _check_base(single)
+    torn = []
+    single = root / names.appendfilename  # from Redis before 7.0
+    if not logs and single.is_file() and _is_torn(single):
+        torn.append(single.name)
     for log, manifest in logs:
-        if manifest.base is not None:
-            path = log / manifest.base.name
-            _check_base(path if path.exists() else root / path.name)  # not yet moved into `log`
+        if manifest.base is None:
+            continue
+        path = log / manifest.base.name
+        if _is_torn(path if path.exists() else root / path.name):  # not yet moved into `log`
+            if manifest.increments:  # only the last file may end with an incomplete write
+                raise BackupError(f"{path} is truncated")
+            torn.append(path.name)
     scanned = scan_all(logs)
+    torn += [log.name for log in scanned if log.is_torn]
     warnings = [
-        f"{log.name} ends with an incomplete write. A start drops it with 'aof-load-truncated "
-        "yes', and otherwise fails"
-        for log in scanned
-        if log.is_torn
+        f"{name} ends with an incomplete write. A start drops it with 'aof-load-truncated yes', "
+        "and otherwise fails"
+        for name in torn
     ]
     if len(logs) < 2:
         return warnings
@@ -90,9 +97,17 @@ def _recovery_warnings(root: Path, names: Names) -> list[str]:
     ]
 
 
-def _check_base(path: Path) -> None:
-    """Raise BackupError unless an AOF base file's RDB data loads and its commands are complete."""
+def _is_torn(path: Path) -> bool:
+    """Return whether an AOF base file ends with an incomplete command.
+
+    Raises BackupError if its RDB data cannot be loaded, or its commands are malformed.
+    """
     start = check_rdb(path, path) if path.suffix == ".rdb" or is_rdb(path) else 0
     with mapped(path) as data, memoryview(data)[start:] as commands:
-        if (end := start + whole_until(commands)) < len(data):
-            raise BackupError(f"{path} is corrupt or truncated at offset {end}")
+        if (end := start + whole_until(commands)) == len(data):
+            return False
+    rest = Scanner([path], 1, end)
+    rest.read_all()
+    if rest.damage:
+        raise BackupError(f"{path} is corrupt at offset {end}")
+    return True

@@ -32,13 +32,11 @@ def write_aof(directory, kind):
     return base, incr
 
 
-@pytest.mark.parametrize("kind", ["rdb", "commands", "preamble", "single file", "snapshot"])
+@pytest.mark.parametrize("kind", ["rdb", "commands", "preamble", "snapshot"])
 def test_a_truncated_base_file_or_snapshot_is_an_error(tmp_path, kind):
     if kind == "snapshot":
         save(tmp_path, merged=False)
         path = tmp_path / "shard-1/dump.rdb"
-    elif kind == "single file":
-        (path := tmp_path / NAME).write_bytes(SET)
     else:
         path, _ = write_aof(tmp_path, kind)
     code, text = doctor(tmp_path)
@@ -56,6 +54,26 @@ def test_a_truncated_base_file_or_snapshot_is_an_error(tmp_path, kind):
 )
 def test_the_incr_file_of_a_single_shard_is_checked(tmp_path, data, code, words):
     write_aof(tmp_path, "rdb")[1].write_bytes(data)
+    found, text = doctor(tmp_path)
+    assert found == code
+    assert words in text
+
+
+@pytest.mark.parametrize("has_preamble", [False, True])
+@pytest.mark.parametrize(
+    ("data", "code", "words"),
+    [
+        (SET, 0, "No problems found"),
+        (SET + SET[:-10], 0, "incomplete write"),
+        (SET + b"?" + SET, 1, "corrupt at offset"),
+    ],
+)
+def test_a_single_file_aof_may_be_torn_but_not_corrupt(tmp_path, has_preamble, data, code, words):
+    """By default the server drops a torn last write, so it is no reason to restore a backup."""
+    if has_preamble:
+        write_rdb(tmp_path / NAME)
+    with (tmp_path / NAME).open("ab") as file:
+        file.write(data)
     found, text = doctor(tmp_path)
     assert found == code
     assert words in text
