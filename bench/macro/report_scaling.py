@@ -84,7 +84,7 @@ class Report:
         ]
         return (
             f"**Emulated, not measured:** with {_clients(clients)}, the mean ratio to Redis "
-            f"without I/O threads is {', '.join(figures)}. Fewer clients gain much less."
+            f"without I/O threads is {', '.join(figures) or 'unknown'}."
         )
 
     def svg(self) -> str:
