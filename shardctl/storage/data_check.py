@@ -70,7 +70,7 @@ def _recovery_warnings(root: Path, names: Names) -> list[str]:
     torn = []
     single = root / names.appendfilename  # from Redis before 7.0
     if not logs and single.is_file() and _is_torn(single):
-        torn.append(single.name)
+        torn.append(single)
     for log, manifest in logs:
         if manifest.base is None:
             continue
@@ -78,13 +78,13 @@ def _recovery_warnings(root: Path, names: Names) -> list[str]:
         if _is_torn(path if path.exists() else root / path.name):  # not yet moved into `log`
             if manifest.increments:  # only the last file may end with an incomplete write
                 raise BackupError(f"{path} is truncated")
-            torn.append(path.name)
+            torn.append(path)
     scanned = scan_all(logs)
     torn += [log.name for log in scanned if log.is_torn]
     warnings = [
-        f"{name} ends with an incomplete write. A start drops it with 'aof-load-truncated yes', "
+        f"{path} ends with an incomplete write. A start drops it with 'aof-load-truncated yes', "
         "and otherwise fails"
-        for name in torn
+        for path in torn
     ]
     if len(logs) < 2:
         return warnings
