@@ -6,11 +6,12 @@ from persistence.rdb.core_types cimport CoreType, core_type
 from persistence.rdb.encode cimport RDB_STRING, Compression, encode_length, encode_string
 from persistence.rdb.exact cimport RDB_MODULE_EXACT
 from persistence.rdb.module_format cimport MODULE_END, RDB_MODULE
+from persistence.rdb.module_ids cimport value_id
 from protocol.buffer cimport Buffer, buffer_append
 from shards.keyspace.entry cimport Entry, entry_encoding, entry_pointer, entry_string, entry_type
 from shards.types.datatype cimport DataType, Encoder
 from shards.types.kinds cimport TYPE_STRING
-from shards.types.registry cimport data_types, module_id
+from shards.types.registry cimport data_types
 
 cdef const DataType *TYPES = data_types()
 
@@ -36,7 +37,7 @@ cdef void encode_as(Buffer *out, const Entry *entry, uint8_t type,
         encode_string(out, data, n, compress)
         return
     if is_module:
-        encode_length(out, module_id(entry_type(entry)))
+        encode_length(out, value_id(entry_type(entry), entry_pointer(entry)))
     TYPES[<int>entry_type(entry)].encode(&encoder, entry_pointer(entry))
     if is_module:
         encode_length(out, MODULE_END)

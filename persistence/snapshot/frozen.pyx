@@ -8,6 +8,7 @@ from persistence.rdb.core_types cimport CoreType
 from persistence.rdb.encode cimport COMPRESS_NOT, Compression, encode_length
 from persistence.rdb.hash_ttls cimport WRITTEN_BASE, has_base
 from persistence.rdb.module_format cimport MODULE_END
+from persistence.rdb.module_ids cimport value_id
 from persistence.rdb.rdb cimport RdbWriter, write_label
 from persistence.rdb.values cimport rdb_type
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -19,7 +20,7 @@ from shards.memory.blob cimport BLOB_PART_BYTES, Blob, blob_references, blob_rel
 from shards.types.datatype cimport DataType, Encoder
 from shards.types.idtree cimport Id
 from shards.types.kinds cimport ENCODING_LISTPACK, TYPE_STRING
-from shards.types.registry cimport data_types, module_id
+from shards.types.registry cimport data_types
 
 cdef enum:
     COPIED = 1                  # the tag of a part that is a PartCopy; parts are aligned
@@ -222,7 +223,7 @@ cdef uint64_t frozen_length(const Frozen *frozen) noexcept nogil:
     if frozen.type == TYPE_STRING:
         return (<const Blob *>frozen.structure).length
     if frozen.core == NULL:
-        return module_id(frozen.type)
+        return value_id(frozen.type, frozen.structure)
     return frozen.core.leading_count(frozen.structure)
 
 

@@ -3,9 +3,12 @@
 cimport cython
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 
+from protocol.link_usage cimport find_usage
 from protocol.native cimport likely, prefetch
 from protocol.slots cimport SLOTS
-from shards.keyspace.entry cimport Entry, entry_expire_ms, entry_key
+from shards.keyspace.entry cimport (
+    Entry, entry_expire_ms, entry_key, entry_pointer, entry_set_lru, entry_type,
+)
 from shards.keyspace.fenwick cimport fenwick_find, fenwick_next
 from shards.keyspace.keyspace cimport Keyspace
 from shards.keyspace.store cimport (
@@ -15,6 +18,7 @@ from shards.keyspace.store cimport (
 from shards.keyspace.table cimport (
     Table, bucket_entry, table_find_bits, table_knows_homes, table_neighbours, table_prefetch,
 )
+from shards.types cimport naming
 
 cdef enum:
     TRIES_MAX = 4               # before all keys are taken to be locked
@@ -124,10 +128,9 @@ cdef class Evictor:
             return 0
         if self.by_ttl:
             return INT64_MAX - entry_expire_ms(entry)
-        if self.store.lfu:
-            return 255 - store_frequency(self.store, entry)
-        cdef int64_t last_used = self.store.now_ms // 1000 - store_idle_seconds(self.store, entry)
-        return <uint64_t>INT64_MAX - <uint64_t>last_used
+        if likely(naming.naming_hooks[<int>entry_type(entry)].source == NULL):
+            return disuse(self.store, entry)
+        return min(disuse(self.store, entry), disuse_of_source(self.store, entry))
 
     cdef bint _draw(self) noexcept:
         """Draw keys of each database, and offer them to the pool; whether there are any."""
@@ -223,6 +226,27 @@ cdef class Evictor:
         assert self.count <= CANDIDATES_MAX
         for i in range(1, self.count):
             assert self.pool[i - 1].score <= self.pool[i].score
+
+
+cdef inline uint64_t disuse(const Store *store, const Entry *entry) noexcept nogil:
+    """A key's score under an LRU or LFU policy."""
+    if store.lfu:
+        return 255 - store_frequency(store, entry)
+    cdef int64_t last_used = store.now_ms // 1000 - store_idle_seconds(store, entry)
+    return <uint64_t>INT64_MAX - <uint64_t>last_used
+
+
+cdef uint64_t disuse_of_source(const Store *store, const Entry *entry) noexcept nogil:
+    """The score of the key that feeds this one, as of its last write, or the highest score."""
+    cdef Entry stand_in = entry[0]
+    cdef uint32_t usage
+    cdef size_t n
+    cdef const char *source = naming.naming_hooks[<int>entry_type(entry)].source(
+        entry_pointer(entry), &n)
+    if source == NULL or not find_usage(source, n, &usage):
+        return INT64_MAX
+    entry_set_lru(&stand_in, usage)
+    return disuse(store, &stand_in)
 
 
 cdef inline bint wins_tie(Evictor evictor, const Entry *entry) noexcept:

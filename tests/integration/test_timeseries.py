@@ -305,6 +305,35 @@ def test_a_destination_has_keyspace_events(server, client):
     assert events == [b"ts.create", b"ts.createrule:dest", b"ts.add:dest", b"ts.deleterule:dest"]
 
 
+@pytest.mark.parametrize("how", ["pipeline", "madd", "exec", "script"])
+def test_the_event_of_a_destination_precedes_that_of_its_source(server, client, how):
+    link(client)
+    ask(client, "CONFIG", "SET", "notify-keyspace-events", "Ed")
+    with server.client() as listener:
+        ask(listener, "PSUBSCRIBE", "__keyevent@0__:ts.*")
+        client.pipeline(write_as(how, [(SOURCE, time, 1) for time in (1, 11, 12, 21)]))
+        ask(client, "TS.INCRBY", SOURCE, 1, "TIMESTAMP", 31)
+        keys = [message.split()[-1].decode() for message in listener.read_replies(11)]
+    ask(client, "CONFIG", "SET", "notify-keyspace-events", "")
+    closing = [NEAR, FAR, SOURCE]
+    assert keys == [SOURCE, *closing, SOURCE, *closing, *closing]
+
+
+def test_eviction_spares_the_destinations_of_busy_series_on_other_shards(own_server):
+    options = ("--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0")
+    with own_server(shards=2, extra=options).client() as client:
+        for n in range(20):
+            run(client, f"TS.CREATE {SOURCE}{n}; TS.CREATE {FAR}{n}")
+            run(client, f"TS.CREATERULE {SOURCE}{n} {FAR}{n} AGGREGATION sum 1000")
+        client.pipeline([["TS.ADD", f"{SOURCE}{n}", at, 1] for at in range(99) for n in range(20)])
+        client.pipeline([["SET", key, "x" * 10_000] for key in range(1000)])
+        client.pipeline([["STRLEN", key] for key in range(1000)] * 30)
+        used = ask(client, "INFO", "memory").partition(b"used_memory:")[2].split()[0]
+        ask(client, "CONFIG", "SET", "maxmemory", int(used) - 5_000_000)
+        until(lambda: int(ask(client, "DBSIZE")) < 700)
+        assert len(ask(client, "KEYS", f"{FAR}*")) == 20
+
+
 def test_rules_survive_replication_the_aof_its_rewrite_and_a_resize(own_server, tmp_path):
     options = ("--appendonly", "yes", "--aof-use-rdb-preamble", "no", "--dir", str(tmp_path))
     policy = ("--ts-compaction-policy", "max:10m:0m;count:1s:1h", "--repl-diskless-sync-delay", "0")

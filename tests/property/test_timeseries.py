@@ -12,6 +12,7 @@ from persistence.rdb.dump import as_restore
 from persistence.snapshot.snapshot import Snapshot
 from protocol.links import renew_marks
 from shards.execution.undo.undo import Undo
+from shards.keyspace.eviction import Evictor
 from shards.migration.sizing import measure_slot
 from tests.property.test_bloom import damaged
 from tests.property.test_moving_values import Logged, digests
@@ -254,3 +255,81 @@ def test_the_largest_chunk_that_can_be_restored_may_still_grow():
     replay(shard, b"".join(add % (10**6 + n) for n in range(size // 16)))
     ask(shard, "TS.ADD", "key", 0, 1)
     assert call_in(shard.context, *as_restore(shard.context, b"key")[:4], "REPLACE") == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("seed", range(scaled(2, 20)))
+def test_counting_nan_does_not_change_the_other_aggregators(seed):
+    draw, shard = Random(seed), Shard()
+    ask(shard, "TS.CREATE", "key", "CHUNK_SIZE", 48)
+    for time in sorted(draw.sample(range(400), 60)):
+        ask(shard, "TS.ADD", "key", time, draw.choice(["nan", draw.randrange(50)]))
+    for _ in range(100):
+        start, end = sorted(draw.sample(range(420), 2))
+        name, options = draw.choice(["twa", "last", "sum"]), draw.choice([[], ["EMPTY"]])
+        query = [draw.choice(["TS.RANGE", "TS.REVRANGE"]), "key", start, end, "AGGREGATION"]
+        alone = ask(shard, *query, name, 10, *options)
+        both = {row[0]: row[1] for row in ask(shard, *query, f"{name},countall", 10, *options)}
+        assert [[time, both[time]] for time, _ in alone] == alone, (query, name, options)
+
+
+def test_twa_interpolates_past_nan_at_the_ends_of_the_range():
+    shard = Shard()
+    for sample in ((0, 0), (8, "nan"), (15, 15), (22, "nan"), (30, 30)):
+        ask(shard, "TS.ADD", "key", *sample)
+    assert samples(shard, "TS.RANGE", "key", 10, 20, "AGGREGATION", "twa", 10)[0] == (10, 15)
+    assert samples(shard, "TS.RANGE", "key", 10, 18, "AGGREGATION", "twa", 10) == [(10, 14)]
+
+
+def test_the_limit_on_empty_buckets_counts_each_series():
+    shard, query = Shard(), ["-", "+", "AGGREGATION", "sum", 60, "EMPTY", "FILTER", "a=b"]
+    for key in range(800):
+        ask(shard, "TS.ADD", key, 0, 1, "LABELS", "a", "b")
+        ask(shard, "TS.ADD", key, 86_399, 1)
+    ((_, _, rows),) = ask(shard, "TS.MRANGE", *query, "GROUPBY", "a", "REDUCE", "sum")
+    assert (len(rows), rows[0], rows[1]) == (1440, [b"0", b"800"], [b"60", b"0"])
+    ask(shard, "TS.ADD", 0, 60 * 1_000_002, 1)
+    ask(shard, "TS.DEL", 0, 1, 86_399)
+    assert b"more than 1000000 empty buckets" in shard.call("TS.MRANGE", *query)
+
+
+@pytest.mark.parametrize(
+    ("aggregator", "version"), [("count", 8), ("countnan", 9), ("countall", 9)]
+)
+@pytest.mark.parametrize("frozen_bytes_min", [1, 1 << 30])
+def test_a_series_has_the_oldest_encoding_that_holds_its_rules(
+    aggregator, version, frozen_bytes_min
+):
+    shard, pieces = with_rules(), []
+    ask(shard, "TS.CREATE", "counts")
+    ask(shard, "TS.CREATERULE", "key", "counts", "AGGREGATION", aggregator, 10)
+    ask(shard, "TS.MADD", "key", 1, "nan", "key", 2, 5)
+    linked, before = as_restore(shard.context, b"key")[3], digest(shard)
+    assert (linked[9], ask(shard, "DUMP", "key")[9]) == (version, 8)  # the end of the module ID
+    snapshot = Snapshot(shard.keyspace, pieces.append, frozen_bytes_min=frozen_bytes_min)
+    ask(shard, "TS.DELETERULE", "key", "counts")
+    assert snapshot.step(0)
+    assert b"\x03key" + linked[1:10] in b"".join(pieces)
+    assert digest(load(b"".join(pieces))) == before
+
+
+@pytest.mark.parametrize("policy", [b"allkeys-lru", b"allkeys-lfu"])
+def test_a_destination_is_evicted_no_sooner_than_its_source(policy):
+    shard = Shard()
+    shard.keyspace.lfu, shard.keyspace.lfu_log_factor = policy.endswith(b"lfu"), 0
+    shard.keyspace.lfu_decay_minutes = 1
+    evictor = Evictor(shard.keyspace)
+    evictor.configure(policy, 10)
+    for name in (*(f"busy{n}" for n in range(20)), *(f"idle{n}" for n in range(20))):
+        ask(shard, "TS.CREATE", f"{name}:sum")
+        ask(shard, "TS.CREATE", name)
+        ask(shard, "TS.CREATERULE", name, f"{name}:sum", "AGGREGATION", "sum", 10**9)
+        ask(shard, "TS.ADD", name, 0, 1)
+    shard.now_ms += 600_000
+    for n in range(400):
+        ask(shard, "SET", f"cached{n}", 1)
+    for time in range(1, 30):
+        shard.now_ms += 1000
+        ask(shard, "TS.MADD", *(word for n in range(20) for word in (f"busy{n}", time, 1)))
+    for _ in range(300):
+        assert evictor.evict()
+    assert (len(ask(shard, "KEYS", "busy*")), ask(shard, "KEYS", "idle*")) == (40, [])

@@ -7,12 +7,14 @@ commands that peers.py delivers. The caller has called `before_rules`.
 from libc.stdint cimport int64_t
 
 from shards.modules.timeseries.chunk cimport Sample
-from shards.modules.timeseries.series cimport Series
+from shards.modules.timeseries.series cimport Rule, Series
 
 # Whether a sample at this time may cause outputs. O(rules)
 cdef bint may_output(const Series *series, int64_t time) noexcept nogil
 # The sample is the new last one. O(rules)
 cdef int after_append(Series *series, Sample sample, list outputs) except -1
+# Make the bucket of the last sample the open one. O(samples in it)
+cdef void reopen(const Series *series, Rule *rule) noexcept nogil
 # O(samples in each rule's bucket)
 cdef int after_upsert(Series *series, int64_t time, list outputs) except -1
 # `end` is at most the previous last time. O(samples in three buckets of each rule)

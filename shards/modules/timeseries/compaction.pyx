@@ -103,7 +103,6 @@ cdef bint compute(const Series *series, uint32_t kind, Bucket bucket,
 
 
 cdef void reopen(const Series *series, Rule *rule) noexcept nogil:
-    """Make the bucket of the last sample the open one."""
     cdef Bucket bucket = bucket_at(rule, max(last_time(series), 0))
     rule.bucket = start_of(bucket)
     if not compute(series, rule.state.kind, bucket, &rule.state):

@@ -17,13 +17,14 @@ from protocol.native cimport load32
 from shards.memory.allocation cimport Pool
 from shards.modules.timeseries cimport series as structure
 from shards.modules.timeseries.aggregate cimport (
-    AVG, COUNT_ALL, FIRST, MAX, MIN, RANGE, STD_P, TWA, VAR_S, Aggregate, reset,
+    AVG, COUNT_ALL, COUNT_NAN, FIRST, MAX, MIN, RANGE, STD_P, TWA, VAR_S, Aggregate, reset,
 )
 from shards.modules.timeseries.chunk cimport NO_WINDOW, PLAIN_BITS, Chunk, Sample, words_of
 from shards.modules.timeseries.series cimport (
     LABELS, LINKS, NAME, NO_BUCKET, POLICY_BLOCK, POLICY_SUM, Bytes, Links, Options, Rule, Series,
-    chunk_at, field_bytes, last_sample, links_of, load_chunk, read_chunk, retained_from, rules_in,
-    series_check, series_copy, series_free, series_new, series_publish, series_revert, set_field,
+    chunk_at, field_bytes, last_sample, links_of, load_chunk, read_chunk, retained_from, rule_count,
+    rules_in, series_check, series_copy, series_free, series_new, series_publish, series_revert,
+    set_field,
 )
 from shards.types cimport naming
 from shards.types.datatype cimport DataType, Decoder, Encoder
@@ -75,7 +76,17 @@ cdef void save_source(Encoder *encoder, const Links *links) noexcept nogil:
         save_string(encoder, rules_in(links) + links.rules, links.source_bytes - 1)
 
 
-cdef void save_rules(Encoder *encoder, const Links *links) noexcept nogil:
+cdef uint32_t version_for(const void *value) noexcept nogil:
+    """The older one if possible. Redis before 8.6 would crash on a countnan or countall rule."""
+    cdef const Series *series = <const Series *>value
+    cdef uint32_t i
+    for i in range(0 if naming.omits_links else rule_count(series)):
+        if rules_in(links_of(series))[i].state.kind >= COUNT_NAN:
+            return VERSION_WITH_NAN
+    return VERSION_WITH_IGNORE
+
+
+cdef void save_rules(Encoder *encoder, const Links *links, uint32_t version) noexcept nogil:
     cdef uint32_t count = links.rules if links != NULL else 0, i
     cdef const Rule *rule
     save_unsigned(encoder, count)
@@ -86,6 +97,8 @@ cdef void save_rules(Encoder *encoder, const Links *links) noexcept nogil:
         save_unsigned(encoder, rule.alignment)
         save_unsigned(encoder, rule.state.kind)
         save_unsigned(encoder, rule.bucket)
+        if version >= VERSION_WITH_NAN:
+            save_unsigned(encoder, rule.bucket != NO_BUCKET)
         save_state(encoder, &rule.state)
 
 
@@ -142,7 +155,7 @@ cdef void save_header(Encoder *encoder, const Series *series) noexcept nogil:
     save_unsigned(encoder, options.ignored_interval)
     save_double(encoder, options.ignored_change)
     save_labels(encoder, &series.fields[<int>LABELS])
-    save_rules(encoder, links)
+    save_rules(encoder, links, version_for(series))
     save_unsigned(encoder, max(series.count, <uint32_t>1))
     if series.count == 0:       # Redis always has a chunk
         memset(&empty, 0, sizeof(empty))
@@ -390,7 +403,7 @@ cdef bytes contents(const void *value):
     save_double(&encoder, series.options.ignored_change)
     save_labels(&encoder, &series.fields[<int>LABELS])
     save_source(&encoder, links_of(series))
-    save_rules(&encoder, links_of(series))
+    save_rules(&encoder, links_of(series), VERSION_WITH_IGNORE)
     cdef Buffer samples = Buffer(NULL, 0, 0)
     for i in range(series.count):
         read_chunk(chunk_at(series, i), retained_from(series), INT64_MAX, &samples)
@@ -418,6 +431,14 @@ cdef object renaming(object ctx, void *value, bytes old, bytes new):
     return peers.before_rename(ctx, old, new, field_bytes(<Series *>value, LINKS))
 
 
+cdef const char *source_name(const void *value, size_t *n) noexcept nogil:
+    cdef const Links *links = links_of(<const Series *>value)
+    if links == NULL or links.source_bytes == 0:
+        return NULL
+    n[0] = links.source_bytes - 1
+    return <const char *>(rules_in(links) + links.rules)
+
+
 cdef DataType hooks
 hooks.memory.free = free_value
 hooks.memory.copy = copy
@@ -436,3 +457,5 @@ register_type("TSDB-TYPE", &hooks)
 register_streaming(structure.SERIES_TYPE, None, PartReceiver)
 naming.naming_hooks[<int>structure.SERIES_TYPE].stored = stored
 naming.naming_hooks[<int>structure.SERIES_TYPE].renaming = renaming
+naming.naming_hooks[<int>structure.SERIES_TYPE].source = source_name
+naming.naming_hooks[<int>structure.SERIES_TYPE].version = version_for

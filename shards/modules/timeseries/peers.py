@@ -196,6 +196,16 @@ def deliver(ctx: Context, outputs: list[Args]) -> None:
             run_output(ctx, args)
 
 
+def defer_event(key: bytes, event: bytes) -> bool:
+    """Publish a keyspace event after the outputs so far, if a worker delivers those.
+
+    Return False if it does not, and the caller must publish the event.
+    """
+    if _plans:
+        _plans[-1].outputs.append([b"SHARDIS.TS.EVENT", key, event])
+    return bool(_plans)
+
+
 def run_output(ctx: Context, args: Args) -> None:
     handler = ctx.table[args[0].decode()].handler
     assert handler is not None

@@ -2,8 +2,8 @@
 
 from protocol.errors import CommandError
 
-from libc.math cimport isnan
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.math cimport NAN, isnan
+from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from shards.modules.timeseries.aggregate cimport (
@@ -13,12 +13,12 @@ from shards.modules.timeseries.aggregate cimport (
 from shards.modules.timeseries.chunk cimport Chunk, Sample
 from shards.modules.timeseries.query cimport AGGREGATORS_MAX, Query
 from shards.modules.timeseries.series cimport (
-    Series, chunk_at, chunks_until, last_time, read_chunk, retained_from, sample_after,
-    sample_before,
+    Series, chunk_at, chunks_until, last_time, read_chunk, retained_from,
 )
 
 cdef enum:
-    EMPTY_BUCKETS_MAX = 1_000_000       # of one command, on each shard
+    EMPTY_BUCKETS_MAX = 1_000_000       # of one series
+    ALL_EMPTY_BUCKETS_MAX = 16_000_000  # of one command, on each shard
     SCRATCH_KEEP_BYTES = 1 << 20
     NONE = -1                           # as a sample's time
 
@@ -32,9 +32,13 @@ cdef struct Scan:               # "previous" and "next" refer to the order of it
     bint keeps_nan
     bint is_open
     Bucket bucket
-    Sample previous
+    Sample previous             # the last one that is not NaN
+    Sample upcoming             # the result of the last search past a NaN
+    int64_t empty_buckets
     Aggregate states[AGGREGATORS_MAX]
 
+cdef bytes TOO_MANY_EMPTY = (
+    b"ERR TSDB: more than %d empty buckets: use COUNT or a longer bucketDuration")
 cdef Buffer scratch             # the samples of one chunk
 
 
@@ -57,14 +61,49 @@ cdef inline bint passes(const Scan *scan, Sample sample) noexcept nogil:
             and has_time(query, sample.time, sample.time))
 
 
+cdef Sample neighbour(const Scan *scan, int64_t time, bint is_before) noexcept nogil:
+    """The nearest sample on one side of a time that passes the filters and is not NaN."""
+    cdef int64_t first = retained_from(scan.series), last = INT64_MAX
+    cdef int64_t index = <int64_t>chunks_until(scan.series, time) - 1
+    cdef Buffer samples = Buffer(NULL, 0, 0)
+    cdef Sample sample, found = Sample(NONE, 0)
+    cdef size_t i, n
+    if is_before:
+        last = time - 1
+    elif time == INT64_MAX:
+        return found
+    else:
+        first, index = max(first, time + 1), max(index, 0)
+    while found.time == NONE and 0 <= index < scan.series.count:
+        samples.used = 0
+        read_chunk(chunk_at(scan.series, index), first, last, &samples)
+        n = samples.used // sizeof(Sample)
+        for i in range(n):
+            sample = (<Sample *>samples.data)[n - 1 - i if is_before else i]
+            if not isnan(sample.value) and passes(scan, sample):
+                found = sample
+                break
+        index += -1 if is_before else 1
+    buffer_free(&samples)
+    return found
+
+
 cdef Sample outside(const Scan *scan, bint is_before) noexcept nogil:
     """The nearest sample on one side of the range, which only TWA needs."""
-    cdef Sample found
-    if scan.is_weighted and (
-            sample_before(scan.series, scan.start, &found) if is_before
-            else sample_after(scan.series, scan.query.end, &found)) and passes(scan, found):
-        return found
-    return Sample(NONE, 0)
+    if not scan.is_weighted:
+        return Sample(NONE, 0)
+    return neighbour(scan, scan.start if is_before else scan.query.end, is_before)
+
+
+cdef Sample past_nan(Scan *scan, Sample next) noexcept nogil:
+    """`next`, or the first later sample that is not NaN. Each run of NaNs is searched once."""
+    cdef bint is_reversed = scan.query.is_reversed
+    if not isnan(next.value):
+        return next
+    if isnan(scan.upcoming.value) or (
+            scan.upcoming.time != NONE and (scan.upcoming.time < next.time) != is_reversed):
+        scan.upcoming = neighbour(scan, next.time, is_reversed)
+    return scan.upcoming
 
 
 cdef inline double *add_row(Scan *scan, Bucket bucket) noexcept nogil:
@@ -102,10 +141,11 @@ cdef int add_empty(Scan *scan, int64_t first, int64_t last, Sample next) except 
     cdef int64_t i, count = min(steps + 1, <uint64_t>scan.rows_left)
     cdef double *values
     cdef uint32_t column
-    if count > EMPTY_BUCKETS_MAX - query.empty_buckets:
-        raise CommandError(
-            b"ERR TSDB: more than %d empty buckets: use COUNT or a longer bucketDuration"
-            % EMPTY_BUCKETS_MAX)
+    if count > EMPTY_BUCKETS_MAX - scan.empty_buckets:
+        raise CommandError(TOO_MANY_EMPTY % EMPTY_BUCKETS_MAX)
+    if count > ALL_EMPTY_BUCKETS_MAX - query.empty_buckets:
+        raise CommandError(TOO_MANY_EMPTY % ALL_EMPTY_BUCKETS_MAX)
+    scan.empty_buckets += count
     query.empty_buckets += count
     bucket = high if query.is_reversed else low
     for i in range(count):
@@ -132,7 +172,8 @@ cdef void close_bucket(Scan *scan, Sample next) noexcept nogil:
         state = &scan.states[column]
         if state.kind == TWA and next.time != NONE:
             add_after(state, next)
-        values[column] = result(state) if state.count else empty_result(state.kind)
+        values[column] = result(state) if state.count else empty_value(
+            scan, state.kind, scan.bucket, next)
 
 
 cdef int cross_gap(Scan *scan, Sample next, bint is_inside) except -1:
@@ -143,15 +184,18 @@ cdef int cross_gap(Scan *scan, Sample next, bint is_inside) except -1:
     cdef const Query *query = scan.query
     cdef int64_t first = scan.start, last = query.end
     cdef Bucket following
+    cdef Sample valid = past_nan(scan, next)
     if scan.is_open:
-        close_bucket(scan, next)
+        close_bucket(scan, valid)
         if query.is_reversed:
             last = scan.bucket.first - 1
         elif scan.bucket.last >= last:
             return 0
         else:
             first = scan.bucket.last + 1
-    if not query.reports_empty or scan.previous.time == NONE or next.time == NONE:
+    elif scan.previous.time == NONE:
+        return 0
+    if not query.reports_empty or next.time == NONE:
         return 0
     if is_inside:
         following = bucket_of(next.time, query.duration, query.alignment)
@@ -161,7 +205,7 @@ cdef int cross_gap(Scan *scan, Sample next, bint is_inside) except -1:
             return 0
         else:
             first = following.last + 1
-    return add_empty(scan, first, last, next)
+    return add_empty(scan, first, last, valid)
 
 
 cdef void open_bucket(Scan *scan, int64_t time) noexcept nogil:
@@ -202,7 +246,10 @@ cdef int aggregate(Scan *scan, const Sample *samples, size_t n) except -1:
                 if not scan.keeps_nan or accepts(state.kind, samples[i].value):
                     add(&state, samples[i], query.is_reversed)
             scan.states[column] = state
-        scan.previous = samples[end - 1]
+        for i in range(end, at, -1):
+            if not isnan(samples[i - 1].value):
+                scan.previous = samples[i - 1]
+                break
         at = end
     return 0
 
@@ -258,6 +305,7 @@ cdef int run_query(const Series *series, Query *query, const Sample *latest,
     scan.series, scan.query, scan.rows, scan.rows_left = series, query, rows, query.count
     scan.start = max(query.start, retained_from(series))
     scan.is_open = scan.is_weighted = False
+    scan.upcoming, scan.empty_buckets = Sample(NONE, NAN), 0
     scan.keeps_nan = query.width == 0
     if scan.start > query.end:
         return 0

@@ -214,6 +214,13 @@ def put(ctx: Context, args: list[bytes], reply: Reply) -> None:
     reply.ok()
 
 
+@command("SHARDIS.TS.EVENT", arity=3, flags=WRITES, keys=CHANGED)
+def event(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Publish the keyspace event of a write to a series, after those of its destinations. O(1)"""
+    ctx.notify(args[1], args[2])
+    reply.ok()
+
+
 @command("SHARDIS.TS.CUT", arity=5, flags=WRITES, keys=CHANGED)
 def cut(ctx: Context, args: list[bytes], reply: Reply) -> None:
     """Delete a time range from a compaction rule's destination. Costs as much as TS.DEL.

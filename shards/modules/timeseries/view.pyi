@@ -38,6 +38,9 @@ class SeriesView:
     def chunks(self) -> list[tuple[int, int, int, int]]:
         """Return (first timestamp, last timestamp, sample count, size in bytes) per chunk."""
 
+    def reopen_buckets(self) -> None:
+        """Compute each rule's open bucket from the retained samples. O(those samples)"""
+
     def put(self, time: int, value: float, *, may_be_expired: bool) -> bool:
         """Add or overwrite a sample, without running compaction rules.
 

@@ -17,12 +17,13 @@ from shards.lane.context cimport Context
 from shards.memory.allocation cimport Pool
 from shards.modules.timeseries cimport series as structure
 from shards.modules.timeseries.chunk cimport Chunk, Sample
+from shards.modules.timeseries.compaction cimport reopen
 from shards.modules.timeseries.labels cimport unpack_labels
 from shards.modules.timeseries.series cimport (
-    LABELS, LINKS, NAME, POLICY_LAST, Options, Series, chunk_at, field_bytes, last_sample,
-    last_time, links_of, name_of, read_chunk, retained_from, rule_count, rules_in, sample_after,
-    series_append, series_delete, series_new, series_publish, series_upsert, set_field, set_options,
-    source_of,
+    LABELS, LINKS, NAME, POLICY_LAST, Options, Series, before_rules, chunk_at, field_bytes,
+    last_sample, last_time, links_of, name_of, read_chunk, retained_from, rule_count, rules_in,
+    sample_after, series_append, series_delete, series_new, series_publish, series_upsert,
+    set_field, set_options, source_of,
 )
 from shards.types.datatype cimport ENCODING_MODULE
 
@@ -157,6 +158,12 @@ cdef class SeriesView:
             chunk = chunk_at(self.series, i)
             found.append((chunk.first_time, chunk.last.time, chunk.count, chunk.size))
         return found
+
+    def reopen_buckets(self):
+        cdef uint32_t i
+        before_rules(self.pool, self.series)
+        for i in range(rule_count(self.series)):
+            reopen(self.series, &rules_in(links_of(self.series))[i])
 
     def put(self, int64_t time, double value, *, bint may_be_expired):
         if time < (0 if may_be_expired else retained_from(self.series)):

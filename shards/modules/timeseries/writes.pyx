@@ -3,6 +3,7 @@
 from time import time_ns
 
 from protocol.errors import CommandError
+from shards.lane.effects import NO_EVENT
 from shards.modules.timeseries import creation, peers
 from shards.modules.timeseries.model import NO_KEY, NOT_A_SERIES, WRONG_TYPE, Links, policy_in
 
@@ -12,21 +13,23 @@ from libc.stdlib cimport strtod
 from libc.string cimport strncasecmp
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.link_usage cimport share_usage
 from protocol.link_windows cimport NOW_MARGIN_MS, Window, forget_window, key_code, publish_window
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport parse_double, parse_int64
 from protocol.reply cimport reply_header, reply_integer
 from shards.commands.arguments_native cimport fail, fail_arity
-from shards.keyspace.entry cimport Entry, entry_pointer, entry_type
+from shards.keyspace.entry cimport Entry, entry_lru, entry_pointer, entry_type
 from shards.keyspace.store cimport Key, store_find, store_pool, store_prefetch_all, store_write
 from shards.lane.context cimport Context
 from shards.lane.context_handler cimport add_with_context, arg_bytes, arg_list
-from shards.lane.effects cimport event_named, log_done, log_raw
+from shards.lane.effects cimport event_name, event_named, log_done, log_raw
 from shards.lane.events cimport Event
 from shards.lane.handler cimport (
     NATIVE_DONE, Arg, Argv, NativeLane, Shard, key_at, shard_changed, shard_log, shard_log_arg,
     shard_log_number, shard_logs,
 )
+from shards.lane.keyspace_events cimport KeyspaceEvents
 from shards.memory.allocation cimport Pool
 from shards.modules.timeseries cimport series as structure
 from shards.modules.timeseries.aggregate cimport Bucket, bucket_of
@@ -61,6 +64,7 @@ cdef const char *BLOCKED = (
     b"ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK "
     b"mode")
 cdef Event EVENT_ADD = event_named(b"ts.add"), EVENT_DELETE = event_named(b"ts.del")
+cdef Event UNANNOUNCED = event_named(NO_EVENT)
 cdef Event EVENT_INCREASE = event_named(b"ts.incrby"), EVENT_DECREASE = event_named(b"ts.decrby")
 
 
@@ -150,6 +154,24 @@ cdef inline Series *series_in(const Entry *entry) noexcept:
     if likely(entry != NULL and entry_type(entry) == structure.SERIES_TYPE):
         return <Series *>entry_pointer(entry)
     return NULL
+
+
+cdef inline Entry *open_to_add(Shard *shard, const Key *key) noexcept:
+    """Like `store_write`. This also counts as a use of the destinations of the series' rules."""
+    cdef Entry *entry = store_write(shard.store, key)
+    cdef const Series *series = series_in(entry)
+    if series != NULL and unlikely(rule_count(series)):
+        share_usage(key.data, key.length, entry_lru(entry))
+    return entry
+
+
+cdef inline int report_sample(Context ctx, Shard *shard, const Key *key, Event event) except -1:
+    """As in Redis, the event follows those of the destinations, even on other shards."""
+    if unlikely((<KeyspaceEvents>ctx.keyspace_events).attached) and peers.defer_event(
+            key.data[:key.length], event_name(event)):
+        event = UNANNOUNCED
+    shard_changed(shard, key, event, 1)
+    return 0
 
 
 # Windows: see protocol/link_windows.pxd
@@ -280,7 +302,7 @@ cdef int add(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1
     cdef Sample sample
     if not read_sample(shard, &argv.args[2], &sample, out):
         return NATIVE_DONE
-    cdef Entry *entry = store_write(shard.store, &argv.key)
+    cdef Entry *entry = open_to_add(shard, &argv.key)
     cdef Series *series = series_in(entry)
     if unlikely(entry == NULL):
         series = create(ctx, shard, argv, 4)
@@ -309,7 +331,7 @@ cdef int add(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1
                 shard_log_number(shard, sample.time)
             else:
                 shard_log_arg(shard, &argv.args[i])
-    shard_changed(shard, &argv.key, EVENT_ADD, 1)
+    report_sample(ctx, shard, &argv.key, EVENT_ADD)
     return NATIVE_DONE
 
 
@@ -334,7 +356,7 @@ cdef int add_one_of_many(Context ctx, Shard *shard, const Key *key, const Arg *a
     cdef list outputs = None
     if not read_sample(shard, args + 1, &sample, out):
         return 0
-    cdef Series *series = series_in(store_write(shard.store, key))
+    cdef Series *series = series_in(open_to_add(shard, key))
     if unlikely(series == NULL):
         return fail(out, <bytes>NOT_A_SERIES)
     if unlikely(links_of(series) != NULL):
@@ -354,7 +376,7 @@ cdef int add_one_of_many(Context ctx, Shard *shard, const Key *key, const Arg *a
     elif shard_logs(shard):
         one = Accepted(args, sample.time)
         buffer_append(accepted, &one, sizeof(one))
-    shard_changed(shard, key, EVENT_ADD, 1)
+    report_sample(ctx, shard, key, EVENT_ADD)
     return 0
 
 
@@ -383,7 +405,7 @@ cdef int add_many(Context ctx, Shard *shard, const Argv *argv, Buffer *out) exce
 
 cdef int change_by(Context ctx, Shard *shard, const Argv *argv, Buffer *out, double sign) except -1:
     cdef uint32_t at = find_option(argv, 3, b"TIMESTAMP", 9)
-    cdef Entry *entry = store_write(shard.store, &argv.key)
+    cdef Entry *entry = open_to_add(shard, &argv.key)
     cdef Series *series = series_in(entry)
     cdef Sample sample
     if entry != NULL and series == NULL:
@@ -417,7 +439,7 @@ cdef int change_by(Context ctx, Shard *shard, const Argv *argv, Buffer *out, dou
         peers.conclude(ctx, args, outputs)
     elif shard_logs(shard):
         log_raw(shard.store)
-    shard_changed(shard, &argv.key, EVENT_INCREASE if sign > 0 else EVENT_DECREASE, 1)
+    report_sample(ctx, shard, &argv.key, EVENT_INCREASE if sign > 0 else EVENT_DECREASE)
     return NATIVE_DONE
 
 
