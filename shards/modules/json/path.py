@@ -126,6 +126,16 @@ def compile_path(text: bytes) -> Path:
     return (_compile_cached if len(text) <= CACHED_PATH_BYTES_MAX else _compile)(text)
 
 
+def compile_identifier(text: bytes) -> Path:
+    """Parse a path in a search command, where `$city` means `$.city`. Raises CommandError.
+
+    In JSON commands, it is a legacy path to the member `$city`.
+    """
+    if text[:1] == b"$" and (rest := text[1:].lstrip()) and rest[:1] not in b".[":
+        text = b"$." + rest
+    return compile_path(text)
+
+
 def _compile(raw: bytes) -> Path:
     if len(raw) > limits.PATH_BYTES_MAX:
         raise CommandError(errors.PATH_TOO_LONG)

@@ -433,3 +433,14 @@ def test_a_shard_without_slots_loads_the_definitions():
         move(server, "0-16383", 0)
         run(server, "DEBUG RELOAD")
         assert search(server) == keys
+
+
+@pytest.mark.parametrize("path", ["$city", "$address.city", "$cities[*]"])
+def test_a_json_path_needs_no_dot_after_the_root(server: Shardis, path: str) -> None:
+    run(server, f"FT.CREATE places ON JSON SCHEMA {path} AS city TAG")
+    document = '{"city":"rome","$city":"oslo","address":{"city":"rome"},"cities":["rome"]}'
+    run(server, f"JSON.SET place $ {document}")
+    expected = [path.encode(), b"rome"]
+    assert run(server, f"FT.SEARCH places @city:{{rome}} RETURN 1 {path}")[2] == expected
+    assert run(server, f"FT.AGGREGATE places * LOAD 1 {path}")[1] == expected
+    assert run(server, "JSON.GET place $city") == b'"oslo"'

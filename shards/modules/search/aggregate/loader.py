@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from shards.modules.json.path import compile_path
+from shards.modules.json.path import compile_identifier
 from shards.modules.search.aggregate.plan import KEY, Plan
 from shards.modules.search.aggregate.table import ALL_FIELDS, KEYS, Name, Table, budget_until
 from shards.modules.search.arrays.columns import MISSING, Coded, has_missing, narrowed, to_list
@@ -113,7 +113,7 @@ class Loader:
         field, keyspace = self.view.index.definition.field(source), self.view.ctx.keyspace
         if not (keys and (field or source.startswith(b"$"))):
             return [MISSING] * len(keys)
-        path = compile_path(field.identifier if field else source)
+        path = compile_identifier(field.identifier if field else source)
         is_costly = not all(isinstance(step, str | int) for step in path.steps)
         documents = (
             find_json(keyspace, key) for key in (self._checked(keys) if is_costly else keys)

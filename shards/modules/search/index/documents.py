@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from protocol.errors import CommandError
 from shards.modules.json.document import Document, find_document
-from shards.modules.json.path import compile_path
+from shards.modules.json.path import compile_identifier
 from shards.modules.search.index.keys import hash_items, hash_values, next_expiry
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ def read_values(
         return hash_values(keyspace, key, identifiers)
     if (document := find_json(keyspace, key)) is None:
         return None
-    return {path: document.values(compile_path(path)) for path in identifiers}
+    return {path: document.values(compile_identifier(path)) for path in identifiers}
 
 
 def read_text(keyspace: Keyspace, key: bytes, path: bytes, as_array: bool = False) -> bytes | None:
@@ -42,7 +42,7 @@ def read_text(keyspace: Keyspace, key: bytes, path: bytes, as_array: bool = Fals
     Return None if the key holds no JSON, or the path matches nothing. Raises CommandError.
     """
     document = find_json(keyspace, key)
-    return None if document is None else document.text(compile_path(path), as_array)
+    return None if document is None else document.text(compile_identifier(path), as_array)
 
 
 def read_whole(keyspace: Keyspace, definition: Definition, key: bytes) -> dict[bytes, bytes]:

@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 
 from protocol.errors import CommandError
 from protocol.numbers import parse_double, parse_int64
-from shards.modules.json.path import compile_path
+from shards.modules.json.path import compile_identifier
 from shards.modules.search.schema.definition import (
     DEFAULT_LANGUAGE,
     LANGUAGES,
@@ -249,7 +249,7 @@ def parse_field_option(words: Words, options: dict[str, Any]) -> None:
 def check_path(identifier: bytes) -> None:
     """Raise CommandError unless `identifier` is a valid JSON path."""
     try:
-        compile_path(identifier)
+        compile_identifier(identifier)
     except CommandError:
         raise CommandError(b"Invalid JSONPath '%b'" % quoted(identifier)) from None
 
