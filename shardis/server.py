@@ -87,11 +87,22 @@ class Server:
 
     @property
     def url(self) -> str:
-        """The connection URL, with the password if there is one: redis://127.0.0.1:6379."""
+        """The connection URL, with the password if there is one: redis://127.0.0.1:6379.
+
+        With `port=0`, it is the `unixsocket`: unix:///tmp/shardis.sock.
+        """
         host = f"[{self.host}]" if ":" in self.host else self.host
         password = quote(os.fsencode(self._directives.get("requirepass", "")), safe="")
         login = f"default:{password}@" if password else ""
+        if path := self._only_socket:
+            return f"unix://{login}{quote(os.fsencode(path))}"
         return f"redis://{login}{host}:{self.port}"
+
+    @property
+    def _only_socket(self) -> str:
+        """The path of the Unix socket if there is no TCP port, otherwise ""."""
+        path = "" if self.port else self._directives.get("unixsocket", "")
+        return path and os.path.join(self._directives.get("dir", ""), path)
 
     @property
     def pid(self) -> int:
@@ -158,16 +169,21 @@ class Server:
         if password := os.fsencode(self._directives.get("requirepass", "")):
             commands.insert(0, b"*2\r\n$4\r\nAUTH\r\n$%d\r\n%b\r\n" % (len(password), password))
         try:
-            with (
-                socket.create_connection((self.host, self.port), START_SECONDS) as connection,
-                connection.makefile("rb") as replies,
-            ):
+            with self._connect() as connection, connection.makefile("rb") as replies:
                 connection.sendall(b"".join(commands))
                 answers = [replies.readline() for _ in commands]
         except OSError as error:
             raise ServerError(f"{self!r} is not responding: {error}\n{self.log()}") from None
         if answers != [b"+OK\r\n"] * len(answers):
             raise ServerError(f"{self!r} could not be flushed: {answers}")
+
+    def _connect(self) -> socket.socket:
+        if not self._only_socket:
+            return socket.create_connection((self.host, self.port), START_SECONDS)
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(START_SECONDS)
+            connection.connect(self._only_socket)
+            return connection.dup()
 
     def log(self) -> str:
         """Return the last lines of the server's log."""

@@ -55,6 +55,18 @@ def test_a_server_with_a_password_can_be_emptied() -> None:
         assert ask(server, "PING").startswith(b"-NOAUTH")
 
 
+@pytest.mark.parametrize("is_relative", [False, True])
+def test_a_server_with_only_a_unix_socket_can_be_emptied(tmp_path: Path, is_relative: bool) -> None:
+    paths = {"dir": tmp_path, "unixsocket": "s" if is_relative else tmp_path / "s"}
+    with (
+        Server(shards=1, io_workers=1, port=0, requirepass="a b", **paths) as server,
+        redis.from_url(server.url) as client,
+    ):
+        client.set("key", "value")
+        server.flush()
+        assert client.dbsize() == 0
+
+
 def test_what_a_server_refuses_is_an_error_with_the_reason() -> None:
     with pytest.raises(ServerError, match="no-such-directive"):
         Server(no_such_directive=1).start()
