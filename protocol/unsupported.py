@@ -6,9 +6,16 @@ also lets error messages name the unsupported data type. All names are in lower 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from protocol.modules import module_of
+
+ARRAY: Final = "an array"
+BITMAP: Final = "a Roaring bitmap"
+TIMED_SET: Final = "a set with member TTLs"
+RATE_LIMITER: Final = "a GCRA rate limiter"
+PATH_HASH: Final = "a path hash"
 
 ARRAY_COMMANDS: Final = frozenset(
     {
@@ -17,6 +24,14 @@ ARRAY_COMMANDS: Final = frozenset(
         *("arseek", "arset"),
     }
 )
+TYPES_BY_COMMAND: Final = {
+    **dict.fromkeys(ARRAY_COMMANDS, ARRAY),
+    **dict.fromkeys(("bitconvert", "bitroarop"), BITMAP),
+    **dict.fromkeys(("saddex", "sexpire", "sexpireat", "spexpire", "spexpireat"), TIMED_SET),
+    "spersist": TIMED_SET,
+    **dict.fromkeys(("phdel", "phmset", "phset"), PATH_HASH),
+}
+"""The unsupported type that a command writes."""
 SEARCH_COMMANDS: Final = ("dictadd", "dictdel", "dictdump", "spellcheck")
 COMMANDS: Final = frozenset(
     {
@@ -41,7 +56,12 @@ def data_type(command: str) -> str | None:
     if module_of(command.upper()) is not None:
         return None
     command = command.lower()
-    if command in ARRAY_COMMANDS:
-        return "an array"
+    if command in TYPES_BY_COMMAND:
+        return TYPES_BY_COMMAND[command]
     module, dot, _ = command.partition(".")
     return f"data of the module {module!r}" if dot else None
+
+
+def written_key(args: Sequence[bytes]) -> bytes:
+    """Return the key of a command for which `data_type` names a type. It must have arguments."""
+    return args[2 if args[0].lower() == b"bitroarop" and len(args) > 2 else 1]

@@ -37,7 +37,7 @@ def commands_of(data: bytes | mmap, databases: int) -> Iterator[bytes]:
     """
     keyspace = Keyspace(databases, bytes(16), 1)
     context = Context(keyspace, Settings({}), None, databases)  # type: ignore[arg-type]
-    loader = RdbLoader(keyspace, data, preamble=True, checked=False)
+    loader = RdbLoader(keyspace, data, preamble=True, checked=False, relaxed=True)
     selected = None
     done = False
     while not done:

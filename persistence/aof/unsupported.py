@@ -8,7 +8,7 @@ from typing import Final
 from actors.system.redaction import redacted
 from persistence.rdb.unsupported import payload_refusal, refusal
 from protocol.modules import module_of
-from protocol.unsupported import data_type
+from protocol.unsupported import data_type, written_key
 
 KEY_SHOWN_BYTES_MAX: Final = 200
 
@@ -28,6 +28,6 @@ def command_refusal(args: Sequence[bytes], error: bytes = b"") -> str | None:
             return payload_refusal(key, payload)
         case [b"GEOSEARCHSTORE", key, _, *options] if b"BYPOLYGON" in map(bytes.upper, options):
             return refusal(key, "the result of GEOSEARCHSTORE BYPOLYGON")
-        case [name, key, *_] if what := data_type(name.decode(errors="replace")):
-            return refusal(key, what)
+        case [name, _, *_] if what := data_type(name.decode(errors="replace")):
+            return refusal(written_key(args), what)
     return None

@@ -11,6 +11,12 @@ from persistence.files.rdb_length import unpack_length
 
 REDIS: Final = b"REDIS"
 VALKEY: Final = b"VALKEY"
+COMPRESSED: Final = b"VCS"
+"""The start of a file that Valkey has compressed as a whole."""
+COMPRESSED_REFUSAL: Final = (
+    "The RDB file is compressed with LZ4 or Zstandard. Run CONFIG SET rdbcompression yes in "
+    "Valkey, and save it again"
+)
 SIGNATURE: Final = re.compile(rb"%b\d{4}|%b\d{3}" % (REDIS, VALKEY))
 HEAD_BYTES: Final = 1024
 """This many bytes cover the first aux fields."""

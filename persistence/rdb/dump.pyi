@@ -27,7 +27,7 @@ class Restored:
         self, expire_ms: int = -1, idle_seconds: int = -1, frequency: int = -1
     ) -> None: ...  # replaces any existing value
 
-def is_intact(payload: bytes, may_lack_checksum: bool = False) -> bool:
+def is_intact(payload: bytes, may_lack_checksum: bool = False, *, relaxed: bool = False) -> bool:
     """Return whether a DUMP payload's version and checksum are valid.
 
     `may_lack_checksum` also accepts a checksum of 0, which Redis 8 sends in slot migrations.

@@ -8,13 +8,14 @@ from libc.string cimport memset
 from persistence.files.crc64 cimport crc64
 from persistence.rdb.decode cimport decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded
-from persistence.rdb.dialect cimport is_known_version, value_type
+from persistence.rdb.dialect cimport is_known_version, is_no_evict, value_type
 from persistence.rdb.encode cimport (
     COMPRESS_NOT, COMPRESS_NOW, RDB_VERSION, RDB_VERSION_70, Compression,
 )
 from persistence.rdb.exact cimport exact_type
 from persistence.rdb.hash_ttls cimport version_for
 from persistence.rdb.reader cimport Reader
+from persistence.rdb.templates cimport decode_templated, is_templated
 from persistence.rdb.values cimport encode_as, encode_for_70, rdb_type
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.native cimport load16, load64
@@ -100,11 +101,11 @@ cdef bytes payload(const Entry *entry, bint compressed, bint older=False, bytes 
         buffer_free(&out)
 
 
-def is_intact(bytes payload not None, bint may_lack_checksum=False) -> bool:
+def is_intact(bytes payload not None, bint may_lack_checksum=False, *, bint relaxed=False) -> bool:
     """Whether version and checksum of a dump are right. Redis 8 omits it in slot migrations."""
     cdef const char *data = PyBytes_AS_STRING(payload)
     cdef size_t n = PyBytes_GET_SIZE(payload)
-    if n < FOOTER_BYTES or not is_known_version(load16(data + n - FOOTER_BYTES)):
+    if n < FOOTER_BYTES or not (relaxed or is_known_version(load16(data + n - FOOTER_BYTES))):
         return False
     if may_lack_checksum and load64(data + n - 8) == 0:
         return True
@@ -156,13 +157,18 @@ def restore(ctx, bytes key not None, bytes payload not None, database=None) -> R
     if n <= FOOTER_BYTES:
         return None
     data = <const uint8_t *>PyBytes_AS_STRING(payload)
-    reader.p = data + 1
     reader.end = data + n - FOOTER_BYTES
+    if is_no_evict(load16(reader.end), data[0]) and n > FOOTER_BYTES + 1:
+        data += 1
+    reader.p = data + 1
     reader.failed = False
     reader.exact = False
     reader.rules = NULL
-    if not decode_value(restored.keyspace.store, restored.key.database,
-                        value_type(load16(reader.end), data[0]), &reader, &restored.decoded):
-        return None
-    restored.waits = True
-    return restored
+    cdef uint8_t type = value_type(load16(reader.end), data[0])
+    if is_templated(type):
+        restored.waits = decode_templated(restored.keyspace.store, restored.key.database, type,
+                                          &reader, {}, &restored.decoded)
+    else:
+        restored.waits = decode_value(restored.keyspace.store, restored.key.database, type,
+                                      &reader, &restored.decoded)
+    return restored if restored.waits else None

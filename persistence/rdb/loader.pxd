@@ -2,6 +2,9 @@
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
+from persistence.rdb.decoded cimport Decoded
+from persistence.rdb.dialect cimport OPCODE_NO_EVICT
+from persistence.rdb.rdb cimport OPCODE_EXPIRETIME, OPCODE_EXPIRETIME_MS, OPCODE_FREQ, OPCODE_IDLE
 from persistence.rdb.reader cimport Reader
 from persistence.rdb.stepwise cimport Steps
 from shards.keyspace.keyspace cimport Key, Keyspace
@@ -17,6 +20,9 @@ cdef class RdbLoader:
     cdef bint preamble
     cdef bint replace
     cdef bint checked
+    cdef bint relaxed
+    cdef dict templates                 # see templates.pxd
+    cdef bint has_no_evict              # a key has had that flag
     cdef uint32_t database              # physical
     cdef int64_t expire_ms              # of the next key
     cdef int64_t idle_seconds
@@ -41,7 +47,17 @@ cdef class RdbLoader:
     cdef int read_signature(self) except -1
     cdef int read_next(self) except -1
     cdef int read_end(self) except -1
+    cdef int drop_no_evict(self) except -1
+    # `type` is the byte in the file. False: the value is broken, unsupported or empty.
+    cdef bint skip(self, uint8_t type) except -1
+    cdef bint decode(self, uint8_t type, uint32_t database, Decoded *decoded) except -1
     cdef int read_key(self, uint8_t type) except -1
     cdef int read_value(self, uint8_t type, const Key *key) except -1
     cdef int refuse_key_metadata(self) except -1
     cdef int refuse(self, uint8_t type, const Key *key) except -1
+
+
+cdef inline bint is_label(uint8_t opcode) noexcept nogil:
+    """Whether an opcode describes the next key."""
+    return opcode in (
+        OPCODE_EXPIRETIME_MS, OPCODE_EXPIRETIME, OPCODE_FREQ, OPCODE_IDLE, OPCODE_NO_EVICT)

@@ -15,6 +15,7 @@ class RdbLoader:
     preamble: the file is an AOF base, so expired keys are loaded too.
     replace: overwrite existing keys, instead of treating duplicates as corruption.
     checked: verify the file's checksum.
+    relaxed: read a version newer than any known one, as long as its types and opcodes are known.
     """
 
     version: int  # the file's RDB version; 0 until it is read
@@ -37,6 +38,7 @@ class RdbLoader:
         preamble: bool = False,
         replace: bool = False,
         checked: bool = True,
+        relaxed: bool = False,
     ) -> None: ...
     @property
     def position(self) -> int:

@@ -11,7 +11,7 @@ are no changes, and are neither logged nor announced.
 import logging
 
 from actors.system.redaction import redacted
-from persistence.files.rdb_header import REDIS, VALKEY
+from persistence.files.rdb_header import COMPRESSED, COMPRESSED_REFUSAL, REDIS, VALKEY
 from persistence.rdb.definitions import redis_indexes
 from persistence.rdb.unsupported import refusal
 
@@ -24,8 +24,9 @@ from persistence.files.crc64 cimport crc64
 from persistence.rdb.decode cimport decode_value, decoded_free
 from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.dialect cimport (
-    OPCODE_KEY_METADATA, OPCODE_SLOT_IMPORT, OPCODE_SLOT_INFO, VERSION_REDIS_MAX, VERSION_VALKEY,
-    value_type,
+    OPCODE_INLINE_COMMAND, OPCODE_KEY_METADATA, OPCODE_SLOT_IMPORT, OPCODE_SLOT_INFO,
+    OPCODE_TEMPLATE, RDB_UNKNOWN, VERSION_PATH_HASHES, VERSION_TEMPLATES, VERSION_VALKEY,
+    is_known_version, is_no_evict, is_valkey, value_type,
 )
 from persistence.rdb.module_format cimport RDB_MODULE
 from persistence.rdb.rdb cimport (
@@ -36,6 +37,9 @@ from persistence.rdb.rdb cimport (
 from persistence.rdb.reader cimport Reader, Text, read_length, read_string, text_free
 from persistence.rdb.skip cimport skip_module_fields, skip_value
 from persistence.rdb.stepwise cimport steps_for, take_value
+from persistence.rdb.templates cimport (
+    decode_templated, is_templated, read_template, skip_templated,
+)
 from persistence.rdb.unsupported cimport skip_key_metadata, unsupported_value
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, load32, load64
 from protocol.slots cimport SLOTS, key_slot
@@ -64,10 +68,11 @@ cdef class RdbLoader:
     slots: load keys of these only (a byte for each slot, 1: it is wanted); None: all.
     preamble: it is the base of a log, whose keys are as they were: expired ones come in, too.
     replace: keys that are there already are replaced, instead of being a mistake of the file.
+    relaxed: a version newer than any known one is read, as long as its types and opcodes are known.
     """
 
     def __init__(self, Keyspace keyspace not None, data, *, bytes slots=None, bint preamble=False,
-                 bint replace=False, bint checked=True):
+                 bint replace=False, bint checked=True, bint relaxed=False):
         if slots is not None and len(slots) != SLOTS:
             raise ValueError("a byte for each slot")
         self.keyspace = keyspace
@@ -75,6 +80,8 @@ cdef class RdbLoader:
         self.preamble = preamble
         self.replace = replace
         self.checked = checked
+        self.relaxed = relaxed
+        self.templates = {}
         self.empty = []
         self.aux = []
         self.libraries = []
@@ -171,12 +178,18 @@ cdef class RdbLoader:
     cdef int read_signature(self) except -1:
         cdef bytes signature = self.take(SIGNATURE_BYTES)[:SIGNATURE_BYTES]
         cdef bint valkey = signature.startswith(VALKEY)
+        if signature.startswith(COMPRESSED):
+            raise RdbError(COMPRESSED_REFUSAL)
         if not valkey and not signature.startswith(REDIS):
             raise RdbError("Wrong signature trying to load DB from file")
         digits = signature.removeprefix(VALKEY if valkey else REDIS)
         version = int(digits) if digits.isdigit() else 0
-        if not (version == VERSION_VALKEY if valkey else 1 <= version <= VERSION_REDIS_MAX):
+        if version == 0 or is_valkey(version) != valkey:
             raise RdbError(f"Can't handle RDB format version {version}")
+        if not (self.relaxed or is_known_version(version)):
+            raise RdbError(
+                f"Can't handle RDB format version {version}. If it has only known data types, it "
+                "loads with rdb-version-check relaxed")
         self.version = version
         return 0
 
@@ -213,7 +226,7 @@ cdef class RdbLoader:
         elif opcode == OPCODE_SLOT_INFO:
             for _ in range(3):  # the slot, and the same hint for it
                 self.length()
-        elif opcode == OPCODE_SLOT_IMPORT and self.version == VERSION_VALKEY:
+        elif opcode == OPCODE_SLOT_IMPORT and is_valkey(self.version):
             self.read_slot_import()
         elif opcode == OPCODE_KEY_METADATA:
             self.refuse_key_metadata()
@@ -228,6 +241,19 @@ cdef class RdbLoader:
             read_module_aux(self)
         elif opcode == OPCODE_EOF:
             self.read_end()
+        elif opcode == OPCODE_TEMPLATE and VERSION_TEMPLATES <= self.version < VERSION_VALKEY:
+            if not read_template(&self.reader, self.templates):
+                raise self.short_read()
+        elif opcode == OPCODE_INLINE_COMMAND and self.version >= VERSION_PATH_HASHES:
+            raise RdbError(
+                "The RDB file is from a forkless sync, and has commands among its keys. "
+                "Run SAVE on the Valkey server that received it, and use the new file")
+        elif is_no_evict(self.version, opcode):
+            self.drop_no_evict()
+        elif value_type(self.version, opcode) == RDB_UNKNOWN and not is_known_version(self.version):
+            raise RdbError(
+                f"RDB format version {self.version} has the type or opcode {opcode} at offset "
+                f"{self.position - 1}, which shardis does not know")
         else:
             self.read_key(opcode)
         return 0
@@ -249,6 +275,27 @@ cdef class RdbLoader:
         self.done = True
         return 0
 
+    cdef int drop_no_evict(self) except -1:
+        if not self.has_no_evict:
+            logging.getLogger("shardis").warning(
+                "The RDB file has keys that BLESS protects from eviction. "
+                "They are loaded without that protection.")
+        self.has_no_evict = True
+        return 0
+
+    cdef bint skip(self, uint8_t type) except -1:
+        type = value_type(self.version, type)
+        if is_templated(type):
+            return skip_templated(type, &self.reader, self.templates)
+        return skip_value(type, &self.reader)
+
+    cdef bint decode(self, uint8_t type, uint32_t database, Decoded *decoded) except -1:
+        cdef Store *store = self.keyspace.store
+        type = value_type(self.version, type)
+        if is_templated(type):
+            return decode_templated(store, database, type, &self.reader, self.templates, decoded)
+        return decode_value(store, database, type, &self.reader, decoded)
+
     cdef int read_key(self, uint8_t type) except -1:
         cdef Store *store = self.keyspace.store
         cdef const uint8_t *record = self.reader.p - 1
@@ -263,11 +310,11 @@ cdef class RdbLoader:
         key.slot = key_slot(key.data, key.length)
         try:
             if self.slots is not None and not self.slots[key.slot]:
-                if not skip_value(value_type(self.version, type), &self.reader):
+                if not self.skip(type):
                     self.refuse(type, &key)
             elif (self.expire_ms != EXPIRE_NONE and self.expire_ms < store.now_ms
                     and not self.preamble and not store.replica):
-                if not skip_value(value_type(self.version, type), &self.reader):
+                if not self.skip(type):
                     self.refuse(type, &key)
                 self.expired += 1
             elif self.steps is None and begin_steps(self, type):
@@ -293,8 +340,7 @@ cdef class RdbLoader:
         cdef uint64_t before
         cdef bint is_decoded = self.steps is not None and take_value(
             self.steps, store, key.database, &self.reader, &decoded)
-        if not is_decoded and not decode_value(
-                store, key.database, value_type(self.version, type), &self.reader, &decoded):
+        if not is_decoded and not self.decode(type, key.database, &decoded):
             if not self.reader.empty:
                 self.refuse(type, key)
             self.empty.append(PyBytes_FromStringAndSize(key.data, key.length))

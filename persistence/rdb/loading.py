@@ -68,6 +68,7 @@ class Loading:
         slots: bytes | None = None,  # one byte per slot, nonzero to load it; None loads all
         *,
         checked: bool = True,  # verify checksums
+        relaxed: bool = False,  # accept RDB versions newer than any known one
         replace: bool = False,  # allow existing keys to be overwritten
         preamble: bool = False,  # for an AOF base file: load expired keys too
         on_libraries: Callable[[list[bytes]], object] = lambda texts: None,
@@ -75,7 +76,12 @@ class Loading:
         self._keyspace = keyspace
         self._sources = list(sources)
         self._slots = slots
-        self._options = {"checked": checked, "replace": replace, "preamble": preamble}
+        self._options = {
+            "checked": checked,
+            "relaxed": relaxed,
+            "replace": replace,
+            "preamble": preamble,
+        }
         self._on_libraries = on_libraries
         self._file: tuple[RdbLoader, mmap.mmap | bytes] | None = None
         self._given_back = 0

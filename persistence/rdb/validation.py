@@ -20,7 +20,7 @@ def validate(
     """Decode every value of an RDB file, and return its function libraries. Raises RdbError.
 
     Keys are loaded a few at a time. `visit(keyspace, database)` is called for each such batch, and
-    so sees each key once.
+    so sees each key once. A newer version is accepted if all its contents are known.
     """
     return validate_preamble(data, visit)[0]
 
@@ -30,7 +30,7 @@ def validate_preamble(
 ) -> tuple[list[bytes], int]:
     """Like `validate`, but also return the offset at which the RDB data ends."""
     keyspace = Keyspace(DATABASES_MAX)
-    loader = RdbLoader(keyspace, data, preamble=True)
+    loader = RdbLoader(keyspace, data, preamble=True, relaxed=True)
     try:
         while not loader.done:
             loader.step(STEP_US)

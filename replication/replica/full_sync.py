@@ -27,9 +27,8 @@ from persistence.rdb.loader import RdbError
 from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES, notices_of_sync
 from replication.replica.errors import BadData, LinkError, printable
-from replication.replica.loading import Loading, ask_router, check_metadata
+from replication.replica.loading import Loading, ask_router, check_metadata, new_splitter
 from replication.replica.payload import Payload
-from replication.replica.rdb_splitter import RdbSplitter
 from replication.replica.tasks import uninterrupted
 
 if TYPE_CHECKING:
@@ -137,7 +136,7 @@ class FullSync:
             path.unlink(missing_ok=True)
 
     async def _spool(self, payload: Payload, file: IO[bytes]) -> None:
-        rdb = RdbSplitter(self._host.databases, checked=self._checked)
+        rdb = new_splitter(self._host, checked=self._checked)
         pending = bytearray()
         while data := await self._read(payload):
             rdb.feed(data)

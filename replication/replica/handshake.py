@@ -13,10 +13,11 @@ from typing import Any, Final, NamedTuple
 
 from protocol.json_rules import ALL_RULES, SHARDIS_0_2, rules_of_redis
 from protocol.requests import encode
-from protocol.version import VALKEY_VERSION
 from replication.history import Position
 from replication.replica.errors import LinkError, printable
 
+READS_VALKEY: Final = b"9.2.0"
+"""The newest Valkey whose RDB version shardis reads."""
 PING_REPLIES: Final = (b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted")
 TRY_LATER: Final = (b"-NOMASTERLINK", b"-LOADING")
 FULL_RESYNC: Final = re.compile(rb"\+FULLRESYNC (\w{40}) (\d{1,18})")
@@ -71,7 +72,7 @@ def greet(settings: Mapping[str, Any]) -> Generator[bytes, bytes, int]:
             )
     # Valkey sends hash field TTLs only to replicas that announce a recent enough version. Redis
     # rejects the option.
-    reply = yield encode([b"REPLCONF", b"version", VALKEY_VERSION.encode()])
+    reply = yield encode([b"REPLCONF", b"version", READS_VALKEY])
     if reply.startswith(b"-ERR Unrecognized"):
         return (yield from _json_rules())
     found = RELAYED_RULES.fullmatch(reply)  # only shardctl migrate's relay replies like this

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.control import ControlFailure
@@ -42,6 +43,13 @@ async def ask_router(host: Host, request: ResyncRequest) -> bool:
     if answer["error"]:
         raise LinkError(f"The full sync was interrupted: {answer['error']}")
     return answer["result"]
+
+
+def new_splitter(
+    host: Host, ranges: Iterable[tuple[int, int, int]] = (), *, checked: bool
+) -> RdbSplitter:
+    relaxed = host.settings["rdb-version-check"] == "relaxed"
+    return RdbSplitter(host.databases, ranges, checked=checked, relaxed=relaxed)
 
 
 def check_metadata(host: Host, rdb: RdbLoader) -> int:
@@ -79,7 +87,7 @@ class Loading:
         self._total_bytes = total_bytes
         self._in_flight: list[tuple[int, asyncio.Future[bytes]]] = []
         self._reported_at = 0.0
-        self.rdb = RdbSplitter(host.databases, host.shard_client.ranges, checked=checked)
+        self.rdb = new_splitter(host, host.shard_client.ranges, checked=checked)
 
     async def feed(self, data: bytes) -> None:
         """Send the keys in the next chunk of the RDB file to the shards. Pass b"" at the end.

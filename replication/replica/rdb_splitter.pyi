@@ -17,7 +17,12 @@ class RdbSplitter(RdbLoader):
     """
 
     def __init__(
-        self, databases: int, ranges: Iterable[tuple[int, int, int]] = (), *, checked: bool = True
+        self,
+        databases: int,
+        ranges: Iterable[tuple[int, int, int]] = (),
+        *,
+        checked: bool = True,
+        relaxed: bool = False,
     ) -> None: ...
     def feed(self, data: bytes) -> None: ...
     def take_pieces(self) -> list[tuple[int, bytes, bool]]: ...

@@ -7,17 +7,14 @@ cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-from persistence.rdb.decode cimport decode_value, decoded_free
+from persistence.rdb.decode cimport decoded_free
 from persistence.rdb.decoded cimport Decoded
 from persistence.rdb.dialect cimport value_type
-from persistence.rdb.encode cimport encode_length
-from persistence.rdb.loader cimport RdbLoader
-from persistence.rdb.rdb cimport (
-    CHECKSUM_BYTES, OPCODE_EOF, OPCODE_EXPIRETIME, OPCODE_EXPIRETIME_MS, OPCODE_FREQ, OPCODE_IDLE,
-    OPCODE_SELECTDB, SIGNATURE_BYTES,
-)
+from persistence.rdb.encode cimport RDB_HASH, encode_length
+from persistence.rdb.loader cimport RdbLoader, is_label
+from persistence.rdb.rdb cimport CHECKSUM_BYTES, OPCODE_EOF, OPCODE_SELECTDB, SIGNATURE_BYTES
 from persistence.rdb.reader cimport Reader, Text, read_string, text_free
-from persistence.rdb.skip cimport skip_value
+from persistence.rdb.templates cimport expand_templated, is_templated
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.slots cimport SLOTS, key_slot
 from shards.keyspace.keyspace cimport Key, Keyspace
@@ -48,13 +45,15 @@ cdef class RdbSplitter(RdbLoader):
     cdef uint64_t value_bytes_max
     cdef size_t retry_bytes             # of input before an incomplete value is parsed again
     cdef const uint8_t *record          # where the current key begins, with its expiry and LRU
+    cdef const uint8_t *no_evict        # that opcode of the current key, or NULL
     cdef bytes signature
     cdef list outputs
     cdef uint16_t owners[16384]
 
-    def __init__(self, int databases, ranges=(), *, bint checked=True):
+    def __init__(self, int databases, ranges=(), *, bint checked=True, bint relaxed=False):
         cdef uint32_t first, last, slot
-        RdbLoader.__init__(self, Keyspace(databases), b"", preamble=True, checked=checked)
+        RdbLoader.__init__(
+            self, Keyspace(databases), b"", preamble=True, checked=checked, relaxed=relaxed)
         self.keyspace.replica = True
         self.value_bytes_max = min(VALUE_BYTES_MAX, memory_bytes())
         self.outputs = []
@@ -120,6 +119,7 @@ cdef class RdbSplitter(RdbLoader):
         memset(&self.reader, 0, sizeof(Reader))
         self.start = self.summed = self.record = self.reader.p = <const uint8_t *>self.input.data
         self.reader.end = self.start + self.input.used
+        self.no_evict = NULL
         try:
             if self.version == 0:
                 self.read_signature()
@@ -131,10 +131,8 @@ cdef class RdbSplitter(RdbLoader):
                         and self.reader.end - self.reader.p <= CHECKSUM_BYTES):
                     break
                 self.read_next()
-                if opcode not in (
-                    OPCODE_EXPIRETIME_MS, OPCODE_EXPIRETIME, OPCODE_FREQ, OPCODE_IDLE,
-                ):
-                    self.record = self.reader.p
+                if not is_label(opcode):
+                    self.record, self.no_evict = self.reader.p, NULL
         except RdbError:
             self._check_size(self.reader.claimed)
             if not self.reader.starved:
@@ -147,7 +145,12 @@ cdef class RdbSplitter(RdbLoader):
         self.retry_bytes = self.input.used + self.input.used // 4
         return 0
 
+    cdef int drop_no_evict(self) except -1:
+        self.no_evict = self.reader.p - 1
+        return RdbLoader.drop_no_evict(self)
+
     cdef int read_key(self, uint8_t type) except -1:
+        cdef const uint8_t *type_at = self.reader.p - 1
         cdef Text name
         cdef Key key
         cdef const uint8_t *value
@@ -157,13 +160,15 @@ cdef class RdbSplitter(RdbLoader):
         key.length = name.n
         value = self.reader.p
         try:
-            if not skip_value(value_type(self.version, type), &self.reader):
+            if not self.skip(type):
                 self.refuse(type, &key)
             self._check_size(self.reader.claimed)
-            if self.outputs:
-                self._copy(self.outputs[self.owners[key_slot(key.data, key.length)]])
-            else:
+            if not self.outputs:
                 self._validate(type, &key, value)
+            elif is_templated(value_type(self.version, type)):
+                self._copy_templated(type_at, &key, value)
+            else:
+                self._copy(self._begin_record(&key))
         finally:
             text_free(&name)
         self.loaded += 1
@@ -172,15 +177,16 @@ cdef class RdbSplitter(RdbLoader):
     cdef int _validate(self, uint8_t type, const Key *key, const uint8_t *value) except -1:
         cdef Decoded decoded
         self.reader.p = value
-        if decode_value(self.keyspace.store, 0, value_type(self.version, type), &self.reader,
-                        &decoded):
+        if self.decode(type, 0, &decoded):
             decoded_free(self.keyspace.store, 0, &decoded)
         elif not self.reader.empty:
             self.reader.starved = False     # all of the value is here
             self.refuse(type, key)
         return 0
 
-    cdef int _copy(self, Output output) except -1:
+    cdef Output _begin_record(self, const Key *key):
+        """The output of the key's shard. The rest of the key is to be copied from `record` on."""
+        cdef Output output = self.outputs[self.owners[key_slot(key.data, key.length)]]
         cdef uint8_t opcode = OPCODE_SELECTDB
         if output.records.used == 0:
             buffer_append(&output.records, <const char *>self.signature, SIGNATURE_BYTES)
@@ -188,7 +194,28 @@ cdef class RdbSplitter(RdbLoader):
             output.database = self.database
             buffer_append(&output.records, &opcode, 1)
             encode_length(&output.records, self.database)
+        if self.no_evict != NULL:           # or each shard would log the warning again
+            buffer_append(&output.records, self.record, self.no_evict - self.record)
+            self.record = self.no_evict + 1
+        return output
+
+    cdef int _copy(self, Output output) except -1:
         if self.reader.p - self.record >= MOVE_BYTES_MIN:
             self.sum_up()   # before the move destroys it
         buffer_append_moved(&output.records, <const char *>self.record, self.reader.p - self.record)
+        return 0
+
+    cdef int _copy_templated(self, const uint8_t *type_at, const Key *key,
+                             const uint8_t *value) except -1:
+        """Write an ordinary hash, because the shards do not get the templates."""
+        cdef uint8_t plain_type = RDB_HASH
+        self.reader.p = value
+        cdef bytes plain = expand_templated(type_at[0], &self.reader, self.templates)
+        if plain is None:
+            self.refuse(type_at[0], key)
+        cdef Output output = self._begin_record(key)
+        buffer_append(&output.records, self.record, type_at - self.record)
+        buffer_append(&output.records, &plain_type, 1)
+        buffer_append(&output.records, type_at + 1, value - type_at - 1)
+        buffer_append(&output.records, <const char *>plain, len(plain))
         return 0

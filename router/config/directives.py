@@ -164,6 +164,7 @@ NEWER: Final = (
     Directive("hide-user-data-from-log", Bool(), "no"),
     Directive("max-new-connections-per-cycle", Integer(1, 1000), "10"),
     Directive("max-new-tls-connections-per-cycle", Integer(1, 1000), "1"),
+    Directive("rdb-version-check", Choice(("strict", "relaxed")), "strict"),
     Directive("search-bm25std-tanh-factor", Integer(1, 10000), "4"),
     Directive("search-cluster-queries", Choice(("refuse", "local")), "refuse"),
     Directive("search-cursor-max-idle", Integer(1, LONG_MAX), "300000"),

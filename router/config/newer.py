@@ -53,7 +53,7 @@ TUNING: Final = """
     lazyexpire-nested-arbitrary-keys log-format log-timestamp-format lookahead
     min-io-threads-avoid-copy-reply
     min-string-size-avoid-copy-reply min-string-size-avoid-copy-reply-threaded mptcp
-    prefetch-batch-max-size rdb-version-check rdma-bind rdma-completion-vector rdma-rx-size
+    prefetch-batch-max-size rdma-bind rdma-completion-vector rdma-rx-size
     repl-mptcp repl-rdb-channel replica-full-sync-buffer-limit
     slot-migration-max-failover-repl-bytes slowlog-entry-max-argc slowlog-entry-max-string-len
     vset-force-single-threaded-execution

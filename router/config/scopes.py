@@ -64,7 +64,7 @@ _LOCAL: Final = """
     tls-auto-reload-interval
 
     dir dbfilename appendonly aof-disable-auto-gc rdb-key-save-delay key-load-delay
-    loading-process-events-interval-bytes shared-config-quorum
+    loading-process-events-interval-bytes rdb-version-check shared-config-quorum
 
     io-workers shards native-lane search-workers loglevel crash-log-enabled crash-memcheck-enabled
     use-exit-on-panic watchdog-period ignore-warnings proc-title-template shutdown-timeout

@@ -12,13 +12,18 @@ from typing import BinaryIO, Final
 
 from persistence.files.crc64 import checksum
 from persistence.rdb.filtering import METADATA, UnsupportedRecords
+from persistence.rdb.loader import RdbError
 from persistence.rdb.merging import CHECKSUM_BYTES, PIECE_BYTES
 from persistence.rdb.unsupported import payload_type
 from persistence.rdb.validation import DATABASES_MAX, STEP_US
-from protocol.unsupported import data_type
+from protocol.key_specs import key_positions
+from protocol.unsupported import BITMAP, TIMED_SET, data_type, written_key
 from router.table import full_table
 
 CHECKSUM_VERSION: Final = 5
+LOOKALIKES: Final = (TIMED_SET, BITMAP)
+"""The unsupported types that commands such as SADD and SETBIT also work on."""
+KEEPS_VALUE: Final = (b"EXPIRE", b"EXPIREAT", b"PEXPIRE", b"PEXPIREAT", b"PERSIST")
 
 
 class TypeFilter:
@@ -38,6 +43,7 @@ class TypeFilter:
         self._module_commands = module_commands
         self._table = full_table()
         self._database = 0
+        self._lookalikes: set[tuple[int, bytes]] = set()  # the left-out keys of those types
         self.names: set[bytes] = set()
         """Every key name that may hold, or has held, an unsupported value in some database."""
 
@@ -65,6 +71,8 @@ class TypeFilter:
                         what = f"only its {METADATA}"
                     else:
                         self.names.add(key)
+                    if what in LOOKALIKES:
+                        self._lookalikes.add((database, key))
                     self._report(database, key.decode(errors="surrogateescape"), what)
                 records.found.clear()
             has_checksum = records.version >= CHECKSUM_VERSION
@@ -78,7 +86,10 @@ class TypeFilter:
         """Return the commands to run in place of `words`, given that unsupported keys are left out.
 
         Most commands are returned unchanged. A write to an unsupported type yields no command.
+        Raises RdbError if the result depends on a key that was left out.
         """
+        if self._lookalikes and self._changes_lookalike(words):
+            return []
         match [name := words[0].upper(), *words[1:]]:
             case [b"SELECT", database] if database.isdigit():
                 self._database = int(database)
@@ -99,8 +110,8 @@ class TypeFilter:
                 return [[b"SELECT", other], [b"DEL", key], [b"SELECT", own], words]
             case [_, key, *_] if (text := name.decode(errors="replace")) not in self._table:
                 if what := data_type(text):
-                    self._leave_out(key, what)
-                    return []
+                    self._leave_out(key := written_key(words), what)
+                    return [[b"DEL", key]] if what in LOOKALIKES else []
                 # Any other unknown command may be a newer one for a supported type, and must not be
                 # lost. Drop it only if its key was left out or it is a known module command.
                 if "." not in text and (key in self.names or text.lower() in self._module_commands):
@@ -108,7 +119,38 @@ class TypeFilter:
                     return []
         return [words]
 
+    def _changes_lookalike(self, words: list[bytes]) -> bool:
+        """Whether a command such as SADD changes a left-out key, and would recreate a part of it.
+
+        This also forgets the keys that the command deletes or replaces. Raises RdbError.
+        """
+        name = words[0].upper()
+        if name in (b"FLUSHALL", b"FLUSHDB"):
+            kept = {one for one in self._lookalikes if one[0] != self._database}
+            self._lookalikes = kept if name == b"FLUSHDB" else set()
+        elif name == b"SWAPDB" and all(map(bytes.isdigit, words[1:3])) and len(words) == 3:
+            other = {int(words[1]): int(words[2]), int(words[2]): int(words[1])}
+            self._lookalikes = {(other.get(one, one), key) for one, key in self._lookalikes}
+        text = name.decode(errors="replace")
+        if text not in self._table or name in KEEPS_VALUE:
+            return False
+        command = self._table[text]
+        positions = (len(words) >= abs(command.arity) and key_positions(command, words)) or []
+        found = [one for one in positions if (self._database, words[one[0]]) in self._lookalikes]
+        is_shared = command.group in ("set", "bitmap")
+        for at, spec in found:
+            if is_shared and len(positions) == 1:
+                return True
+            moves = name in (b"RENAME", b"RENAMENX", b"COPY", b"MOVE", b"SORT") and at == 1
+            if moves or (is_shared and "OW" not in spec.flags.upper().split()):
+                key = words[at].decode(errors="replace")
+                raise RdbError(f"{text} needs the key {key!r}, which was left out")
+        self._lookalikes -= {(self._database, words[at]) for at, _ in found}
+        return False
+
     def _leave_out(self, key: bytes, what: str) -> None:
+        if what in LOOKALIKES:
+            self._lookalikes.add((self._database, key))
         if key not in self.names:  # report a name once, not for every command that uses it
             self.names.add(key)
             self._report(self._database, key.decode(errors="surrogateescape"), what)

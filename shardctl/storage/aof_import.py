@@ -150,7 +150,7 @@ def _load_preamble(keyspace: Keyspace, path: Path, is_import: bool) -> tuple[int
     with mapped(path) as data:
         if not has_signature(data):
             return 0, [], 0
-        loader = RdbLoader(keyspace, data, preamble=True)
+        loader = RdbLoader(keyspace, data, preamble=True, relaxed=True)
         try:
             while not loader.step(STEP_US):
                 pass

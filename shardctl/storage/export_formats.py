@@ -13,6 +13,7 @@ RDB_72: Final = 11
 RDB_74: Final = 12
 RDB_VALKEY: Final = 80
 REDIS_WITH_MODULES: Final = 8
+REDIS_WITH_NAN: Final = (8, 6)
 NEWEST_FIRST: Final = {
     "redis": (((7, 4), RDB_74), ((7, 2), RDB_72), ((7, 0), RDB_70)),
     "valkey": (((9, 0), RDB_VALKEY), ((7, 0), RDB_72)),
@@ -27,6 +28,7 @@ class Format:
     server: str
     version: int  # the newest RDB version that the server loads and shardis can write
     modules: tuple[str, ...] = ()  # the modules whose data types the server can load
+    has_nan: bool = False  # its time series have NaN samples, and rules that count them
 
     @property
     def is_valkey(self) -> bool:
@@ -47,7 +49,8 @@ def parse_format(text: str) -> Format:
     if found is None:
         raise ValueError("expected a server and its version, such as redis-7.2 or valkey-9")
     for release, version in NEWEST_FIRST[found[1]]:
-        if (int(found[2]), int(found[3] or 0)) >= release:
+        if (wanted := (int(found[2]), int(found[3] or 0))) >= release:
             has_modules = found[1] == "redis" and int(found[2]) >= REDIS_WITH_MODULES
-            return Format(text, version, MODULES if has_modules else ())
+            has_nan = has_modules and wanted >= REDIS_WITH_NAN
+            return Format(text, version, MODULES if has_modules else (), has_nan)
     raise ValueError("the oldest supported server is redis-7.0")

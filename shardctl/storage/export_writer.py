@@ -30,7 +30,7 @@ from persistence.rdb.merging import (
 )
 from persistence.rdb.validation import DATABASES_MAX, validate
 from shardctl.storage.export_formats import MODULES, RDB_70, RDB_72, RDB_74, RDB_VALKEY, Format
-from shardctl.storage.export_modules import module_keys
+from shardctl.storage.export_modules import module_keys, series_counting_nan
 from shardctl.storage.validation import load_head
 from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
@@ -42,6 +42,7 @@ VALKEY_TIMED_HASH: Final = b"\x16"
 TYPE_MAX: Final = 21
 """The highest RDB value type that both Redis 7.2 and Valkey know."""
 TIMED_HASHES: Final = (24, 25)
+READERS: Final = {RDB_74: "Redis 7.4 or later", RDB_VALKEY: "Valkey 9"}
 EXPIRY_BYTES: Final = 8
 FOOTER_BYTES: Final = 10
 VALKEY_API: Final = re.compile(rb"(?<![\w.])server\.(?:register_function|p?call)\b")
@@ -88,19 +89,27 @@ def _check_modules(files: Sequence[BinaryIO], wanted: Format | None) -> str:
 
     If `wanted` is None, return a warning that names any module types found. Otherwise return "".
     """
-    if wanted is not None and set(MODULES) <= set(wanted.modules):
-        return ""
-    found = module_keys(files)
+    has_all = wanted is not None and set(MODULES) <= set(wanted.modules)
+    found = {} if has_all else module_keys(files)
     for info, (key, database) in found.items():
         if wanted is not None and info.category not in wanted.modules:
             raise MergeError(
                 f"{wanted.server} cannot hold {_name(key, database)}, which has the type "
                 f"{info.name}. If it has a module for that, pass --with-module {info.category}."
             )
+    counting = None if wanted is not None and wanted.has_nan else series_counting_nan(files)
+    if wanted is not None and counting:
+        raise MergeError(
+            f"{wanted.server} cannot hold {_name(*counting)}, which has a countnan or countall "
+            "rule. That needs Redis 8.6. Remove it with TS.DELETERULE, or pass --for redis-8.6."
+        )
     if wanted is not None or not found:
         return ""
     names = " and ".join(info.name for info in found)
-    return f"The file has {names} values. It needs Redis 8, or a server with modules for them."
+    release = "8.6" if counting else "8"
+    return (
+        f"The file has {names} values. It needs Redis {release}, or a server with modules for them."
+    )
 
 
 def _libraries(path: Path) -> list[bytes]:
@@ -146,7 +155,7 @@ def _version(file: BinaryIO) -> int:
 def _requirement(version: int) -> str:
     if version <= RDB_72:
         return ""
-    readers = "Valkey 9" if version == RDB_VALKEY else "Redis 7.4 or later"
+    readers = READERS.get(version, "a server as new as the one that wrote it")
     reason = ", because hash fields have TTLs" if version == RDB_74 else ""
     return (
         f"The file is RDB {version}{reason}. It needs {readers}. For another server, pass its "

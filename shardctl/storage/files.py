@@ -239,6 +239,14 @@ def export(
     is_flag=True,
     help="Leave out keys of types that shardis does not support, and list them.",
 )
+@click.option(
+    "--rdb-version-check",
+    default="strict",
+    show_default=True,
+    type=click.Choice(["strict", "relaxed"]),
+    help="With relaxed, accept a newer RDB version that has only known data types. Start the "
+    "server with the same option.",
+)
 def import_(
     sources: tuple[Path | str, ...],
     directory: Path,
@@ -246,6 +254,7 @@ def import_(
     force: bool,
     duplicates: str,
     skip_unsupported: bool,
+    rdb_version_check: str,
 ) -> None:
     """Import RDB files or AOFs into DIR, the data directory of a stopped server.
 
@@ -260,7 +269,12 @@ def import_(
     from shardctl.storage.aof_import import aof_files, convert, zero_tail_warnings
     from shardctl.storage.import_filter import without_unsupported
     from shardctl.storage.import_merge import merge_files
-    from shardctl.storage.validation import check_rdb, import_warnings, index_warnings
+    from shardctl.storage.validation import (
+        check_rdb,
+        check_signature,
+        import_warnings,
+        index_warnings,
+    )
 
     if dbfilename is None:
         dbfilename = _default_name(directory, sources)
@@ -281,6 +295,8 @@ def import_(
             old += snapshot_set.shard_files(directory, dbfilename)
             if not force and any(path.exists() for path in old):
                 refuse(f"{directory} already contains a snapshot. Use --force to replace it.")
+            for one in files:
+                check_signature((aof_files(one) or [one])[0], relaxed=rdb_version_check != "strict")
             for warning in (*import_warnings(files), *zero_tail_warnings(files)):
                 _warn(f"Warning: {warning}")
             if skip_unsupported:

@@ -117,7 +117,7 @@ class _Merged:
 
     def _load(self, path: Path) -> list[bytes]:
         with mapped(path) as data:
-            loader = RdbLoader(self.keyspace, data, preamble=True, replace=True)
+            loader = RdbLoader(self.keyspace, data, preamble=True, replace=True, relaxed=True)
             try:
                 while not loader.step(STEP_US):
                     pass

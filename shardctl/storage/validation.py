@@ -15,12 +15,12 @@ from persistence.aof.recovery import plan_recovery, scan_all, stored_slot_map
 from persistence.directory import Names
 from persistence.directory import validate as validate_directory
 from persistence.files.group_file import read_groups
-from persistence.files.rdb_header import read_fields
+from persistence.files.rdb_header import COMPRESSED, has_signature, read_fields
 from persistence.files.save_stamp import COPY_FIELD, read_stamp
 from persistence.files.slot_files import read_began
 from persistence.rdb.definitions import RESTORE, SKIPPED, definitions_in, search_commands
 from persistence.rdb.loader import RdbError, RdbLoader
-from persistence.rdb.merging import CHECKSUM_BYTES, END, is_rdb
+from persistence.rdb.merging import CHECKSUM_BYTES, END, SIGNATURE_BYTES, is_rdb
 from persistence.rdb.records import end_of_head
 from persistence.rdb.validation import STEP_US, validate_preamble
 from protocol.errors import CommandError
@@ -50,6 +50,19 @@ def check_rdb(path: Path, shown: Path, visit: Callable[[Keyspace, int], None] | 
     return end
 
 
+def check_signature(path: Path, *, relaxed: bool) -> None:
+    """Raise BackupError if `path` is an RDB file that must be refused for its first bytes alone."""
+    with path.open("rb") as file:
+        signature = file.read(SIGNATURE_BYTES)
+    if has_signature(signature) or signature.startswith(COMPRESSED):
+        empty = signature + END + bytes(CHECKSUM_BYTES)
+        try:
+            RdbLoader(Keyspace(1), empty, relaxed=relaxed).step(STEP_US)
+        except RdbError as error:
+            reason = str(error).replace("rdb-version-check", "shardctl import --rdb-version-check")
+            raise BackupError(f"{path} cannot be loaded: {reason}") from None
+
+
 def check_backup(directory: Path, torn: Container[Path] = ()) -> None:
     """Validate a backup's AOF files and slot map. Raises BackupError, LayoutError, OSError.
 
@@ -62,6 +75,7 @@ def check_backup(directory: Path, torn: Container[Path] = ()) -> None:
     validate_directory(directory, names, aof=True)
     for log, manifest in logs:
         if manifest.base is not None and is_rdb(base := log / manifest.base.name):
+            check_signature(base, relaxed=False)
             check_rdb(base, base)
     first_slots(directory, len(logs))
     read_began(directory)
@@ -103,7 +117,8 @@ def load_head(path: Path) -> RdbLoader:
     Raises RdbError, OSError.
     """
     with mapped(path) as data:
-        loader = RdbLoader(Keyspace(1), data[: end_of_head(data)] + END + bytes(CHECKSUM_BYTES))
+        head = data[: end_of_head(data)] + END + bytes(CHECKSUM_BYTES)
+    loader = RdbLoader(Keyspace(1), head, relaxed=True)
     while not loader.step(STEP_US):
         pass
     return loader

@@ -34,6 +34,8 @@ BUSY_KEY = b"BUSYKEY Target key name already exists."
 NOT_REPLICABLE = (
     b"ERR With replicas, MIGRATE between shards can't use COPY or run in a script or transaction"
 )
+BAD_FOOTER: Final = b"ERR DUMP payload version or checksum are wrong"
+NEWER_VERSION: Final = b". The version is newer than any known one: see rdb-version-check relaxed"
 VERSION_72: Final = 11  # payloads up to this RDB version get Redis 7.2's exact errors
 MODULE_VALUE: Final = b"\7"  # the RDB type byte of a module value
 T_DIGEST: Final = b"TDIS-TYPE"
@@ -220,8 +222,12 @@ def restore_(ctx: Context, args: list[bytes], reply: Reply) -> None:
     expire_ms = int64(args[2])
     if expire_ms < 0:
         raise CommandError(b"ERR Invalid TTL value, must be >= 0")
-    if not is_intact(payload, ctx.replaying) and not ctx.settings.skip_checksum_validation:
-        raise CommandError(b"ERR DUMP payload version or checksum are wrong")
+    # A logged payload must load again, whatever the setting is by then.
+    relaxed = ctx.replaying or ctx.settings.rdb_version_check == b"relaxed"
+    if not (
+        is_intact(payload, ctx.replaying, relaxed=relaxed) or ctx.settings.skip_checksum_validation
+    ):
+        raise CommandError(BAD_FOOTER + NEWER_VERSION * is_intact(payload, relaxed=True))
     value = restore(ctx, key, payload)
     if value is None:
         is_newer = int.from_bytes(payload[-10:-8], "little") > VERSION_72

@@ -254,7 +254,11 @@ class LogLoading:
         """Load a file's RDB preamble, and return the offset at which it ends."""
         logger.info("Reading RDB base file on AOF loading...")
         loader = RdbLoader(
-            self._runner.keyspace, data, preamble=True, checked=bool(self._values["rdbchecksum"])
+            self._runner.keyspace,
+            data,
+            preamble=True,
+            checked=bool(self._values["rdbchecksum"]),
+            relaxed=self._values["rdb-version-check"] == "relaxed",
         )
         try:
             while not loader.step(LOAD_STEP_US):

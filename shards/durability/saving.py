@@ -391,6 +391,7 @@ class Saving:
             [Source(Path(path), whole) for path, whole in message["sources"]],
             self.own_slots(),
             checked=bool(self.values["rdbchecksum"]),
+            relaxed=self.values["rdb-version-check"] == "relaxed",
             replace=message["replace"],
             preamble=self.executor.runner.context.effects.replicates,  # expired keys need a DEL
             on_libraries=partial(restore_libraries, self.restore_libraries, policy),

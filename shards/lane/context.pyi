@@ -18,6 +18,7 @@ class Settings:
     lfu_decay_time: int
     proto_max_bulk_len: int
     rdbcompression: bool
+    rdb_version_check: bytes
     ts_chunk_size_bytes: int
     ts_compaction_policy: str
     ts_duplicate_policy: bytes

@@ -41,6 +41,7 @@ class Settings:
         self.lfu_decay_time = 1
         self.proto_max_bulk_len = 512 << 20
         self.rdbcompression = True
+        self.rdb_version_check = b"strict"
         self.bf_error_rate = 0.01
         self.bf_expansion_factor = 2
         self.bf_initial_size = 100

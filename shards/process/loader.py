@@ -280,6 +280,7 @@ class Loader:
             sources,
             wanted,
             checked=bool(self.values["rdbchecksum"]),
+            relaxed=self.values["rdb-version-check"] == "relaxed",
             # Replicas still have the expired keys, so these must expire here with a DEL.
             preamble=stream_path(self.boot.directory).exists(),
             on_libraries=self.saving.on_libraries,

@@ -103,7 +103,9 @@ class ShardReplica:
             return False
         data, self._pieces = self._pieces, bytearray()
         with self._staging, self._staged:
-            loader = self._loader or RdbLoader(self._keyspace, data, preamble=True, checked=False)
+            loader = self._loader or RdbLoader(
+                self._keyspace, data, preamble=True, checked=False, relaxed=True
+            )
             self._loader = None
             try:
                 while not loader.step(LOAD_STEP_US):

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from protocol.json_rules import rules_of_redis
-from tests.support import certificates
+from tests.support import certificates, newest_rdb
 from tests.support.patience import until
 from tests.support.rdb_writer import sealed
 from tests.support.replica_writes import cross_shard_writes
@@ -30,6 +30,7 @@ DEFAULTS = (
     *("replica-serve-stale-data", "yes", "masterauth", "", "masteruser", "", "repl-timeout", 60),
     *("notify-keyspace-events", "", "replica-announce-ip", "", "replica-announce-port", 0),
     *("replica-ignore-maxmemory", "yes", "key-load-delay", 0, "tls-replication", "no"),
+    *("rdb-version-check", "strict"),
 )
 load_modes = pytest.mark.parametrize("mode", ["disabled", "swapdb"])
 
@@ -510,3 +511,30 @@ def test_a_chained_replica_follows_the_json_rules_of_redis(replica, scripted) ->
         scripted.link.sendall(encode("JSON.NUMINCRBY", "j", "$.*[?(@>0)]", 1) + encode("DEL", "k"))
         until(lambda: call(last, "EXISTS", "k") == b":0\r\n")
         assert call(last, "JSON.GET", "j") == bulk(b'{"a":2,"b":[2]}')
+
+
+@load_modes
+def test_templated_hashes_arrive_by_full_sync_and_by_the_stream(
+    replica: Shardis, scripted: ScriptedPrimary, mode: str
+) -> None:
+    configure(replica, "repl-diskless-load", mode)
+    scripted.full_sync(newest_rdb.hashes(17, 60))
+    unsealed = newest_rdb.payload(17, *newest_rdb.templated(9)[0])[:-8] + bytes(8)
+    scripted.link.sendall(encode("RESTORE", "h60", 0, unsealed, "REPLACE"))
+    until(lambda: call(replica, "DBSIZE") == b":61\r\n")
+    expected = encode(*newest_rdb.VALUES)
+    assert {call(replica, "HMGET", f"h{n}", *newest_rdb.FIELDS) for n in range(61)} == {expected}
+
+
+@load_modes
+def test_a_future_rdb_version_stops_the_link_until_the_check_is_relaxed(
+    replica: Shardis, scripted: ScriptedPrimary, mode: str
+) -> None:
+    configure(replica, "repl-diskless-load", mode)
+    scripted.full_sync(rdb := newest_rdb.file(18, newest_rdb.string(b"k", b"new")))
+    assert "rdb-version-check relaxed" in stop_reason(replica)
+    configure(replica, "rdb-version-check", "relaxed")
+    promote(replica)
+    assert call(replica, "REPLICAOF", *scripted.listener.getsockname()) == OK
+    scripted.full_sync(rdb)
+    until(lambda: call(replica, "GET", "k") == bulk(b"new"))

@@ -24,6 +24,7 @@ from replication.replica.rdb_splitter import RdbSplitter
 from shardctl.common.client import Client
 from shardctl.main import main
 from shards.keyspace.keyspace import Keyspace
+from tests.support import newest_rdb
 from tests.support.datasets import LIBRARY, contents, fill
 from tests.support.migrations import migrate, run, shardctl
 from tests.support.servers import Configuration, Oracle, Server, Shardis
@@ -247,3 +248,52 @@ def test_the_documented_live_way_back(server: Shardis) -> None:
 
 def test_backup_without_an_aof_suggests_export(server: Shardis, tmp_path: Path) -> None:
     assert "shardctl export" in shardctl(server, "backup", str(tmp_path / "b"), code=4).output
+
+
+@pytest.mark.parametrize(("shards", "aof"), [(1, False), (3, False), (3, True)])
+def test_a_file_of_a_future_redis_is_imported_and_served_if_the_check_is_relaxed(
+    tmp_path: Path, own_server, shards: int, aof: bool
+) -> None:
+    source, data = tmp_path / "source.rdb", tmp_path / "data"
+    source.write_bytes(newest_rdb.hashes(18, 30))
+    assert "--rdb-version-check relaxed" in import_(source, data, code=1)
+    import_(source, data, "--rdb-version-check=relaxed")
+    options = ("--dir", str(data), "--rdb-version-check", "relaxed")
+    if aof:
+        (data / "appendonlydir").mkdir()
+        shutil.copy(source, data / "appendonlydir/appendonly.aof.1.base.rdb")
+        manifest = data / "appendonlydir/appendonly.aof.manifest"
+        manifest.write_text("file appendonly.aof.1.base.rdb seq 1 type b\n")
+        for path in data.iterdir():
+            if path.is_file():
+                path.unlink()
+        options += ("--appendonly", "yes")
+    server = own_server(shards=shards, extra=options)
+    assert {run(server, f"HGET h{n} name") for n in range(30)} == {b"Ada"}
+
+
+def test_the_newest_types_are_named_or_left_out_by_an_import(tmp_path: Path) -> None:
+    for number, (version, kind, value, what) in enumerate(newest_rdb.UNSUPPORTED):
+        source, data = tmp_path / "source.rdb", tmp_path / str(number)
+        records = newest_rdb.record(b"odd", kind, value), newest_rdb.string(b"k")
+        source.write_bytes(newest_rdb.file(version, *records))
+        assert f"'odd' holds {what}" in import_(source, data, code=1)
+        assert f"'odd' in database 0 ({what})" in import_(source, data, "--skip-unsupported")
+        assert loaded(data / "dump.rdb") == ({b"k": b"v"}, [])
+    source.write_bytes(b"VCS\1\1\0\1" + bytes(30))
+    assert "rdbcompression yes" in import_(source, tmp_path / "compressed", code=1)
+
+
+def test_a_rule_that_counts_nan_is_exported_only_for_a_redis_that_has_it(
+    tmp_path: Path, own_server
+) -> None:
+    server, path = own_server(shards=2), str(tmp_path / "exported.rdb")
+    for line in ("CREATE a", "CREATE b", "CREATE c", "CREATERULE a b AGGREGATION count 9"):
+        run(server, f"TS.{line}")
+    shardctl(server, "export", path, "--for=redis-8.0")
+    run(server, "TS.CREATERULE a c AGGREGATION countall 9")
+    for options in (["--for=redis-8.4"], ["--for=redis-7.2", "--with-module=timeseries"]):
+        output = shardctl(server, "export", path, "--force", *options, code=1).output
+        assert "key 'a' in database 0, which has a countnan or countall rule" in output
+    assert "needs Redis 8.6" in shardctl(server, "export", path, "--force").output
+    assert "Warning" not in shardctl(server, "export", path, "--force", "--for=redis-8.6").output

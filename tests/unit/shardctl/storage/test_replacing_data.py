@@ -26,7 +26,7 @@ BAD = {
     "text": b"some notes",
     "empty": b"",
     "truncated": GOOD[:-12],
-    "too new": sealed(b"", b"REDIS0015"),
+    "too new": sealed(b"", b"REDIS0018"),
     "wrong checksum": GOOD.replace(b"value", b"other"),
     "corrupt listpack": sealed(b"\x10\x01k\x03abc"),
     "invalid library": sealed(b"\xf5\x0e#!lua name=a\n("),
