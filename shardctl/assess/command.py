@@ -18,6 +18,7 @@ from shardctl.migrate.address import parse_source
 
 SECONDS_MAX: Final = 300
 CPUS_MAX: Final = 1024
+EXIT_NO_TRAFFIC: Final = 5
 ADDRESS_OPTIONS: Final = ("host", "port", "path", "url")
 WARNING: Final = (
     "MONITOR can halve the throughput of {target} while it runs, and sends every command to this "
@@ -72,7 +73,7 @@ def assess(
 
     Reads a FILE from "redis-cli monitor" ("-" for standard input), or samples a running server.
     Prints no values, and of key names only the prefixes in key groups. Exits with 1 if clients
-    use unsupported commands.
+    use unsupported commands or options, and otherwise with 5 if there is no traffic to assess.
     """
     # Imported lazily: these load the server's command table, which would slow other subcommands.
     from shardctl.assess.live import Statistics, sample_server
@@ -93,9 +94,15 @@ def assess(
         file = io.BytesIO(data)
     if redis_cpu is not None:
         statistics = replace(statistics, cpu_share=redis_cpu / 100)
+    capture = Capture(file)
     try:
-        found = asdict(assessment(Capture(file), statistics, cpus))
-    except (NoCommands, OSError) as error:
+        found = asdict(assessment(capture, statistics, cpus))
+    except NoCommands as error:
+        if names := ", ".join(error.unsupported):
+            reason = f"{error}\nUnsupported commands: {names}"
+            refuse(reason, as_json, unsupported_commands=error.unsupported)
+        refuse(str(error), as_json, code=EXIT_NO if capture.malformed else EXIT_NO_TRAFFIC)
+    except OSError as error:
         refuse(str(error), as_json)
     if as_json:
         print_json(found)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from shardctl.common.client import Client, ProtocolError, ServerError, Target
 from shardctl.common.status import parse_commands, parse_info, parse_keyspace
+from shardctl.migrate.search import definitions
 
 CAPTURE_BYTES_MAX: Final = 64 << 20
 RECEIVE_BYTES: Final = 1 << 20
@@ -26,6 +27,7 @@ class Statistics:
     data_bytes: int = 0
     calls: Mapping[str, int] = field(default_factory=dict)  # since startup, by command name
     is_cluster_node: bool = False
+    indexes: Sequence[list[str]] = ()  # the FT.CREATE command of each search index
 
 
 class Monitor(Client):
@@ -88,4 +90,5 @@ class Monitor(Client):
 
 def sample_server(target: Target, seconds: float) -> tuple[Statistics, bytes]:
     with Monitor(target) as monitor:
-        return monitor.statistics(), monitor.capture(seconds)
+        indexes = [command for _, command in definitions(monitor) if command]
+        return replace(monitor.statistics(), indexes=indexes), monitor.capture(seconds)

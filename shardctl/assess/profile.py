@@ -21,6 +21,7 @@ from protocol.commands import Command, CommandTable, F
 from protocol.declaration import has_several
 from protocol.key_specs import key_positions
 from shardctl.assess.monitor import Line
+from shardctl.assess.refusals import Refusals
 
 SAMPLED_MAX: Final = 4096
 """The size of each of two samples: single-key requests, and those that can have several keys."""
@@ -122,6 +123,7 @@ class Profile:
         self._is_compound = {
             name: _is_script(one) or has_several(one.keys) for name, one in self._table.items()
         }
+        self._refusals = Refusals(table)
         self._simple, self._compound = Reservoir(), Reservoir()
         self._clients: dict[str, Client] = {}
         self._last: Line | None = None
@@ -153,6 +155,12 @@ class Profile:
             self._script = draft if is_script else None
         if draft is not None and command is not None:
             draft.add(command, line)
+
+    def add_index(self, command: list[str]) -> None:
+        """Check the FT.CREATE command of an index that exists already."""
+        args = [word.encode(errors="surrogateescape") for word in command]
+        if reason := self._refusals.of_command(self._table["FT.CREATE"], args):
+            self._count_unsupported(f"FT.CREATE: {reason}")
 
     def sample(self) -> Sample:
         """Return the sampled requests and keys as input for the `shards auto` policy.
@@ -187,10 +195,15 @@ class Profile:
         if command and command.subcommands and (word := SUBCOMMAND.match(line.escaped)):
             name += f" {word[1].upper()}"
             command = self._table.get(name.replace(" ", "|"))
-        has_room = len(self.unsupported) < UNSUPPORTED_MAX
-        if command is None and (has_room or name in self.unsupported):
-            self.unsupported[name] += 1
+        if command is None:
+            self._count_unsupported(name)
+        elif reason := self._refusals.of_line(command, line):
+            self._count_unsupported(f"{name}: {reason}")
         return command
+
+    def _count_unsupported(self, name: str) -> None:
+        if len(self.unsupported) < UNSUPPORTED_MAX or name in self.unsupported:
+            self.unsupported[name] += 1
 
     def _request(self, line: Line, command: Command | None) -> Draft | None:
         """Return the sampled request to which `line` must be added, or None.

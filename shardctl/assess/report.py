@@ -21,6 +21,10 @@ from shardctl.diagnosis.rules import recommend
 class NoCommands(Exception):
     """The MONITOR capture has no commands to assess. The message is shown to the operator."""
 
+    def __init__(self, message: str, unsupported: dict[str, int]) -> None:
+        super().__init__(message)
+        self.unsupported = unsupported  # according to the server's stats and indexes
+
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
@@ -41,12 +45,16 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
     """Assess the workload in a MONITOR capture. Raises NoCommands, OSError."""
     table = full_table()
     profile = Profile(table)
+    for command in statistics.indexes:
+        profile.add_index(command)
     for line in capture:
         profile.add(line)
+    unsupported = _unsupported_calls(statistics, table) | dict(profile.unsupported.most_common())
     if not (profile.requests and profile.round_trips):
         raise NoCommands(
             f"Found no commands (malformed lines: {capture.malformed:,}). Sample a server that is "
-            "in use, or pass a file from 'redis-cli monitor > FILE'."
+            "in use, or pass a file from 'redis-cli monitor > FILE'.",
+            unsupported,
         )
     sample = profile.sample()
     groups, withheld = recommend(sample, BUILT_IN)
@@ -59,7 +67,7 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
         profile.requests,
         round(profile.seconds, 3),
         capture.malformed,
-        _unsupported_calls(statistics, table) | dict(profile.unsupported.most_common()),
+        unsupported,
         fixed_shards(cpus),
         spanning(sample, NO_GROUPS, cpus),
         spanning(sample, groups, cpus),

@@ -234,13 +234,13 @@ def print_result(as_json: bool, value: Any, text: str) -> None:
     click.echo(json.dumps(value, indent=2) if as_json else text)
 
 
-def refuse(reason: str, as_json: bool = False, **fields: Any) -> NoReturn:
-    """Print the error message `reason` to stderr, and exit with EXIT_NO.
+def refuse(reason: str, as_json: bool = False, *, code: int = EXIT_NO, **fields: Any) -> NoReturn:
+    """Print the error message `reason` to stderr, and exit with `code`.
 
     With `as_json`, print a JSON object with the error and the extra `fields` to stdout instead.
     """
     if as_json:
-        print_json({**fields, "error": reason, "exit_code": EXIT_NO})
+        print_json({**fields, "error": reason, "exit_code": code})
     else:
         click.echo("\n".join(map(printable, reason.split("\n"))), err=True)
-    sys.exit(EXIT_NO)
+    sys.exit(code)

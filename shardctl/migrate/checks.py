@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from protocol.unsupported import data_type
 from shardctl.common.render import human, number
 from shardctl.common.status import parse_commands
 from shardctl.diagnosis.doctor import Finding, risk, wrong
@@ -22,7 +23,11 @@ from shardctl.migrate.topology import Topology
 
 PAUSES_WRITES: Final = (6, 2)
 FENCES_SCRIPTS: Final = (6, 2, 7)
-NEWEST: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
+NEWEST: Final = {"redis_version": (8, 12), "valkey_version": (9, 2)}
+"""The newest releases whose RDB formats shardis knows."""
+TESTED: Final = {"redis_version": (8, 8), "valkey_version": (9, 1)}
+REPLICATED_AS_OTHERS: Final = frozenset({"himport|set"})
+"""Write commands that shardis lacks, but that replicas receive as commands that it has."""
 KEYS_SHOWN_MAX: Final = 5
 IMPLIED_RULES: Final = frozenset({"alldbs", "resetchannels", "sanitize-payload"})
 """Default ACL rules that only some versions show in ACL LIST. Comparisons ignore them."""
@@ -63,6 +68,8 @@ def check(plan: Plan, progress: Progress) -> list[Finding]:
         found += _relay(plan)
         found += _capacity(plan)
         found += islice(_types(plan, progress), KEYS_SHOWN_MAX)
+        found += _link_breakers(plan)
+        found += _protected_keys(plan)
         found += _clients(plan.sources, plan.target)
         found += surprises.findings(plan.sources, plan.target)
     return sorted(dict.fromkeys(found), key=lambda finding: not finding.is_wrong)
@@ -93,10 +100,14 @@ def _servers(source: Server, plan: Plan) -> Iterator[Finding]:
             "Run SENTINEL REMOVE on every sentinel first, or use --mode scan.",
         )
     for field, newest in NEWEST.items():
-        if parse_version(theirs.get(field, ""))[:2] > newest:
+        if (version := parse_version(theirs.get(field, ""))[:2]) > TESTED[field]:
             yield risk(
                 f"Version {theirs[field]} is newer than any that shardis is tested with.",
-                "The sync will stop if the RDB format has changed.",
+                "If the sync stops at a newer RDB version, set rdb-version-check relaxed on the "
+                "target."
+                if version > newest
+                else "Its RDB format is tested only with files built from its description. "
+                "Use --verify-keys 0 to compare all keys.",
             )
     if group.has_sentinels(target):
         yield from group.findings(target, is_scan=plan.is_scan)
@@ -141,10 +152,14 @@ def _commands(plan: Plan) -> Iterator[Finding]:
         yield wrong(f"The target does not allow {', '.join(missing)}.", "Use an admin --user.")
     if not group.has_sentinels(plan.target) and (problem := obstacle(plan.target)):
         yield wrong(f"{problem}.", "Remove it, restart the target, and migrate with --force.")
-    if plan.is_scan and not all(map(probes.has_known_dump_format, plan.sources)):
+    check = plan.target.optional("CONFIG", "GET", "rdb-version-check") or [""]
+    if plan.is_scan and not all(
+        probes.has_known_dump_format(one, relaxed=check[-1] == "relaxed") for one in plan.sources
+    ):
         yield wrong(
             "The source's DUMP payloads are in a format that shardis cannot read.",
-            "Only Redis, Valkey and services that use their RDB format can be migrated.",
+            "Only Redis, Valkey and services that use their RDB format can be migrated. For a "
+            "newer version of it, set rdb-version-check relaxed on the target.",
         )
 
 
@@ -301,6 +316,36 @@ def _types(plan: Plan, progress: Progress) -> Iterator[Finding]:
                         )
                 done += len(keys)
                 progress("Checking key types", done, total)
+
+
+def _link_breakers(plan: Plan) -> Iterator[Finding]:
+    """Name the write commands that the source's clients have used, and the target cannot replay."""
+    if plan.is_scan:
+        return
+    known = plan.target.command_names()
+    used: set[str] = set()
+    for source in plan.sources:
+        stats = parse_commands(source.optional_info("commandstats"))
+        used |= {name.lower() for name, one in stats.items() if one.get("calls")} & {
+            name.lower() for name in source.write_commands()
+        }
+    missing = {name for name in used - REPLICATED_AS_OTHERS if name.partition("|")[0] not in known}
+    if plan.skips_types:
+        missing = {name for name in missing if not data_type(name)}
+    if missing:
+        names = ", ".join(sorted(missing)).upper().replace("|", " ")
+        yield risk(
+            f"Clients have used write commands that would stop the replication link: {names}.",
+            "Have them avoid these until the cutover, or use --mode scan.",
+        )
+
+
+def _protected_keys(plan: Plan) -> Iterator[Finding]:
+    if keys := sum(int(one.optional_info("stats").get("blessed_keys", 0)) for one in plan.sources):
+        yield risk(
+            f"BLESS protects {number(keys)} keys from eviction, but not on the target.",
+            "List them with BLESS SCAN. A volatile-* policy never evicts keys without a TTL.",
+        )
 
 
 def _clients(sources: Sequence[Server], target: Server) -> Iterator[Finding]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
@@ -10,7 +11,6 @@ import click
 from shardctl.common.client import Target
 from shardctl.common.options import parsed_by, print_json, refuse, server_command
 from shardctl.diagnosis.doctor import show_findings
-from shardctl.migrate import settings as migrate_settings
 from shardctl.migrate.address import parse_source
 from shardctl.migrate.checkpoint import Checkpoint
 from shardctl.migrate.checks import Plan, check
@@ -65,8 +65,8 @@ from shardctl.migrate.topology import Topology, connected, discover
 @click.option(
     "--copy-config/--no-copy-config",
     default=None,
-    help="Copy appendonly, maxmemory, maxmemory-policy and notify-keyspace-events to the target "
-    "(default: ask on a terminal).",
+    help="Copy appendonly, maxmemory, maxmemory-policy, notify-keyspace-events and the "
+    "modules' options to the target (default: ask on a terminal).",
 )
 @click.option("--check", "only_check", is_flag=True, help="Only check compatibility.")
 @click.option(
@@ -187,9 +187,13 @@ class Migration:
     may_evict: bool
     search: SearchOptions
     skips_types: bool = False
-    differences: migrate_settings.Differences = field(default_factory=dict)
+    differences: dict[str, tuple[str, str]] = field(default_factory=dict)
 
     def check(self, *, force: bool, will_copy: bool = False) -> Topology:
+        # Imported lazily: they load the server's directives, which would slow other subcommands.
+        from shardctl.migrate import module_settings
+        from shardctl.migrate import settings as migrate_settings
+
         with Source(self.source) as seed:
             topology = discover(seed)
         self.report.fields["primaries"] = [str(one) for one in topology.primaries]
@@ -222,6 +226,7 @@ class Migration:
             if not any(one.is_wrong for one in findings):
                 self.differences = migrate_settings.differences(sources, target)
                 findings += migrate_settings.findings(self.differences, will_copy=will_copy)
+                findings += module_settings.findings(sources[0])
         self.report.fields["findings"] = [asdict(one) for one in findings]
         if not self.report.quiet:
             show_findings(findings)
@@ -236,6 +241,9 @@ class Migration:
             copy_config = click.confirm(f"Copy {', '.join(self.differences)} to the target?")
         if not copy_config:
             self.differences = {}
+        from shardctl.migrate.module_settings import NAMES
+
+        self._copy_settings(NAMES)  # replicated writes create keys with these defaults
         common = topology, self.target, self.report, self._copy_settings, self.search
         if self.is_scan:
             ScanMigration(
@@ -245,20 +253,24 @@ class Migration:
             name = f"{self.source}'s cluster" if topology.is_cluster else str(self.source)
             LiveMigration(name, *common, self.relay_host, verify_keys, self.skips_types).run()
 
-    def _copy_settings(self) -> None:
+    def _copy_settings(self, names: Container[str] | None = None) -> None:
         """Copy the source's differing settings to the target, and report the result.
 
-        This runs after the sync, so that the new settings cannot affect the target's old data if
-        the sync fails.
+        Without `names`, copy all that are left. That runs after the sync, so that the new settings
+        cannot affect the target's old data if the sync fails.
         """
-        wanted, self.differences = self.differences, {}
+        from shardctl.migrate import settings as migrate_settings
+
+        chosen = [name for name in self.differences if names is None or name in names]
+        wanted = {name: self.differences.pop(name) for name in chosen}
         if not wanted:
             return
         with Server(self.target) as target:
             errors = migrate_settings.copy(wanted, target)
             copied = {name: one[0] for name, one in wanted.items() if name not in errors}
             advice = migrate_settings.how_to_keep(copied, target)
-        self.report.fields |= {"copied_settings": copied, "refused_settings": errors}
+        self.report.fields.setdefault("copied_settings", {}).update(copied)
+        self.report.fields.setdefault("refused_settings", {}).update(errors)
         for name, error in errors.items():
             self.report.say(f"Could not copy {name}: {error}")
         if copied:

@@ -7,9 +7,12 @@ from typing import Final
 
 from protocol.datatypes import BY_NAME
 from shardctl.common.client import Target
-from shardctl.migrate.servers import SCAN_COUNT, Server
+from shardctl.migrate.budget import Budget, measure
+from shardctl.migrate.servers import SCAN_COUNT, Server, parse_version
 
 TYPES: Final = frozenset({"none", *BY_NAME})
+MEMBER_TTLS: Final = (8, 11)  # the release candidates of Redis 8.12
+PATH_HASHES: Final = (9, 2)  # of Valkey
 
 
 def unsupported_keys(source: Server, keys: Sequence[str]) -> dict[str, str]:
@@ -19,14 +22,31 @@ def unsupported_keys(source: Server, keys: Sequence[str]) -> dict[str, str]:
         batch = keys[at : at + SCAN_COUNT]
         kinds = source.pipeline([("TYPE", key) for key in batch])
         found |= {key: kind for key, kind in zip(batch, kinds, strict=True) if kind not in TYPES}
+        sets = [key for key, kind in zip(batch, kinds, strict=True) if kind == "set"]
+        if sets and source.version() >= MEMBER_TTLS:
+            found |= _timed_sets(source, sets)
     return found
 
 
+def _timed_sets(source: Server, keys: Sequence[str]) -> dict[str, str]:
+    """Find the sets with member TTLs by their DUMP payloads, because TYPE does not tell."""
+    from persistence.rdb.unsupported import payload_type
+
+    dumps = Budget(source).read({key: ("DUMP", key) for key in keys}, measure(source, keys))
+    return {
+        key: what.removeprefix("a ")
+        for key, payload in dumps
+        if payload and (what := payload_type(payload.encode(errors="surrogateescape")))
+    }
+
+
 def may_have_other_types(source: Server) -> bool:
-    return source.version() >= (8, 0) or any(
+    valkey = parse_version(source.info("server").get("valkey_version", ""))
+    has_modules = any(
         line.startswith("module:") and not line.startswith("module:name=lua,")
         for line in source.call("INFO", "modules").split("\n")
     )
+    return has_modules or source.version() >= (8, 0) or valkey >= PATH_HASHES
 
 
 def module_commands(address: Target) -> set[str]:

@@ -52,7 +52,7 @@ def missing_on_target(target: Server, *, is_scan: bool) -> list[str]:
     return _missing(target, probes) + missing_for_scan(target)
 
 
-def has_known_dump_format(source: Server) -> bool:
+def has_known_dump_format(source: Server, *, relaxed: bool = False) -> bool:
     """Return whether shardis can read the source's DUMP format, by trying one small key.
 
     Return True if there is no key to try.
@@ -65,7 +65,7 @@ def has_known_dump_format(source: Server) -> bool:
     budget = Budget(source)
     payloads = (source.call("DUMP", key) for key in keys if budget.fits(sizes[key]))
     payload = next(filter(None, payloads), None)
-    return payload is None or is_intact(payload.encode(errors="surrogateescape"))
+    return payload is None or is_intact(payload.encode(errors="surrogateescape"), relaxed=relaxed)
 
 
 def _key_probes(server: Server) -> dict[str, str]:

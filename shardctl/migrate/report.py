@@ -42,6 +42,12 @@ class Report:
         for line in keys.lines():
             self.say(line)
 
+    def inexact(self, keys: LeftOut) -> None:
+        listed = [{"database": one[0], "key": one[1], "reason": one[2]} for one in keys.keys]
+        self.fields |= {"inexact": keys.counts.total(), "inexact_keys": listed}
+        for database, key, reason in keys.keys:
+            self.say(f"Not exact: key '{key}' in database {database} ({reason}).")
+
     def confirm(self, question: str, declined: str) -> bool:
         """Ask the operator `question`, and return whether to go ahead. Print `declined` on a no.
 

@@ -64,24 +64,34 @@ class ScanMigration:
             with self.report.progress_bar() as progress:
                 self._converge(sources, target, progress)
             self.report.left_out(self._left_out)
-            self._complete(completion, sources, target)
+            inexact = self._complete(completion, sources, target)
+            self.report.inexact(inexact)
             keys = self.report.fields["keys"] = sum(target.key_counts().values())
+        result = f"All {number(keys)} keys are equal on {self.target}."
+        if count := inexact.counts.total():
+            result = (
+                f"{number(keys - count)} of {number(keys)} keys are equal on {self.target}. In the "
+                "others, the next compacted sample may be wrong."
+            )
         self.report.reached(
             "done",
-            f"Done. All {number(keys)} keys are equal on {self.target}.\nPoint your clients to it "
-            f"before they write again: {self.name} still accepts writes, which are not copied.",
+            f"Done. {result}\nPoint your clients to it before they write again: {self.name} still "
+            "accepts writes, which are not copied.",
         )
 
-    def _complete(self, completion: Completion, sources: Sequence[Server], target: Server) -> None:
+    def _complete(
+        self, completion: Completion, sources: Sequence[Server], target: Server
+    ) -> LeftOut:
         """Once all keys match, create the indexes, persist the data, and run the last checks.
 
-        On a MigrationError, the checkpoint is kept if possible, so that a rerun can resume.
+        Return the keys that could not be copied exactly. On a MigrationError, the checkpoint is
+        kept if possible, so that a rerun can resume.
         """
         checkpoint = Checkpoint.load(target, self.name) or Checkpoint(self.name)
         counters = [_write_counters(source) for source in sources]
         Checkpoint.remove(target)  # first, so that it is not persisted with the data
         try:
-            recreate_rules(sources, target)
+            inexact = recreate_rules(sources, target)
             completion.finish(sources[0], self.search)
             if counters != [_write_counters(source) for source in sources]:
                 raise MigrationError("The source was written to. Stop all writers.")
@@ -94,6 +104,7 @@ class ScanMigration:
             except ServerError:
                 raise MigrationError(f"{error}\nRun this command again with --force.") from None
             raise MigrationError(f"{error}\n{RESUME}") from None
+        return inexact
 
     @contextmanager
     def _watching_evictions(self, sources: Sequence[Server]) -> Iterator[None]:
@@ -239,10 +250,9 @@ def _write_counters(source: Server) -> list[object]:
 
     Return [] if the counters are all missing or 0, which can happen behind a proxy.
     """
-    commands = source.optional("COMMAND") or []
-    commands += [child for entry in commands for children in entry[9:10] for child in children]
+    commands = source.write_commands()
     stats = source.optional_info("commandstats")
-    lines = (stats.get(f"cmdstat_{entry[0]}", "") for entry in commands if "write" in entry[2])
+    lines = (stats.get(f"cmdstat_{name}", "") for name in commands)
     counters: list[object] = [parse_fields(line).get("calls") for line in lines]
     info = source.info()
     if any(counters):

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from shardctl.common.client import Client
 from shardctl.common.status import parse_skipped_indexes
 from shardctl.diagnosis.doctor import Finding, risk, wrong
 from shardctl.migrate.report import Report
@@ -91,7 +92,7 @@ def field_arguments(attribute: list[Any]) -> list[Any]:
     return [head["identifier"], "AS", head["attribute"], head["type"], *options]
 
 
-def definitions(source: Server) -> Iterator[tuple[str, list[str] | None]]:
+def definitions(source: Client) -> Iterator[tuple[str, list[str] | None]]:
     """Yield (name, FT.CREATE command) for each search index of the source.
 
     The command is None if FT.INFO is refused or has an unknown layout. One node is enough for a

@@ -152,6 +152,12 @@ class Server(Client):
     def command_names(self) -> set[str]:
         return {entry[0].lower() for entry in self.call("COMMAND")}
 
+    def write_commands(self) -> list[str]:
+        """Return the commands and subcommands that write, or [] if COMMAND is refused."""
+        commands = self.optional("COMMAND") or []
+        commands += [child for entry in commands for children in entry[9:10] for child in children]
+        return [entry[0] for entry in commands if "write" in entry[2]]
+
 
 class Source(Server):
     """A connection to the server being migrated from.

@@ -1,4 +1,4 @@
-"""Compares and copies the persistence, eviction and notification settings of a migration's source.
+"""Compares and copies the settings of a migration's source that change what clients see.
 
 Replication does not carry settings over to the target.
 """
@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from shardctl.diagnosis.doctor import Finding, risk
+from shardctl.migrate import module_settings
 from shardctl.migrate.group import has_sentinels
 from shardctl.migrate.servers import Server
 
@@ -21,7 +22,7 @@ Differences = dict[str, tuple[str, str]]
 
 
 def differences(sources: Sequence[Server], target: Server) -> Differences:
-    """Return the settings in NAMES that differ between the source and the target.
+    """Return the settings in NAMES and the module options that differ on the target.
 
     For a cluster, maxmemory is the sum over the primaries in `sources`. The other settings come
     from the first primary.
@@ -35,14 +36,19 @@ def differences(sources: Sequence[Server], target: Server) -> Differences:
         theirs.pop("appendonly", None)
     if sorted(theirs.get(EVENTS, "")) == sorted(ours[EVENTS]):
         theirs.pop(EVENTS, None)
-    return {name: (value, ours[name]) for name, value in theirs.items() if value != ours[name]}
+    found = {name: (value, ours[name]) for name, value in theirs.items() if value != ours[name]}
+    for name, value in module_settings.visible(sources[0]).items():
+        own = name in module_settings.NAMES and target.optional("CONFIG", "GET", name)
+        if own and module_settings.meaning(name, value) != module_settings.meaning(name, own[-1]):
+            found[name] = value, own[-1]
+    return found
 
 
 def findings(found: Differences, *, will_copy: bool) -> Iterator[Finding]:
     for name, (theirs, ours) in found.items():
         yield risk(
             f"{name} is '{theirs}' on the source, but '{ours}' on the target.",
-            "The target will get the source's value after the sync."
+            "The target will get the source's value."
             if will_copy
             else "Use --copy-config to give the target the source's value.",
         )

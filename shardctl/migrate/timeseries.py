@@ -5,10 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from shardctl.common.left_out import LeftOut
 from shardctl.migrate.servers import Server
 
 TIME_SERIES: Final = "TSDB-TYPE"
-COMPARED: Final = ("totalSamples", "firstTimestamp", "lastTimestamp", "sourceKey", "labels")
+COMPARED: Final = (
+    *("totalSamples", "firstTimestamp", "lastTimestamp"),
+    *("retentionTime", "sourceKey", "labels"),
+)
 SCAN_COUNT: Final = "1000"
 DRIFT: Final = (
     "Most RedisTimeSeries releases replicate TS.INCRBY and TS.DECRBY without the time that they "
@@ -45,11 +49,14 @@ def summaries(server: Server, keys: Sequence[str]) -> Iterator[tuple[str, object
         yield key, ([info[name] for name in COMPARED], sorted(info["rules"]))
 
 
-def recreate_rules(sources: Sequence[Server], target: Server) -> None:
+def recreate_rules(sources: Sequence[Server], target: Server) -> LeftOut:
     """Give each time series on the target the compaction rules that it has on the source.
 
-    Calling this again is safe.
+    Return the destinations whose open bucket could not be copied. Calling this again is safe.
     """
+    from shardctl.migrate.open_buckets import copy_open_buckets  # needs the compiled extensions
+
+    inexact = LeftOut()
     for database in target.key_counts():
         target.select(database)
         for _, keys in target.scan_pages("COUNT", SCAN_COUNT, "TYPE", TIME_SERIES):
@@ -58,9 +65,13 @@ def recreate_rules(sources: Sequence[Server], target: Server) -> None:
             copies = dict(_describe(target, keys))
             for source in sources:
                 source.select(database)
-                for key, info in _describe(source, keys):
-                    if key in copies and sorted(info["rules"]) != sorted(copies[key]["rules"]):
+                series = {key: info for key, info in _describe(source, keys) if key in copies}
+                for key, info in series.items():
+                    if copies[key]["rules"] or info["rules"]:
                         _replace_rules(target, key, copies[key]["rules"], info)
+                for destination, reason in copy_open_buckets(source, target, series):
+                    inexact.add(database, destination, reason)
+    return inexact
 
 
 def _replace_rules(target: Server, key: str, stale: list[Any], info: dict[str, Any]) -> None:

@@ -76,7 +76,7 @@ class Decoder:
 
     def _restore(self, payload: str | None) -> bool:
         data = (payload or "").encode(errors="surrogateescape")
-        value = restore(self._context, KEY, data) if is_intact(data) else None
+        value = restore(self._context, KEY, data) if is_intact(data, relaxed=True) else None
         if value is not None:
             value.put()
         return value is not None

@@ -173,6 +173,8 @@ class Verifier:
             # A key of an unsupported type must be absent on the target: either it was skipped, or
             # it has broken the replication link.
             theirs |= {key: ABSENT for key, one in theirs.items() if one.type not in TYPES}
+            sets = [key for key in keys if (theirs[key].type, ours[key].type) == ("set", "none")]
+            theirs |= dict.fromkeys(unsupported_keys(source, sets), ABSENT)
             unread.update(
                 key
                 for key, one in theirs.items()

@@ -52,6 +52,15 @@ def test_a_running_server_is_sampled_after_a_warning(start_source):
     assert found["cross_shard_percent"]["dependent"] > 60
 
 
+def test_an_idle_server_fails_only_for_the_commands_in_its_stats(start_source):
+    source = start_source(release="redis8")
+    assert shardctl(source, "assess", "--seconds=0.1").returncode == 5
+    with source.client() as client:
+        client.call("ARSET", "array", 0, "x")
+    done = shardctl(source, "assess", "--seconds=0.1")
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (1, "Unsupported commands: ARSET")
+
+
 def test_a_server_without_monitor_gives_its_error(start_source):
     done = shardctl(start_source("--rename-command", "MONITOR", ""), "assess")
     assert done.returncode == 4

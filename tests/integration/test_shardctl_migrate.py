@@ -150,6 +150,18 @@ def test_a_password_that_the_target_lacks_is_reported(source: Server, target: Sh
 
 
 @pytest.mark.parametrize("release", ["redis8"])
+def test_the_check_names_the_writes_that_would_stop_the_link(
+    source: Server, target: Shardis
+) -> None:
+    for line in ("ARSET odd 0 x", "ARGET odd 0", "DEL odd", "SET k v"):
+        run(source, line)
+    warning = "would stop the replication link: ARSET."
+    assert warning in " ".join(migrate(source, target, "--check").split())
+    for option in ("--mode=scan", "--skip-unsupported"):
+        assert "would stop" not in " ".join(migrate(source, target, "--check", option).split())
+
+
+@pytest.mark.parametrize("release", ["redis8"])
 def test_a_sync_of_unsupported_data_keeps_the_old_data(source: Server, target: Shardis) -> None:
     run(source, "ARSET odd 0 x")
     run(target, "SET mine 1")

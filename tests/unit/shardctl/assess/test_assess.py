@@ -92,6 +92,40 @@ def test_unsupported_commands_are_named_even_inside_scripts():
     assert run(text).exit_code == 1
 
 
+@pytest.mark.parametrize(
+    ("command", "reason"),
+    [
+        ("FT.CREATE i SCHEMA t TEXT PHONETIC dm:en", "Field option PHONETIC is not supported"),
+        ("FT.ALTER i SCHEMA ADD g GEOSHAPE", "Field type GEOSHAPE is not supported"),
+        ("FT.SEARCH i secret EXPLAINSCORE", "the FT.SEARCH option EXPLAINSCORE is not supported"),
+        ("FT.AGGREGATE i * GROUPBY 0 REDUCE COLLECT 0", "the reducer 'COLLECT' is not supported"),
+        ("JSON.GET secret FORMAT EXPAND", "the FORMAT option of JSON.GET is not supported"),
+        ("TS.RANGE secret - + AGGREGATION secret 1", "unknown options"),
+        ("CMS.INITBYDIM secret 9 9 CELL_SIZE 1", "unknown options"),
+        ("SET secret@ secret NEWOPTION", "unknown options"),
+        ("lua ZRANGE secret 0 1 NEWOPTION", "unknown options"),
+    ],
+)
+def test_options_that_the_server_refuses_are_named(command, reason):
+    text, name = capture([*CACHE, command], 3), command.removeprefix("lua ").split()[0]
+    assert assess(text)["unsupported_commands"] == {f"{name}: {reason}": 3}
+    assert run(text).exit_code == 1
+
+
+def test_errors_that_depend_on_the_data_are_not_refusals():
+    commands = [
+        *("FT.CREATE i SCHEMA t TEXT", "FT.SEARCH unseen @f:{secret}", "FT.SEARCH i (secret"),
+        *("TS.ADD k 1 1", "JSON.ARRAPPEND k $.a 1", "XREADGROUP GROUP g c BLOCK 0 STREAMS k >"),
+        *("BLPOP list 0", "SET k v NX EX 5", "MIGRATE localhost 1 k 0 1 COPY", "FLUSHALL ASYNC"),
+        *("BF.RESERVE k 0.001 1000000000", "VSIM k ELE a COUNT 3", "OBJECT FREQ key"),
+    ]
+    assert assess(capture(commands, 3))["unsupported_commands"] == {}
+
+
+def test_an_idle_source_has_its_own_exit_code():
+    assert run("OK\n").exit_code == 5
+
+
 def test_a_queue_beside_a_cache_gets_a_rule_and_a_split():
     text = capture([*CACHE * 3, "GET a:@", "GET b:@", "GET c:@", *QUEUE])
     found = assess(text, "--cpus=32", "--redis-cpu=95")
