@@ -14,13 +14,12 @@ from typing import Any, Final
 
 from actors.system.container import memory_bytes, throttled_share
 from actors.system.descriptors import needed_descriptors
+from actors.system.memory_advice import DATA_SHARE_MAX, advised_maxmemory, maxmemory_advice
 
 GOOD_CLOCKS: Final = ("tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page")
 NEVER_OVERCOMMIT: Final = "2"
 SWAPPINESS_MAX: Final = 10
 THROTTLED_SHARE_MAX: Final = 0.05
-DATA_SHARE_MAX: Final = 0.8
-"""The largest share of memory advised for data, leaving room for clients and other overhead."""
 ADDRESS_SPACE_MIN: Final = 1280 << 20
 """The address space that each process needs without data, mostly reserved but untouched."""
 LIFT_ADDRESS_SPACE: Final = (
@@ -164,16 +163,17 @@ def swap(machine: Machine, _: Settings) -> str | None:
 def memory(machine: Machine, settings: Settings) -> str | None:
     available = memory_bytes(*machine.group)
     installed = (machine.number("proc/meminfo", "MemTotal") or 0) * 1024
-    wanted, advised = settings["maxmemory"], int(available * DATA_SHARE_MAX) >> 20
-    if wanted > available * DATA_SHARE_MAX:
+    wanted, counts = settings["maxmemory"], (settings["io-workers"], settings["shards"])
+    advice = maxmemory_advice(available, *counts)
+    if wanted > advised_maxmemory(available, *counts):
         return (
             f"maxmemory is {wanted >> 20} MB with only {available >> 20} MB available, so the OOM "
-            f"killer may strike before the limit is reached. Set maxmemory to at most {advised}mb."
+            f"killer may strike before the limit is reached. {advice}"
         )
     if not wanted and installed and available < installed * DATA_SHARE_MAX:
         return (
             "maxmemory is not set, and the kernel will kill a process if the cgroup limit of "
-            f"{available >> 20} MB is exceeded. Set maxmemory to at most {advised}mb."
+            f"{available >> 20} MB is exceeded. {advice}"
         )
     return ""
 

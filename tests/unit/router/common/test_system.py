@@ -75,11 +75,21 @@ def test_one_thing_that_is_wrong_is_found_alone(name: str, tmp_path: Path, confi
     assert not list(warnings(config.values, bad))
 
 
-def test_a_limit_that_the_group_can_not_hold_is_said(tmp_path: Path, config: Config) -> None:
-    limited = machine(tmp_path, **{"sys/fs/cgroup/unit/memory.max": f"{1000 << 20}\n"})
-    config.load("maxmemory 900mb")
+@pytest.mark.parametrize(("limit", "processes", "advised"), [(1000, 2, 616), (256, 1, 79)])
+def test_the_advised_maxmemory_leaves_room_for_the_server(
+    tmp_path, config, limit, processes, advised
+):
+    limited = machine(tmp_path, **{"sys/fs/cgroup/unit/memory.max": f"{limit << 20}\n"})
+    config.values.update({"shards": processes, "io-workers": processes})
+    config.load(f"maxmemory {advised + 1}mb")
     ((name, text),) = warnings(config.values, limited)
     assert name == "memory-limit"
-    assert "Set maxmemory to at most 800mb" in text
-    config.load("maxmemory 800mb")
+    assert f"Set maxmemory to at most {advised}mb" in text
+    config.load(f"maxmemory {advised}mb")
     assert not list(warnings(config.values, limited))
+
+
+def test_a_container_without_room_for_data_is_not_advised_maxmemory_0(tmp_path, config):
+    limited = machine(tmp_path, **BAD["memory-limit"])
+    ((_, text),) = warnings(config.values, limited)
+    assert "Provide more memory, or use fewer io-workers and shards" in text
