@@ -111,7 +111,9 @@ class CommandTable:
             if declared.name in by_name:
                 raise DeclarationError(f"{declared.name}: declared twice")
             by_name[declared.name] = declared
-        numbered = [replace(by_name[name], id=index) for index, name in enumerate(sorted(by_name))]
+        ordered = enumerate(by_name[name] for name in sorted(by_name))
+        # `replace` is slow enough to delay the start, so skip it where nothing changes.
+        numbered = [one if one.id == index else replace(one, id=index) for index, one in ordered]
         children: dict[str, list[Command]] = {}
         for declared in numbered:
             if declared.container is not None:
@@ -120,6 +122,8 @@ class CommandTable:
                 children.setdefault(declared.container, []).append(declared)
         self.by_id: list[Command] = [
             replace(declared, subcommands=tuple(children.get(declared.name, ())))
+            if declared.subcommands or declared.name in children
+            else declared
             for declared in numbered
         ]
         self.by_name: dict[str, Command] = {declared.name: declared for declared in self.by_id}
