@@ -16,6 +16,7 @@ from dashboard.sessions import Session
 from protocol.key_groups import KeyGroups
 from protocol.words import bytes_of
 from router.config import BY_NAME, NOT_ACTED_ON, Mark
+from shardctl.common.client import ServerError
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS, groups_in, key_slot
 from shardctl.common.status import parse_clients, parse_fields, parse_info
@@ -57,7 +58,11 @@ async def slot_of(request: Request, session: Session) -> Response:
 
 
 async def _key_groups(session: Session) -> KeyGroups:
-    return groups_in(parse_info((await session.call("INFO", "server")).decode(errors="replace")))
+    info = parse_info((await session.call("INFO", "server")).decode(errors="replace"))
+    try:
+        return groups_in(info)
+    except ServerError as error:
+        raise HTTPException(403, str(error)) from None
 
 
 async def keys_of_slot(request: Request, session: Session) -> Response:

@@ -30,6 +30,7 @@ from router.common.log import logger
 from router.config.reader import normalized
 from router.config.rewriter import replace_file
 from sessions.acl.accounts import DEFAULT_NUMBER, DEFAULT_USER
+from sessions.acl.key_names import may_see_key_names
 from sessions.acl.permissions import PERMITTED, Permissions
 
 if TYPE_CHECKING:
@@ -115,9 +116,17 @@ class Acl:
         Return PERMITTED or a DENIED_* reason, and the index of the denied key or channel (0 if
         there is none).
         """
+        return self._permissions(user).verdict(list(call))
+
+    def _permissions(self, user: User) -> Permissions:
         permissions = Permissions(self.native_table, 0, user.name)
         permissions.assign([selector.compile(self.catalog) for selector in user.selectors])
-        return permissions.verdict(list(call))
+        return permissions
+
+    def shows_key_names(self, name: bytes) -> bool:
+        """Return whether the user `name` exists and may see text that comes from key names."""
+        user = self.users.get(name)
+        return user is not None and may_see_key_names(self._permissions(user))
 
     def permits(self, name: bytes, call: Sequence[bytes]) -> bool:
         """Return whether the user `name` exists and may run `call`, a command with its args."""

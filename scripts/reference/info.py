@@ -14,7 +14,7 @@ INTRODUCTION = """\
 [a few differences](../differences.md#monitoring-and-debugging). The tables describe the fields that
 shardis adds. *N* stands for a number, and † marks a field that appears only when it applies.
 Counters survive worker and shard restarts. For a process that does not respond, `INFO` uses its
-last known counters. Sections that show keys need permission for `SCAN`."""
+last known counters. Sections that show keys need permission to `SCAN` and read all keys."""
 DEPEND_ON_TRAFFIC = frozenset(
     {"commandstats", "errorstats", "latencystats", "keyspace"}
     | {"crosskeys", "commandlatency", "slotstats", "topkeys"}

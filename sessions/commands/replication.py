@@ -11,6 +11,7 @@ from protocol.errors import NOT_INTEGER, SYNTAX, CommandError, quoted
 from protocol.numbers import parse_int64
 from protocol.slots import active_groups
 from protocol.words import text_of
+from sessions.acl.permissions import PERMITTED
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -90,6 +91,8 @@ def replconf(session: Session, args: list[bytes], reply: Reply) -> None:
                     raise CommandError(SYNTAX)
                 handshake.relay_id = value.decode()
             case b"shape":  # the shard count and key groups: router/control/shape/following
+                if session.permissions.verdict([b"PSYNC", b"?", b"-1"])[0] != PERMITTED:
+                    raise CommandError(b"NOPERM REPLCONF shape needs permission for PSYNC")
                 reply.array(2)
                 reply.integer(cast("int", session.settings.get("shards", 1)))
                 reply.bulk(active_groups().encode().encode())

@@ -11,7 +11,7 @@ from typing import Final
 from crcmod.predefined import mkPredefinedCrcFun
 
 from protocol.key_groups import NO_GROUPS, NONE, KeyGroups, RuleError
-from shardctl.common.client import ProtocolError
+from shardctl.common.client import ProtocolError, ServerError
 
 SLOTS: Final = 16384
 
@@ -28,10 +28,12 @@ def key_slot(key: bytes, groups: KeyGroups = NO_GROUPS) -> int:
 
 
 def groups_in(info: Mapping[str, str]) -> KeyGroups:
-    """Parse the key group rules in the fields of INFO server. Raises ProtocolError.
+    """Parse the key group rules in the fields of INFO server. Raises ProtocolError, ServerError.
 
     These rules keep keys with a common prefix in one slot.
     """
+    if "shardis_key_groups_hidden" in info:
+        raise ServerError("NOPERM learned key groups need permission to SCAN and read all keys")
     try:
         return KeyGroups.decode(info.get("shardis_key_groups", NONE))
     except RuleError as error:

@@ -8,11 +8,14 @@ from actors.ipc.messages import Caller
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from protocol.help import help_reply
+from protocol.slots import active_groups
+from protocol.words import bytes_of
 from replication.status import SyncStats
 from router.control.admin import ADMIN, ALL_NODES, Call, admin_command
 from router.control.commands.replies import write_value
 
 if TYPE_CHECKING:
+    from router.acl.users import Acl
     from router.config import Config
     from router.control.bus.bus import Bus
     from router.control.configurator import Configurator
@@ -20,6 +23,7 @@ if TYPE_CHECKING:
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
 
+KEY_GROUP = b"key-group"
 LOCAL_HOSTS = ("127.0.0.1", "[::1]", "[::ffff:127.0.0.1]")
 
 
@@ -36,9 +40,13 @@ HELP = (
 
 
 @admin_command("CONFIG|GET", arity=-3, flags=ADMIN)
-async def config_get(call: Call, config: Config) -> None:
+async def config_get(call: Call, config: Config, acl: Acl) -> None:
     """Return the current values of the directives that match the patterns."""
-    write_value(call.reply, config.matching(call.args[2:]))
+    found, groups = config.matching(call.args[2:]), active_groups()
+    if groups.learned and (call.in_exec or not acl.shows_key_names(call.caller["user"])):
+        shown = bytes_of(str(groups.with_learned(())))
+        found = {name: shown if name.lower() == KEY_GROUP else text for name, text in found.items()}
+    write_value(call.reply, found)
 
 
 @admin_command("CONFIG|SET", arity=-4, flags=ADMIN, **ALL_NODES)

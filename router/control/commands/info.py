@@ -13,8 +13,6 @@ from router.control.info.rendering import render_sections
 from router.control.stats.samples import Freshness
 
 NAMES_KEYS: Final = frozenset({"topkeys", "crosskeys"})
-KEY_NAMES_BY: Final = (b"SCAN", b"0")
-"""INFO shows key names only to users who may run this command."""
 
 
 @admin_command("INFO", arity=-1, flags=F.LOADING | F.STALE, acl=("dangerous",), **GATHERED)
@@ -22,8 +20,10 @@ async def info(call: Call, components: Components) -> None:
     """Return statistics about the server and its processes."""
     chosen, acl = chosen_sections(call.args[1:]), components.acl
     # Omit key names inside EXEC or a script too, where the real user may be unknown.
-    if chosen & NAMES_KEYS and (call.in_exec or not acl.permits(call.caller["user"], KEY_NAMES_BY)):
+    names_keys = not call.in_exec and acl.shows_key_names(call.caller["user"])
+    if not names_keys:
         chosen -= NAMES_KEYS
     stats, replication, drain = components.stats, components.replication, not call.in_exec
     figures = await collect(stats, replication, chosen, Freshness(), drain=drain, node=call.node)
+    figures.names_keys = names_keys
     call.reply.verbatim(b"\r\n".join(render_sections(figures, chosen, components).values()), b"txt")

@@ -48,13 +48,20 @@ AOF_RESERVE_BYTES: Final = 8 << 20
 
 @admin_command("SHARDIS|KEY-GROUPS", arity=2, flags=DATA)
 async def shardis_key_groups(
-    call: Call, config: Config, supervisor: Supervisor, rewriter: Rewriter, regrouping: Regrouping
+    call: Call,
+    config: Config,
+    acl: Acl,
+    supervisor: Supervisor,
+    rewriter: Rewriter,
+    regrouping: Regrouping,
 ) -> None:
     """Return the status of the key groups (prefix rules for slots), as JSON.
 
     It includes the rules in effect, the rules that the next start will use, and the disk space
     needed to convert the data files.
     """
+    if active_groups().learned and not acl.shows_key_names(call.caller["user"]):
+        raise CommandError(b"NOPERM learned key groups need permission to SCAN and read all keys")
     used = supervisor.plan.page.total("used_memory")  # the data files are rarely larger than this
     directory, needed = Path(config["dir"]), used
     # Converting the AOFs needs room for both the temporary RDB files and the new base files.

@@ -37,6 +37,7 @@ class Figures:
     replicator: list[Any] = field(default_factory=list)  # [WorkerStats] if a replicator has run
     # The workers' stats as received, without the counters of workers that have exited.
     worker_answers: list[Any] = field(default_factory=list)
+    names_keys: bool = True  # whether the reader may see text from key names
     queue_waits: list[float | None] = field(default_factory=list)  # seconds, for commandlatency
     clients: list[Any] = field(init=False)  # ClientStats of workers and of shards' ports
 

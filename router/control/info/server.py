@@ -36,6 +36,14 @@ GCC_VERSION: Final = "".join(re.findall(r"GCC ([0-9.]+)", platform.python_compil
 BUILD_ID: Final = hashlib.sha1(SHARDIS_VERSION.encode()).hexdigest()[:16]
 
 
+def _key_groups(figures: Figures) -> Fields:
+    groups = active_groups()
+    if figures.names_keys or not groups.learned:
+        return [("shardis_key_groups", groups.encode())]
+    shown = groups.with_learned(()).encode()
+    return [("shardis_key_groups", shown), ("shardis_key_groups_hidden", len(groups.learned))]
+
+
 def _health(supervisor: Supervisor, replication: Replication) -> str:
     if replication.damaged:
         return "damaged"
@@ -66,7 +74,7 @@ def server(
         ("redis_mode", "cluster" if is_node else "standalone"),
         ("shardis_version", SHARDIS_VERSION),
         ("shardis_health", _health(supervisor, replication)),
-        ("shardis_key_groups", active_groups().encode()),
+        *_key_groups(figures),
         ("os", f"{system.sysname} {system.release} {system.machine}"),
         ("arch_bits", struct.calcsize("P") * 8),
         ("monotonic_clock", "X86 TSC" if system.machine == "x86_64" else "ARM CNTVCT"),

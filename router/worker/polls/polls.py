@@ -16,6 +16,8 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import ToRouter
 from actors.ipc.vitals import ROUTER
 from protocol.commands import Command, CommandTable
+from protocol.key_groups import BUILT_IN, NO_GROUPS
+from protocol.slots import active_groups
 from replication.status import Status
 from router.common.info import HIDDEN, chosen_sections
 from router.worker.polls.config import ConfigView
@@ -23,6 +25,7 @@ from router.worker.polls.info import InfoView, Sources
 from router.worker.polls.keyspace import KeyspaceView, replace_section
 from router.worker.polls.role import RoleView
 from router.worker.transactions.merge import bulk, is_error
+from sessions.acl.key_names import may_see_key_names
 from sessions.core.session import Session
 from sessions.host.barriers import Barriers
 from sessions.host.inline import answer_now, calls_of, requests_of
@@ -79,7 +82,8 @@ class Polls:
         counters = {**counters, "info_calls": info_calls}
         self._sources = Sources(boot, self._role, keyspace, self._ask_router, counters)
         self._info_id, self._config_id = table["INFO"].id, table["CONFIG|GET"].id
-        self.ids = frozenset({self._info_id, self._config_id, table["ROLE"].id})
+        self._role_id = table["ROLE"].id
+        self.ids = frozenset({self._info_id, self._config_id, self._role_id})
         self._role_topic = Topic(None)
         self._topics: dict[tuple[bytes, ...], Topic] = {}
         self.hosted: set[int] = set()
@@ -96,15 +100,15 @@ class Polls:
         that this worker cannot answer is forwarded to the router.
         """
         now = time.monotonic_ns()
+        if command.id != self._role_id and _must_hide_groups(session):
+            self._delegate_info(session, command, args)
+            return
         if command.id == self._config_id:
             reply = self._config.reply(args, session.resp)
         else:
             topic = self._topic(args) if command.id == self._info_id else self._role_topic
             if topic is None:
-                if "keyspace" in chosen_sections(args[1:]) and self._health.culprit != ROUTER:
-                    self._host.spawn(self._delegate_with_keyspace(session, command, args))
-                else:
-                    self._delegate(session, command, args)
+                self._delegate_info(session, command, args)
                 return
             active_at = 0 if topic.view is None else self._note(session, now)
             reply = self._reply_now(topic.view, session, now, active_at)
@@ -124,6 +128,13 @@ class Polls:
     def _delegate(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Forward `command` to the router, instead of answering it from this worker's cache."""
         self._host.spawn(self._host.answer_barrier(session, command, args))
+
+    def _delegate_info(self, session: Session, command: Command, args: list[bytes]) -> None:
+        has_keyspace = command.id == self._info_id and "keyspace" in chosen_sections(args[1:])
+        if has_keyspace and self._health.culprit != ROUTER:
+            self._host.spawn(self._delegate_with_keyspace(session, command, args))
+        else:
+            self._delegate(session, command, args)
 
     async def _delegate_with_keyspace(
         self, session: Session, command: Command, args: list[bytes]
@@ -238,6 +249,13 @@ class Polls:
         if self._host.control is None:
             raise ControlClosed("there is no router")
         return await self._host.control.start_request(message)
+
+
+def _must_hide_groups(session: Session) -> bool:
+    """Return whether the cached text may have learned key groups that this client must not see."""
+    if not session.permissions.limited or active_groups() in (BUILT_IN, NO_GROUPS):
+        return False
+    return not may_see_key_names(session.permissions)
 
 
 def verbatim(text: bytes, resp: int) -> bytes:
