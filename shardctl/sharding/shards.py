@@ -12,7 +12,7 @@ from shardctl.common import render
 from shardctl.common.admin import call_admin
 from shardctl.common.client import Client, Target
 from shardctl.common.options import EXIT_NO, print_json, server_command
-from shardctl.common.status import take_status
+from shardctl.common.status import parse_info, take_status
 from shardctl.sharding.move import AUTO_IS_OFF, Job, is_auto, watch
 
 
@@ -47,15 +47,22 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             click.echo(AUTO_IS_OFF.format("the count was set by hand"), err=True)
         moved = watch(client, lambda: _moves(client), quiet=as_json)
         found = _figures(client)
+        has_file = _has_config_file(client)
     if as_json:
         print_json({**found, "moves": moved})
     else:
         click.echo(_summary(found, moved))
         if found["error"]:
             click.echo(found["error"], err=True)
-        else:
+        elif has_file:
             click.echo("Run 'shardctl config rewrite' to save this shard count in the config file.")
+        else:
+            click.echo(f"To keep this count, start the server with --shards {found['shards']}.")
     click.get_current_context().exit(0 if found["shards"] == wanted else EXIT_NO)
+
+
+def _has_config_file(client: Client) -> bool:
+    return bool(parse_info(str(client.call("INFO", "server"))).get("config_file"))
 
 
 def _figures(client: Client) -> dict[str, Any]:
