@@ -90,7 +90,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: One shard would be faster, but the data is too large to merge. Run shardctl doctor.
+          summary: One shard would be faster, but the shards could not be merged. Run shardctl doctor.
       - alert: ShardisReplicaLinkDown
         expr: redis_master_link_up == 0
         for: 2m

@@ -45,7 +45,7 @@ def shape_metrics(look: InfoSample) -> Iterator[Metric]:
     yield mode
     yield GaugeMetricFamily(
         "shardis_shape_stuck",
-        "1 if 'shards auto' would merge, but the data is too large.",
+        "1 if 'shards auto' would merge, but could not.",
         value=shape["stuck"],
     )
     texts = ["reason", "outlook"]

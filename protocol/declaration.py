@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntFlag, auto
 from typing import Any
 
-from protocol.strategies import Request, Response, Strategy
+from protocol.strategies import FanOut, PerKey, Request, Response, Strategy
 
 
 class F(IntFlag):
@@ -115,6 +115,11 @@ class Command:
     @property
     def container(self) -> str | None:
         return self.name.partition("|")[0] if "|" in self.name else None
+
+    @property
+    def is_independent(self) -> bool:
+        """Whether each shard can run its part of the command without the others' data."""
+        return isinstance(self.cross, PerKey | FanOut)
 
 
 class DeclarationError(Exception):

@@ -154,10 +154,17 @@ class KeyGroups:
     def with_rule(self, rule: Rule) -> KeyGroups:
         """Return a copy with `rule` added, replacing any rule that has the same prefix.
 
-        The rule counts as set by the user, not as `learned` by the server. Raises RuleError.
+        The rule counts as set by the user, not as `learned` by the server. Learned rules are
+        dropped if it needs their room. Raises RuleError.
         """
         others = self.without(rule.prefix)
-        return KeyGroups(self.of([*others.rules, rule]).rules, others.learned)
+        try:
+            return KeyGroups(self.of([*others.rules, rule]).rules, others.learned)
+        except RuleError:
+            if not others.learned:
+                raise
+        longest = max(others.learned, key=lambda one: (len(one.prefix + one.tag), one))
+        return others.without(longest.prefix).with_rule(rule)
 
     def without(self, prefix: bytes) -> KeyGroups:
         rules = tuple(rule for rule in self.rules if rule.prefix != prefix)

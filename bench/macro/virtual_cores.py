@@ -21,17 +21,14 @@ from actors.system.container import cpu_quota
 from bench.macro import overview
 from bench.macro.servers import START_SECONDS_MAX, Server, ServerFailed, compiled
 from bench.macro.workloads import WAIT, Workload
-from cluster.shape.advisor import STEADY_TICKS
+from cluster.shape.advisor import SPLIT_TICKS
 from protocol import knobs
 from shardctl.common.client import Client, ServerError, Target
 
 TICK_MS: Final = 20
 """The interval between ticks of the `shards auto` policy, which is normally one second."""
-SPLIT_TICKS: Final = STEADY_TICKS + 3
-RESIZE_TICKS: Final = STEADY_TICKS + 2
-"""The ticks without a resize after which the shard count is considered stable.
-
-SPLIT_TICKS applies to a server with one shard, and RESIZE_TICKS to a server with several."""
+STABLE_TICKS: Final = SPLIT_TICKS + 4
+"""The ticks without a resize after which the shard count is considered stable."""
 CHANGES_MAX: Final = 5
 WATCH_SECONDS_MAX: Final = 10.0
 WARM_UP_SECONDS: Final = 0.15
@@ -156,7 +153,7 @@ class Machine:
 
         If the server keeps the current count, `shards`, stop once it has had enough time to decide.
         """
-        last_tick = self._policy()["ticks"] + (SPLIT_TICKS if shards == 1 else RESIZE_TICKS)
+        last_tick = self._policy()["ticks"] + STABLE_TICKS
 
         def has_decided() -> bool:
             policy = self._policy()

@@ -5,115 +5,132 @@ The load is evaluated once a second (a *tick*). A resize is advised only if the 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections import deque
 from dataclasses import replace
 from typing import Final
 
 from cluster.shape import policy
-from cluster.shape.policy import Advice, Load, Machine
+from cluster.shape.load import Load, Machine, average
+from cluster.shape.policy import Advice
 from cluster.shape.traffic import Request, Sample
+from cluster.shape.trial import History, is_worse
 from protocol.key_groups import KeyGroups
 
-STEADY_TICKS: Final = 3
-"""The number of ticks (seconds) for which the load must call for a resize before it is advised."""
-REST_TICKS: Final = 27
-"""Ticks without sampling after deciding against a split, unless the load can use more shards."""
-BACKOFF: Final = 4
-"""Each recent merge after the first multiplies the wait before the next split by this factor."""
-RECENT_TICKS: Final = 86_400
-REQUESTS_MIN: Final = 100
-"""A sample that represents fewer requests than this is added to the previous sample."""
+SPLIT_TICKS: Final = 10
+MERGE_TICKS: Final = 5
+RECENT_TICKS: Final = 30
+"""A split needs SPLIT_TICKS in a row that call for it, and a merge MERGE_TICKS of the recent ones.
+
+A trial takes MERGE_TICKS too, without those of light load.
+"""
+REST_TICKS: Final = 30
+"""Ticks without sampling after a veto."""
 REQUESTS_MAX: Final = 4096
 
 
 class Advisor:
     """Recommends a shard count, based on the load and on samples of the requests.
 
-    Call `step` once a second. Pass it a sample of the requests whenever `wants_sample` is true.
+    Call `step` once a second, with a sample of the requests whenever `wants_sample` is true. The
+    caller stores `history` whenever it changes. `now` is always a Unix time.
     """
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, history: History) -> None:
         self.machine = machine
-        self._tick = 0
-        self._sampled_ticks = 0  # consecutive ticks with a sample in the current window
-        self._window: list[Request] = []
-        self._evidence: list[Request] = []  # the requests that the last decision was based on
-        self._rests_until = 0
-        self._direction = 0
-        self._since = 0  # the tick since which the advice has pointed in `_direction`
-        self._merges: list[int] = []  # the ticks at which recent merges happened
+        self.history = history
+        self._loads: deque[Load] = deque(maxlen=RECENT_TICKS)  # since the last resize
+        self._basis = Load()  # the load that the last advice to resize was based on
+        self._requests: list[Request] = []  # sampled during those ticks, with one shard
+        self._rest_ticks = 0
 
-    def wants_sample(self, load: Load) -> bool:
-        if load.shards > 1 or not policy.needs_sample(self.machine, load):
+    def wants_sample(self, load: Load, now: float) -> bool:
+        if load.shards > 1 or self._rest_ticks or self.history.wait_seconds(now):
             return False
-        return self._tick >= self._rests_until or policy.allowance(self.machine, load)[0] > 1
+        return policy.usable_shards(self.machine, load) > 1
 
     def step(
-        self, load: Load, sample: Sample | None, groups: KeyGroups, *, may_learn: bool
+        self, load: Load, sample: Sample | None, groups: KeyGroups, now: float, *, may_learn: bool
     ) -> Advice | None:
         """Evaluate one second of load. Return new advice, or None to keep the previous advice.
 
-        `sample` is None if no requests were sampled. `groups` has the current rules for keeping
-        related keys in one slot. With `may_learn`, the advice may add rules, or drop those that it
-        added earlier.
+        `groups` has the current rules for keeping related keys in one slot. With `may_learn`, the
+        advice may add rules, or drop those that it added earlier.
         """
-        self._tick += 1
+        if self._loads and self._loads[0].shards != load.shards:
+            self._forget()
+        if load.shards > 1:
+            return self._advise_several(load, now)
         if sample is None:
-            self._sampled_ticks, self._window = 0, []
-            if load.shards > 1:
-                has_learned = may_learn and bool(groups.learned)
-                advice = policy.advise_several(self.machine, load, has_learned=has_learned)
-                return self._damp(advice, load.shards, 1)
-            if policy.needs_sample(self.machine, load):
+            self._forget()
+            if self._rest_ticks:
+                self._rest_ticks -= 1
                 return None
-            return self._damp(policy.advise_quiet(self.machine), 1, 1)
-        self._window += sample.requests
-        self._sampled_ticks += 1
-        if self._sampled_ticks <= STEADY_TICKS:  # the first tick only started the sampling
+            if self.history.wait_seconds(now):
+                return self._held(1, now)
+            return policy.advise_quiet(self.machine)
+        self._loads.append(load)
+        self._requests += sample.requests
+        if len(self._loads) < SPLIT_TICKS:
             return None
-        sample = replace(sample, requests=self._close_window())
+        stride = len(self._requests) // REQUESTS_MAX + 1
+        sample = replace(sample, requests=self._requests[::stride])
+        load = self._basis = average(self._loads)
+        self._forget()
         advice = policy.advise_split(self.machine, load, sample, groups, may_learn=may_learn)
         if advice.shards == 1:
-            self._rests_until = self._tick + REST_TICKS
-        return self._damp(advice, 1, STEADY_TICKS)
+            self._rest_ticks = REST_TICKS
+        return advice
 
-    def note_change(self, before: int, after: int) -> None:
-        """Restart sampling after an actual or attempted resize from `before` to `after` shards.
+    def begin_resize(self, count: int, now: float) -> None:
+        """Note that the server follows the last advice, and resizes to `count` shards."""
+        load = self._basis
+        if count > load.shards:
+            self.history = replace(self.history, before=load, after=None)
+        else:
+            self.history = self.history.merging(load.shards, now)
+        self._forget()
 
-        This also prevents flapping: if the shard count has recently dropped several times, the
-        advisor waits longer before it advises adding shards again.
-        """
-        self._direction = self._sampled_ticks = self._rests_until = 0
-        self._window = []
-        if after < before:
-            self._merges.append(self._tick)
+    def _forget(self) -> None:
+        self._loads.clear()
+        self._requests = []
 
-    def _close_window(self) -> Sequence[Request]:
-        """End the sampling window, and return the sampled requests to base a decision on."""
-        window, self._window, self._sampled_ticks = self._window, [], 1
-        if sum(request.weight for request in window) < REQUESTS_MIN:
-            # Keep the earlier requests too, so that a quiet night does not erase the day's traffic.
-            window = [*self._evidence, *window]
-        self._evidence = window[-REQUESTS_MAX:]
-        return self._evidence
+    def _advise_several(self, load: Load, now: float) -> Advice:
+        shards, history = load.shards, self.history
+        stay = Advice(shards, "", policy.MERGE_OUTLOOK)
+        self._loads.append(load)
+        busy = [one for one in self._loads if not policy.is_light(one)]
+        if policy.is_light(load) or len(busy) < MERGE_TICKS:
+            return stay
+        self._basis = average(busy[-MERGE_TICKS:])
+        if history.before is not None and history.is_on_trial(shards):
+            return self._judge(history.before, self._basis) or stay
+        advice = policy.advise_several(self.machine, load)
+        counts = [self._advised_count(one) for one in self._loads]
+        if advice.shards < shards:
+            is_steady = sum(count < shards for count in counts) >= MERGE_TICKS
+            is_needed = not policy.fits_one_shard(self._basis) and advice.shards == 1
+            is_kept = is_needed or history.vouches_for(self._basis)
+            return advice if is_steady and not is_kept else stay
+        if advice.shards > shards:
+            if history.wait_seconds(now):
+                return self._held(shards, now)
+            is_steady = sum(count > shards for count in counts[-SPLIT_TICKS:]) == SPLIT_TICKS
+            return advice if is_steady else stay
+        return advice
 
-    def _damp(self, advice: Advice, shards: int, ticks: int) -> Advice:
-        """Hold back advice to resize until the need has lasted for at least STEADY_TICKS.
+    def _judge(self, before: Load, after: Load) -> Advice | None:
+        """End the trial of a split. Return the advice to undo it, or None if it has passed."""
+        if is_worse(before, after):
+            costs = f"{after.cost_us:.1f} us of CPU each instead of {before.cost_us:.1f}"
+            return Advice(before.shards, f"a split served no more commands and took {costs}", "")
+        self.history = replace(self.history, after=after)
+        return None
 
-        Return `advice` once it has, and until then advice to stay at the current count, `shards`.
-        `ticks` is the number of seconds of load that `advice` is based on.
-        """
-        direction = (advice.shards > shards) - (advice.shards < shards)
-        if direction != self._direction:
-            self._direction, self._since = direction, self._tick - ticks
-        self._merges = [tick for tick in self._merges if self._tick - tick < RECENT_TICKS]
-        # Recent merges delay the next split. The first does not, since that split can learn from
-        # what caused it.
-        repeats = max(len(self._merges) - 1, 0) if direction > 0 else 0
-        wait = min(STEADY_TICKS * BACKOFF**repeats, RECENT_TICKS) - (self._tick - self._since)
-        if not direction or wait <= 0:
-            return advice
-        reason = "earlier splits had to be merged again" if repeats else ""
-        duration = f"{wait} more second{'s' * (wait != 1)}"
-        outlook = f"It changes to {advice.shards} if the load stays like this for {duration}"
-        return Advice(shards, reason, outlook)
+    def _advised_count(self, load: Load) -> int:
+        is_light = policy.is_light(load)
+        return load.shards if is_light else policy.advise_several(self.machine, load).shards
+
+    def _held(self, shards: int, now: float) -> Advice:
+        minutes = math.ceil(self.history.wait_seconds(now) / 60)
+        return Advice(shards, "", f"After that merge it will not split for {minutes} min")

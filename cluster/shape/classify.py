@@ -7,7 +7,7 @@ from collections.abc import Collection
 from cluster.shape.traffic import Kind
 from protocol.commands import F
 from protocol.declaration import Command, has_several
-from protocol.strategies import FanOut, PerKey
+from protocol.strategies import FanOut
 
 
 def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:
@@ -28,4 +28,4 @@ def needs_every_shard(commands: Collection[Command]) -> bool:
 def _is_dependent(command: Command) -> bool:
     if F.NO_MANDATORY_KEYS in command.flags:  # a script
         return True
-    return not isinstance(command.cross, PerKey | FanOut) and has_several(command.keys)
+    return not command.is_independent and has_several(command.keys)

@@ -1,4 +1,4 @@
-"""Predicts how much CPU time a sample of requests would take on any number of shards.
+"""Predicts which requests of a sample would span shards, and how well the rest would spread.
 
 A request costs extra if its keys are on several shards. The forecast estimates how often that
 happens by assuming that each slot is on a random shard, so it needs no real slot assignment.
@@ -12,9 +12,8 @@ from typing import Final
 from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import KeyGroups
 
-# These costs are rounded measurements. Only their order of magnitude affects a decision.
-DEPENDENT_US: Final = 30.0
-"""The extra CPU time of a Kind.DEPENDENT request, such as a script, that spans shards."""
+# These costs are rounded measurements, and can only veto a split. Dependent requests have no price,
+# because theirs has no bound.
 EXEC_US: Final = 8.0
 """The extra CPU time of an EXEC of independent commands that spans shards."""
 COMMAND_US: Final = 0.1
@@ -23,8 +22,6 @@ PART_US: Final = 0.5
 """The extra time for each shard that a request uses beyond the first."""
 EVERYWHERE: Final = 1 << 20
 """The slot count used for a request that needs every shard."""
-
-_PRICES: Final = {Kind.SPLIT: 0.0, Kind.EXEC: EXEC_US, Kind.DEPENDENT: DEPENDENT_US}
 
 
 class Forecast:
@@ -41,6 +38,7 @@ class Forecast:
         """The time that a single shard would need for all the sampled requests."""
         self._spanning: Counter[tuple[Kind, int]] = Counter()  # requests, by kind and slot count
         self._spanning_us: defaultdict[int, float] = defaultdict(float)  # by slot count
+        self._dependent_us = 0.0
         slot_us: defaultdict[bytes, float] = defaultdict(float)
         for request in sample.requests:
             parts = {groups.hashed_part(key) for key in request.keys}
@@ -48,11 +46,6 @@ class Forecast:
             for part in parts:
                 slot_us[part] += serial_us
         self._hottest_us = max(slot_us.values(), default=0.0)
-        sizes: Counter[bytes] = Counter()
-        for key, size in sample.stored:
-            sizes[groups.hashed_part(key)] += size
-        self.largest_share = max(sizes.values(), default=0) / max(sizes.total(), 1)
-        """The share of the data that is in the largest slot."""
 
     def _add(self, request: Request, slots: int) -> float:
         """Add a sampled request that touches `slots` slots to the request and CPU time totals.
@@ -65,7 +58,9 @@ class Forecast:
         self.work_us += work_us
         if slots < 2:
             return work_us
-        extra_us = (_PRICES[request.kind] + COMMAND_US * request.commands) * request.weight
+        exec_us = EXEC_US if request.kind is Kind.EXEC else 0.0
+        extra_us = (exec_us + COMMAND_US * request.commands) * request.weight
+        self._dependent_us += work_us if request.kind is Kind.DEPENDENT else 0.0
         self._spanning[request.kind, slots] += request.weight
         self._spanning_us[slots] += extra_us
         return work_us / slots if request.kind is Kind.SPLIT else work_us + extra_us
@@ -100,6 +95,11 @@ class Forecast:
             return 1.0
         total_us = self.work_us * (1 + self.overhead(shards))
         return self.work_us / (self._hottest_us + max(total_us - self._hottest_us, 0) / shards)
+
+    @property
+    def dependent_share_of_work(self) -> float:
+        """The fraction of the sampled work that is in dependent requests on several slots."""
+        return self._dependent_us / self.work_us if self.work_us else 0.0
 
     @property
     def hottest_share(self) -> float:

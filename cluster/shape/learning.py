@@ -10,7 +10,7 @@ looks at sampled requests, and proposes two kinds of rule:
   prefixes the same tag. The code calls such prefixes *stems*.
 
 The best proposal is adopted, and the search repeats. Each rule is as narrow as the sample allows,
-because it will also apply to future keys.
+because it will also apply to future keys, but it never contains an ID (key_names.py).
 """
 
 from __future__ import annotations
@@ -21,8 +21,17 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate, compress, islice
 from typing import Final
 
+from cluster.shape.key_names import fixed_part
 from cluster.shape.traffic import Kind, Sample
-from protocol.key_groups import NO_GROUPS, KeyGroups, Rule, RuleError, shared_segments
+from protocol.key_groups import (
+    ENCODED_BYTES_MAX,
+    NO_GROUPS,
+    RULES_MAX,
+    KeyGroups,
+    Rule,
+    RuleError,
+    shared_segments,
+)
 
 SEPARATORS: Final = (b":", b"/", b".", b"|", b"#", b"_", b"-")
 BOUNDARY: Final = re.compile(rb"(?<=[:/.|#_-])|(?<=[^0-9])(?=[0-9])|\Z")
@@ -47,8 +56,9 @@ KEYS_MAX: Final = 1024
 """The limit on the keys in each of those two selections, because learning blocks the router."""
 CANDIDATES_MAX: Final = 12
 ROUNDS_MAX: Final = 8
-LEARNED_MAX: Final = 24
-"""The limit on learned rules. It leaves room for the operator's rules within the overall limit."""
+LEARNED_MAX: Final = RULES_MAX // 2
+LEARNED_BYTES_MAX: Final = ENCODED_BYTES_MAX // 2
+"""The limits on learned rules. They leave room for the operator's within the overall limits."""
 
 Keys = frozenset[bytes]
 Candidate = tuple[Rule, ...]
@@ -105,7 +115,8 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
                 trial = groups.with_learned([*groups.learned, *candidate])
             except RuleError:
                 continue  # too many rules, or too long
-            if len(trial.learned) > LEARNED_MAX:
+            size = len(KeyGroups.of(trial.learned).encode())
+            if len(trial.learned) > LEARNED_MAX or size > LEARNED_BYTES_MAX:
                 continue
             prefixes = tuple(rule.prefix for rule in candidate)
             gain = sum(
@@ -157,26 +168,24 @@ def _prefix_rules(_: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
     for keys, count in requests.items():
         for separator in SEPARATORS:
             shared = shared_segments(keys, separator)
-            if shared and (word := _before_digits(shared[0])):
+            if shared and (word := fixed_part(shared[0])):
                 families[separator, word, len(shared)][separator.join(shared)] += count
     ranked: list[tuple[int, int, Candidate]] = []
     for (separator, word, depth), names in families.items():
         common = names.most_common(NAMED_GROUPS_MAX)
         named = tuple(
-            Rule(name + separator, depth, separator) for name, n in common if n >= SUPPORT_MIN
+            Rule(fixed_part(name + separator), depth, separator)
+            for name, n in common
+            if n >= SUPPORT_MIN
         )
         if named:
             ranked.append((sum(n for _, n in common), depth, named))
         if len(names) > NAMED_GROUPS_MAX:
             shared = shared_segments(names, separator)
-            prefix = separator.join(shared) + separator if shared else word
+            prefix = fixed_part(separator.join(shared) + separator) if shared else word
             ranked.append((names.total(), depth, (Rule(prefix, depth, separator),)))
     ranked.sort(key=lambda entry: entry[:2], reverse=True)
     return [candidate for _, _, candidate in ranked]
-
-
-def _before_digits(word: bytes) -> bytes:
-    return re.split(rb"[0-9]", word, maxsplit=1)[0]
 
 
 def _tag_rules(groups: KeyGroups, requests: dict[Keys, int]) -> list[Candidate]:
@@ -237,7 +246,7 @@ def _stems(requests: dict[Keys, int]) -> dict[bytes, bytes]:
 
 
 def _prefixes_of(key: bytes) -> list[bytes]:
-    boundaries = islice(BOUNDARY.finditer(key), STEM_WORDS_MAX)
+    boundaries = islice(BOUNDARY.finditer(fixed_part(key)), STEM_WORDS_MAX)
     return [key[: found.start()] for found in boundaries if found.start()]
 
 

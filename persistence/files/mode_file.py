@@ -5,6 +5,7 @@ The file applies when the server starts without an explicit count. For example:
     mode auto                         auto, fixed or manual
     target 4                          an automatic resize to 4 shards is unfinished
     reason the shard was saturated    why the last automatic resize happened
+    history {...}                     the outcome of past resizes (cluster/shape/trial.py)
 
 The current count is not stored here, but comes from the data files. If they record a count and
 there is no shards.mode, that count stays fixed.
@@ -35,6 +36,7 @@ class ModeRecord:
     target: int = 0  # the count of an automatic resize that has not finished
     reason: str = ""  # why the last automatic resize happened
     overrides: bool = False  # chosen while `shards auto` was configured, so it takes precedence
+    history: str = ""
 
     def text(self) -> str:
         fields = {
@@ -42,6 +44,7 @@ class ModeRecord:
             "target": self.target,
             "reason": " ".join(self.reason.split()),
             "overrides": "auto" * self.overrides,
+            "history": self.history,
         }
         return "".join(f"{name} {value}\n" for name, value in fields.items() if value)
 
@@ -54,7 +57,8 @@ class ModeRecord:
         fields = dict(line.strip().partition(" ")[::2] for line in text.splitlines())
         mode = next((one for one in Mode if one == fields.get("mode")), Mode.FIXED)
         target = int(fields["target"]) if is_number(fields.get("target", "")) else 0
-        return cls(mode, target, fields.get("reason", ""), "overrides" in fields)
+        reason, history = fields.get("reason", ""), fields.get("history", "")
+        return cls(mode, target, reason, "overrides" in fields, history)
 
 
 _active: ModeRecord | None = None

@@ -65,7 +65,7 @@ from sessions.net.admission import Admission
 from sessions.net.balancer import Balancer
 from sessions.net.connections import Connections
 from sessions.net.fused_loop import FusedLoop, Unsupported
-from sessions.net.spinning import AUTOMATIC, Spinning
+from sessions.net.spinning import AUTOMATIC, Spinning, working_seconds
 from sessions.stats.slowlog import Monitor
 
 GARBAGE_INTERVAL_SECONDS = 5.0
@@ -346,9 +346,7 @@ class Worker(Host):
             case "stats":
                 return self.statistics()
             case "load":  # see router/control/shape/meter.py
-                execs = self.sampler.prefixes.execs + self.linked_appends.count
-                spanning = self.batcher.stats["dependent"], execs
-                return self.reactor.reads, time.thread_time(), *spanning, self.coordinator.commands
+                return self._load()
             case "resetstat":
                 self.connections.reset_statistics()
                 self.cron_us = self.coordinator.commands = 0
@@ -520,6 +518,21 @@ class Worker(Host):
             "lua_bytes": self.scripts.lua_bytes,
             "links": self.dispatcher.statistics(),
         }
+
+    def _load(self) -> tuple[float, ...]:
+        """Return the counters from which `shards auto` computes this worker's part of the load."""
+        counts, batching = self.dispatcher.counts, self.batcher.stats
+        times = ((self.table[name.upper()], one[1]) for name, one in counts.by_command().items())
+        work_us = sum(us for command, us in times if command.is_independent)
+        coordination_ns = self.coordination_ns + self.linked_appends.elapsed_ns
+        return (
+            counts.commands,
+            work_us,
+            working_seconds(self.fused_loop),
+            coordination_ns / 1e9 + batching["batch_us"] / 1e6,
+            batching["dependent"] + self.linked_appends.count,
+            self.coordinator.commands,
+        )
 
     def traffic(self) -> tuple[int, int]:
         """Return the total (input, output) bytes of this worker's client connections."""

@@ -30,7 +30,8 @@ ALWAYS = {
         "shape_postponed": "Resizes that had to wait.",
         "shape_failed": "Resizes that failed.",
         "shape_on_demand": "How many shards a slot move may name; missing ones are started.",
-        "shape_stuck": "1 if the server would merge, but its data is too large.",
+        "shape_stuck": "1 if a merge has recently failed or had to wait.",
+        "shape_failure": "Why a resize was abandoned. Empty once another has finished.",
         "shape_ticks": "How often the policy has run.",
         "shardN": (
             "One shard. `epoch` changes at each restart, `connections` are those on its shard "
@@ -74,6 +75,7 @@ ALWAYS = {
 """Descriptions of the fields that every server reports, by INFO section."""
 
 SOMETIMES = {
+    "server": {"shardis_key_groups_hidden": "How many learned key groups this user may not see."},
     "clients": {
         "relayed_clients": "Connections to `primary-port` that are relayed to the primary.",
         "clients_waiting_for_primary": "Connections to `primary-port` that await a primary.",

@@ -73,6 +73,7 @@ class Barriers:
         self.redirects = RedirectLinks(loop, self._redirections_broken, self.hear_shards)
         # `ask_shards` may store a command's execution time here, excluding the time spent waiting.
         self.executed_ns: dict[Session, int] = {}
+        self.coordination_ns = 0  # how long dependent commands have taken, for `shards auto`
         self.flush_due = False
 
     async def ask_router(
@@ -250,6 +251,7 @@ class Barriers:
             else:
                 reply = await self.ask_shards(session, command, args)
                 elapsed = time.perf_counter_ns() - started
+                self.coordination_ns += 0 if command.is_independent else elapsed
                 executed = min(self.executed_ns.pop(session, 0) or elapsed, elapsed)
                 self.dispatcher.count_call(
                     session, command.id, executed, args, reply, waited_ns=elapsed - executed

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -39,6 +40,11 @@ def spin_microseconds(
     # background threads.
     is_spare = cpus >= AUTOMATIC_CPUS_MIN and has_spare_cpus(min(cpus, quota - 1), processes, peers)
     return AUTOMATIC_MICROSECONDS if is_spare else 0
+
+
+def working_seconds(fused: FusedLoop | None) -> float:
+    """Return the CPU time of the calling thread, without its event loop's busy-polling."""
+    return time.thread_time() - (fused.statistics()["spin_us"] / 1e6 if fused else 0.0)
 
 
 class Spinning:

@@ -179,8 +179,6 @@ def _show_groups(found: dict[str, Any]) -> None:
     else:
         _say("Recommended key groups. 'shards auto' learns such rules. With a fixed count, add:")
         click.echo("".join(f"  {line}\n" for line in found["key_groups"]), nl=False)
-    if withheld := found["withheld_key_groups"]:
-        _say(f"Rules that are not shown, because they would contain IDs: {withheld}.")
 
 
 def _say(text: str) -> None:

@@ -56,6 +56,7 @@ class Draft:
     count: int = 0
     microseconds: float = REQUEST_US
     has_patterns: bool = False  # SORT BY or GET, whose keys can be anywhere
+    lacks_keys: bool = False  # a script without KEYS
 
     def add(self, command: Command, line: Line) -> None:
         arguments = line.arguments()
@@ -64,6 +65,7 @@ class Draft:
         self.count += 1
         self.microseconds += COMMAND_US + KEY_US * len(keys) + SCRIPT_US * _is_script(command)
         self.use(keys)
+        self.lacks_keys |= _is_script(command) and not keys
         if command.name.startswith("SORT"):
             self.has_patterns |= any(b"*" in word for word in arguments[2:])
 
@@ -74,7 +76,8 @@ class Draft:
 
     def request(self, weight: int) -> Request:
         used = self.commands.values()
-        everywhere = self.has_patterns or needs_every_shard(used)
+        is_unrouted = self.has_patterns or (self.lacks_keys and bool(self.keys))
+        everywhere = is_unrouted or needs_every_shard(used)
         kind = kind_of(used, is_exec=self.is_exec)
         return Request(kind, tuple(self.keys), self.count, self.microseconds, weight, everywhere)
 
@@ -130,6 +133,7 @@ class Profile:
         self._script: Draft | None = None  # the request that "lua" lines belong to
         self.commands = self.round_trips = self.publishes = self.large = 0
         self.seconds = 0.0
+        self.has_appends = False  # to time series
         self.unsupported: Counter[str] = Counter()
 
     @property
@@ -182,6 +186,7 @@ class Profile:
         self.seconds += gap if -PIPELINED_SECONDS < gap < PAUSE_SECONDS else 0
         self.commands += 1
         self.publishes += line.name in ("PUBLISH", "SPUBLISH")
+        self.has_appends |= line.name in ("TS.ADD", "TS.MADD", "TS.INCRBY", "TS.DECRBY")
         self.large += line.size >= LARGE_BYTES
         if line.client == SCRIPT_CLIENT:
             line = line._replace(client=last.client)

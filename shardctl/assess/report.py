@@ -37,7 +37,7 @@ class Assessment:
     cross_shard_percent: Spanning
     cross_shard_percent_with_groups: Spanning
     key_groups: list[str]  # lines for the config file
-    withheld_key_groups: int
+    withheld_key_groups: int  # always 0, because no rule contains an ID; scripts may read it
     verdict: Verdict
 
 
@@ -57,7 +57,7 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
             unsupported,
         )
     sample = profile.sample()
-    groups, withheld = recommend(sample, BUILT_IN)
+    groups = recommend(sample, BUILT_IN)
     # Any key-group directive replaces the built-in rule, so list that too if the traffic uses it.
     keys = {key for request in sample.requests for key in request.keys}
     used = {groups.rule_for(key) for key in keys}
@@ -72,7 +72,7 @@ def assessment(capture: Capture, statistics: Statistics, cpus: int) -> Assessmen
         spanning(sample, NO_GROUPS, cpus),
         spanning(sample, groups, cpus),
         [f"key-group {text}" for rule, text in lines if rule in used],
-        withheld,
+        0,
         judge(profile, sample, statistics, cpus),
     )
 

@@ -12,12 +12,14 @@ from typing import Final
 
 from cluster.shape import policy
 from cluster.shape.forecast import Forecast
+from cluster.shape.load import Load, Machine
 from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import BUILT_IN, KeyGroups
 from router.config.sizing import default_shards, default_workers
 from shardctl.assess.live import Statistics
 from shardctl.assess.profile import LARGE_BYTES, Profile
 from shardctl.common.render import human
+from shardctl.diagnosis.size import is_large
 
 ROUND_TRIP_US: Final = 10.0
 """The time that Redis or a worker spends in system calls for one request and its reply."""
@@ -85,19 +87,14 @@ def spanning(sample: Sample, groups: KeyGroups, cpus: int) -> Spanning:
 
 
 def judge(profile: Profile, sample: Sample, statistics: Statistics, cpus: int) -> Verdict:
-    machine = policy.Machine(cpus, default_workers(cpus=cpus, auto=True), default_shards(cpus=cpus))
+    machine = Machine(cpus, default_workers(cpus=cpus, auto=True), default_shards(cpus=cpus))
     work_us = Forecast(sample, BUILT_IN).work_us
     socket_us = profile.round_trips * ROUND_TRIP_US
     redis_us = work_us + socket_us
     # The time to run the captured commands at full load, limited by one shard or by the workers.
     full_us = max(work_us, socket_us / machine.workers)
-    load = policy.Load(
-        commands=profile.commands * 1e6 / full_us,
-        work=work_us / full_us,
-        worker_time=socket_us / full_us,
-        keys=statistics.keys,
-        data_bytes=statistics.data_bytes,
-    )
+    work = work_us / full_us
+    load = Load(1, profile.commands * 1e6 / full_us, work, work, socket_us / full_us)
     advice = policy.advise_split(machine, load, sample, BUILT_IN, may_learn=True)
     speedup = Forecast(sample, advice.groups or BUILT_IN).speedup(advice.shards)
     gain = redis_us / max(work_us / speedup, socket_us / machine.workers)
@@ -107,7 +104,7 @@ def judge(profile: Profile, sample: Sample, statistics: Statistics, cpus: int) -
     is_saturated, usage = _saturation(profile, statistics, redis_us)
     now = best if is_saturated or best is Speed.SLOWER else Speed.SIMILAR
     reasons = [usage, _shape(machine, advice), *(text for _, text in caveats)]
-    reasons += _notes(profile, statistics, load)
+    reasons += _notes(profile, statistics)
     return Verdict(cpus, machine.workers, advice.shards, now, best, reasons)
 
 
@@ -133,10 +130,11 @@ def _saturation(profile: Profile, statistics: Statistics, redis_us: float) -> tu
     )
 
 
-def _shape(machine: policy.Machine, advice: policy.Advice) -> str:
+def _shape(machine: Machine, advice: policy.Advice) -> str:
     workers = f"{machine.workers} worker{'s' * (machine.workers != 1)}"
     if advice.shards > 1:
-        return f"At full load, {workers} would serve clients, and {advice.shards} shards the data."
+        shards = f"{advice.shards} shards if those measure better than one"
+        return f"At full load, {workers} would serve clients, beside {shards}."
     return f"At full load, {workers} would serve clients, beside one shard: {advice.reason}."
 
 
@@ -177,9 +175,11 @@ def _losses(profile: Profile, statistics: Statistics) -> Iterator[tuple[Speed, s
         yield speed(share), f"{share:.0%} of the commands publish messages. {text}"
 
 
-def _notes(profile: Profile, statistics: Statistics, load: policy.Load) -> Iterator[str]:
-    if load.is_large:
-        yield "The dataset is large enough for parallel saves and restarts to matter."
+def _notes(profile: Profile, statistics: Statistics) -> Iterator[str]:
+    if is_large(statistics.keys, statistics.data_bytes):
+        yield "With a dataset this large, a fixed shard count makes saves and restarts faster."
+    if profile.has_appends:
+        yield "A capture does not show compaction rules. With them, the server keeps one shard."
     if statistics.is_cluster_node:
         yield "This is one node of a cluster. The comparison is with that node alone."
     if not statistics.calls:

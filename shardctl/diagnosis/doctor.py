@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import click
 
+from actors.system.memory_advice import advised_maxmemory, maxmemory_advice
 from shardctl.common import render
 from shardctl.common.client import Client, ServerError, Target, config_of
 from shardctl.common.key_slots import SLOTS
@@ -31,15 +32,16 @@ from shardctl.common.status import (
 from shardctl.diagnosis import worker_skew
 from shardctl.diagnosis.cross_shard import SECTIONS, CrossShard
 from shardctl.diagnosis.group_advice import advise
+from shardctl.diagnosis.size import is_large
 from shardctl.monitoring.slowlog import Entry, entries
 
 NEARLY_FULL: Final = 0.9
-MEMORY_SHARE_MAX: Final = 0.8
 SLOW_SECONDS: Final = 86400
 """Slow log entries older than this are ignored."""
 OUTSIDE_SHARDS: Final = frozenset(
     {"acl", "client", "command", "config", "info", "latency", "slowlog"}
-    | {"psync", "replicaof", "slaveof", "sync"}
+    | {"psync", "replicaof", "slaveof", "sync", "failover", "shardis", "shutdown"}
+    | {"save", "bgsave", "bgrewriteaof", "wait", "waitaof"}
 )
 """Commands that run in the router or a worker, and so never block a shard."""
 BACKUP_AGE_SECONDS_MAX: Final = 60
@@ -375,12 +377,13 @@ def memory(facts: Facts) -> Iterator[Finding]:
             "Raise maxmemory or use an allkeys-* policy. The volatile-* policies only evict keys "
             "with a TTL.",
         )
-    if there and not limit and used > there * MEMORY_SHARE_MAX / 2:
+    counts = len(facts.status.workers), len(facts.status.shards)
+    if there and not limit and used > advised_maxmemory(there, *counts) / 2:
         yield risk(
             f"The dataset uses {human(used)} of {human(there)} available, and maxmemory is not "
             "set.",
-            "The kernel will kill a process if memory runs out. Set maxmemory to at most "
-            f"{int(there * MEMORY_SHARE_MAX) >> 20}mb.",
+            "The kernel will kill a process if memory runs out. "
+            + maxmemory_advice(there, *counts),
         )
     ratio = float(facts.info.get("mem_fragmentation_ratio") or 1)
     if ratio > WASTED_RATIO and facts.count("mem_fragmentation_bytes") > WASTED_BYTES_MIN:
@@ -458,15 +461,32 @@ def connection_spread(facts: Facts) -> Iterator[Finding]:
 
 
 def shape(facts: Facts) -> Iterator[Finding]:
+    if failure := facts.info.get("shape_failure"):
+        yield risk(
+            f"An automatic resize did not finish: {failure}.",
+            "No data is lost, and the server tries again if the load calls for it. Remove the "
+            "cause, or keep the current count with 'shardctl config set shards "
+            f"{len(facts.status.shards)}'.",
+        )
     if facts.count("shape_stuck"):
         yield risk(
-            "Cross-shard scripts and transactions cost more than the shards gain, but the dataset "
-            "is too large for 'shards auto' to merge by itself.",
-            "Add the key groups that the notes suggest, which restarts the server, or give related "
-            "keys a hash tag. Or, at a quiet time, run 'shardctl config set shards 1', wait until "
-            "'shardctl shards' lists one shard, and run 'shardctl config set shards auto': the "
-            "server then learns key groups before it splits again.",
+            "The shards cost more than they gain, but 'shards auto' could not merge them.",
+            "The server log says why. Remove the cause, add the key groups that the notes suggest, "
+            "which restarts the server, or give related keys a hash tag.",
         )
+
+
+def size_note(facts: Facts) -> str:
+    """Return advice for a large dataset on the single shard of `shards auto`, or ""."""
+    status, most = facts.status, facts.count("shape_max")
+    is_persistent = facts.settings.get("save") or facts.settings.get("appendonly") == "yes"
+    is_single = facts.info.get("shape_mode") == "auto" and len(status.shards) == 1 < most
+    if not (is_single and is_persistent and is_large(status.keys, status.used_memory)):
+        return ""
+    return (
+        f"With 'shards {most}', this dataset would save and load faster. Scripts and transactions "
+        "whose keys span shards would be slower; 'shardctl assess' measures their share."
+    )
 
 
 def access(facts: Facts) -> Iterator[Finding]:
@@ -608,8 +628,8 @@ def examine(client: Client) -> tuple[Facts, list[Finding]]:
     return facts, sorted(found, key=lambda finding: not finding.is_wrong)
 
 
-def _examine_server(target: Target) -> tuple[str, list[Finding], str]:
-    """Run all checks on a running server, and return (report title, findings, INFO text).
+def _examine_server(target: Target) -> tuple[str, list[Finding], str, str]:
+    """Run all checks on a running server, and return (title, findings, INFO text, size note).
 
     The INFO text has the stats on cross-shard commands. It is "" if the server is stuck.
     """
@@ -619,9 +639,10 @@ def _examine_server(target: Target) -> tuple[str, list[Finding], str]:
         except ServerError as error:
             if not str(error).startswith(STUCK):
                 raise
-            return "The server cannot be examined.", [stuck(str(error).removeprefix(STUCK))], ""
+            found = [stuck(str(error).removeprefix(STUCK))]
+            return "The server cannot be examined.", found, "", ""
         text = str(client.call("INFO", "cluster", *SECTIONS))
-    return render.title(target, facts.status), found, text
+    return render.title(target, facts.status), found, text, size_note(facts)
 
 
 def show_findings(findings: list[Finding]) -> None:
@@ -648,11 +669,11 @@ def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfil
     the data files.
     """
     if data is None:
-        title, found, text = _examine_server(target)
+        title, found, text, note = _examine_server(target)
     else:
         if not as_json:
             click.echo("Reading the data files. This takes as long as a load on one CPU.", err=True)
-        title, found, text = str(data), examine_directory(data, dbfilename), ""
+        title, found, text, note = str(data), examine_directory(data, dbfilename), "", ""
     cross_shard, advice = CrossShard.from_info(text), advise(target, text)
     if as_json:
         print_json(
@@ -665,6 +686,8 @@ def doctor(target: Target, as_json: bool, strict: bool, data: Path | None, dbfil
     else:
         click.echo(f"{title}\n")
         show_findings(found)
+        if note:
+            click.echo(f"note   {render.wrapped(note, 7)}\n")
         if cross_shard.commands:
             click.echo(f"note   {render.wrapped(cross_shard.describe(), 7)}\n")
         for one in advice:

@@ -114,7 +114,7 @@ def candidates(requests: Sequence[Request], stored: Sequence[bytes]) -> list[tup
     Return (number of requests helped, rule) pairs, best first. `stored` is a sample of the server's
     keys.
     """
-    groups, _ = recommend(Sample(requests, [(key, 1) for key in stored]), NO_GROUPS)
+    groups = recommend(Sample(requests, [(key, 1) for key in stored]), NO_GROUPS)
     covered: Counter[Rule] = Counter()
     for request in requests:
         if len({groups.hashed_part(key) for key in request.keys}) == 1:

@@ -89,7 +89,8 @@ def _status(client: Client) -> dict[str, Any]:
 def _groups(status: dict[str, Any]) -> tuple[KeyGroups, KeyGroups]:
     """Return the current `key-group` rules (implied hash tags), and those for the next start."""
     learned = KeyGroups.decode(status.get("learned", NONE)).rules
-    return KeyGroups.decode(status["active"]).marked(learned), KeyGroups.decode(status["next"])
+    active, stored = (KeyGroups.decode(status[name]).marked(learned) for name in ("active", "next"))
+    return active, stored
 
 
 def _changed(active: KeyGroups, stored: KeyGroups, prefix: bytes, form: str | None) -> KeyGroups:

@@ -20,6 +20,7 @@ cdef enum:
     KEY_BYTES_MAX = 256         # longer names are truncated
 
 cdef uint32_t FLAG_INTERNAL = F.INTERNAL
+cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS
 
 
 @cython.final
@@ -35,7 +36,10 @@ cdef class RequestSampler:
         self.compound_left = BURST_COMPOUND
 
     def take(self):
-        """(command IDs, is an EXEC, commands, microseconds, weight, keys) of each new request."""
+        """Return the new requests.
+
+        Each is (command IDs, is an EXEC, commands, microseconds, weight, keys, lacks KEYS).
+        """
         requests, self.requests = self.requests, []
         return requests
 
@@ -66,6 +70,9 @@ cdef class RequestSampler:
                     self.weight = self.until_simple = STRIDE
                 self.keys, self.ids = {}, {}
                 self.commands = self.ticks = 0
+                self.lacks_keys = False
+            if spec.flags & FLAG_SCRIPT and argv.argc > 2 and argv.args[2].length == 1:
+                self.lacks_keys |= argv.args[2].data[0] == c"0"
             self.exec_next = argv.raw + argv.raw_length if in_exec else NULL
             self.clock, self.clock_before = clock, clock[0]
         self.commands += 1
@@ -84,7 +91,7 @@ cdef class RequestSampler:
     cdef int finish(self) except -1:
         self.requests.append((
             list(self.ids), self.exec_next != NULL, self.commands, self.ticks * self.us_per_tick,
-            self.weight, list(self.keys),
+            self.weight, list(self.keys), self.lacks_keys,
         ))
         self.keys = self.ids = None
         return 0

@@ -32,7 +32,7 @@ from sessions.core.session import Session
 from sessions.host.draining import drain
 from sessions.host.guard import NO_REFUSALS, Guard
 from sessions.net.fused_loop import FusedLoop, Unsupported
-from sessions.net.spinning import Spinning
+from sessions.net.spinning import Spinning, working_seconds
 from sessions.push.monitors import Monitors
 from sessions.stats.feed import Feed
 from sessions.stats.slowlog import Monitor
@@ -375,7 +375,7 @@ class ShardProcess:
             case "survey":
                 return self.surveying.answer(slots=message["slots"])
             case "load":
-                return self.runner.load_figures()
+                return *self.runner.load_figures(), working_seconds(self.stats.fused_loop)
             case "sample":
                 return self.sampling.answer(message)
             case "libraries":

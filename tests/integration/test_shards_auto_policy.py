@@ -6,12 +6,14 @@ The policy is the real one, except that its thresholds are lowered.
 from itertools import count
 
 from tests.support.patience import attempts
-from tests.support.shapes import restart, shape_of
+from tests.support.shapes import reshape, restart, shape_of
 
 KEYS = 3000
+EAGER = "shape-tick-ms=50,shape-saturated-percent=1,shape-light-percent=1"
 ADD = """local id = redis.call('incr', KEYS[1])
 redis.call('hset', 'jobs.mail.' .. id, 'data', 1) return redis.call('lpush', KEYS[2], id)"""
 TAKE = "return redis.call('del', 'jobs.mail.' .. redis.call('rpop', KEYS[1]))"
+WITHOUT_KEYS = "redis.call('get', '{'..ARGV[1]..'}a') return redis.call('incr', '{'..ARGV[1]..'}b')"
 TRANSFER = "redis.call('decr', KEYS[1]) return redis.call('incr', KEYS[2])"
 
 
@@ -37,29 +39,37 @@ def transfers(client, numbers):
     assert all(reply.startswith(b":") for reply in replies)
 
 
+def run_until(server, traffic, condition):
+    for _ in attempts(what=lambda: shape_of(server), pause_seconds=0):
+        traffic()
+        if condition(found := shape_of(server)) and not found["obstacle"]:
+            return found
+    raise AssertionError
+
+
 def test_it_learns_a_queue_splits_and_merges_for_dependent_work(own_server, monkeypatch):
-    monkeypatch.setenv("SHARDIS_KNOBS", f"shape-tick-ms=100,shape-large-keys={KEYS}")
+    monkeypatch.setenv("SHARDIS_KNOBS", EAGER + ",shape-gain-percent=0")
     server = own_server(shards=0, workers=1, extra=("--appendonly", "yes"))
     numbers = count()
     with server.client(60) as client:
-
-        def run_until(traffic, condition):
-            for _ in attempts(what=lambda: shape_of(server), pause_seconds=0):
-                traffic()
-                if condition(found := shape_of(server)) and not found["obstacle"]:
-                    return found
-
         client.call("MSET", *(word for n in range(KEYS) for word in (f"k:{n}", 0)))
-        found = run_until(lambda: cache_and_queue(client), lambda found: found["shards"] > 1)
-        assert "save and load faster" in found["reason"] or "more CPUs" in found["reason"]
+        found = run_until(
+            server, lambda: cache_and_queue(client), lambda found: found["shards"] > 1
+        )
+        assert "saturated one shard" in found["reason"]
         assert "," not in info(client, "shards")["shape_reason"]  # redis-py splits at commas
         assert b"jobs.mail. 2x." in client.call("CONFIG", "GET", "key-group")
+        check_that_learned_rules_are_private(server)
         client.call("CONFIG", "RESETSTAT")
         cache_and_queue(client)
         assert info(client, "batching")["cross_shard_commands"] == "0"
 
-        run_until(lambda: transfers(client, numbers), lambda found: found["shards"] == 1)
-        run_until(lambda: transfers(client, numbers), lambda found: "would span" in found["reason"])
+        run_until(server, lambda: transfers(client, numbers), lambda found: found["shards"] == 1)
+        run_until(
+            server,
+            lambda: transfers(client, numbers),
+            lambda found: "not split" in found["outlook"],
+        )
         assert (shape_of(server)["splits"], shape_of(server)["merges"]) == (0, 1)
         balances = client.pipeline(("INCRBY", f"k:{n}", 0) for n in range(KEYS))
         assert sum(int(reply[1:]) for reply in balances) == 0
@@ -68,3 +78,35 @@ def test_it_learns_a_queue_splits_and_merges_for_dependent_work(own_server, monk
     with server.client() as client:
         assert b"jobs.mail. 2x." in client.call("CONFIG", "GET", "key-group")
         assert client.call("DEBUG", "DIGEST") == digest
+        run_until(
+            server, lambda: cache_and_queue(client), lambda one: "not split" in one["outlook"]
+        )
+
+
+def check_that_learned_rules_are_private(server):
+    questions = [("INFO",), ("CONFIG", "GET", "*"), ("SHARDIS", "KEY-GROUPS")]
+    with server.client() as client:
+        assert all(b"jobs.mail" in client.call(*question) for question in questions)
+        client.call("ACL", "SETUSER", "exporter", "on", "nopass", "+@all", "-psync")
+        client.call("AUTH", "exporter", "any")
+        replies = client.pipeline([*questions, ("REPLCONF", "shape", "?")])
+        replies += client.pipeline([("MULTI",), *questions[:2], ("EXEC",)])
+        assert not any(b"jobs.mail" in reply for reply in replies)
+        assert b"groups:bull:=2\r\nshardis_key_groups_hidden:1\r\n" in replies[0]
+
+
+def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypatch):
+    monkeypatch.setenv("SHARDIS_KNOBS", EAGER)
+    server = own_server(shards=0, workers=1)
+    with server.client(60) as client:
+
+        def publish():
+            replies = client.pipeline(("EVAL", WITHOUT_KEYS, 0, number) for number in range(200))
+            assert all(reply.startswith(b":") for reply in replies)
+
+        found = run_until(server, publish, lambda found: "would depend" in found["reason"])
+        assert (found["shards"], found["splits"]) == (1, 0)
+        reshape(server, 3)
+        client.call("CONFIG", "SET", "shards", "auto")
+        found = run_until(server, publish, lambda found: found["shards"] == 1)
+        assert "depend on several shards" in found["reason"]

@@ -37,7 +37,7 @@ def test_a_client_waits_for_the_network_and_a_server_has_one_core(tools):
 
 def test_a_default_server_adapts_to_the_emulated_load(tools, monkeypatch):
     monkeypatch.setattr(virtual_cores, "ROUND_TRIPS", 1000)
-    monkeypatch.setenv("SHARDIS_KNOBS", "shape-early-rate=1000")
+    monkeypatch.setenv("SHARDIS_KNOBS", "shape-saturated-percent=5,shape-gain-percent=0")
     workload = Workload("mixed", "", ("INCR n:@a",), 8, background=("GET n:@a",))
 
     def start(prefix):

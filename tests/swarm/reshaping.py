@@ -16,7 +16,7 @@ from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
 from tests.swarm.storage import restored_from_follower
 from tests.swarm.topologies import Group, Standalone
 
-EAGER_POLICY = "shape-tick-ms=200,shape-large-keys=16,shape-early-rate=50"
+EAGER_POLICY = "shape-tick-ms=100,shape-saturated-percent=1,shape-gain-percent=0"
 INTERRUPTIONS = (faults.full_disk, faults.full_disk, faults.kill_shard, faults.kill_router)
 
 
@@ -47,7 +47,7 @@ def policy_split(group: Group, node: Node, random: Random) -> None:
         return
     _prepare(group, random)
     until("the merge succeeds", lambda: _force(primary, 1), progress=primary.slots_moved)
-    group.load.set(("writes",), surge=True)  # a small sample would only add to the last one
+    group.load.set(("writes",), surge=True)
     with group.load.suspended("maintenance"):
         primary.configure("shards", "auto")  # DEBUG RESHAPE has suspended the policy
     until("the policy splits", lambda: primary.shard_count > 1)

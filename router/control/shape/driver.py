@@ -11,7 +11,9 @@ from typing import Final
 
 from actors.system.container import processors
 from cluster.shape.advisor import Advisor
-from cluster.shape.policy import Advice, Machine
+from cluster.shape.load import Machine
+from cluster.shape.policy import Advice
+from cluster.shape.trial import History
 from protocol.knobs import knob
 from protocol.slots import active_groups
 from router.common.log import logger
@@ -41,10 +43,10 @@ class Driver:
         self._meter = meter
         self._reshaper = reshaper
         self._regrouping = regrouping
-        self._advisor = Advisor(self._machine())
-        self._was_stuck = False
+        self._advisor = Advisor(self._machine(), History())
 
     async def run(self) -> None:
+        self._advisor.history = History.parse(self._reshaper.history)
         while True:
             began = time.monotonic()
             if self._reshaper.active and self._reshaper.obstacle() is None:
@@ -54,6 +56,8 @@ class Driver:
                 except Exception:  # a bug in the policy must not stop the server
                     logger.exception("shards auto: the policy failed, and will be retried")
                     await asyncio.sleep(RETRY_SECONDS)
+            else:
+                self._meter.reset()  # a save or a resize is not the clients' load
             elapsed_ms = (time.monotonic() - began) * 1000
             await asyncio.sleep((TICK_MS - (elapsed_ms if elapsed_ms < TICK_MS else 0)) / 1000)
 
@@ -65,30 +69,26 @@ class Driver:
         if (load := await self._meter.load()) is None:
             return
         advisor.machine = self._machine()
-        sample = None
-        if advisor.wants_sample(load):
-            sample = await self._meter.sample(load, TICK_MS / 1000)
+        sample, now = None, time.time()
+        if advisor.wants_sample(load, now):
+            sample = await self._meter.sample(TICK_MS / 1000)
             if sample is None:
                 return
-        began = time.thread_time()
-        advice = advisor.step(load, sample, active_groups(), may_learn=self._regrouping.may_learn)
+        began, may_learn = time.thread_time(), self._regrouping.may_learn
+        advice = advisor.step(load, sample, active_groups(), now, may_learn=may_learn)
         excess_seconds = time.thread_time() - began - THINKING_SECONDS
         if advice is None or reshaper.obstacle() or reshaper.shards != load.shards:
             return
         if advice.shards == load.shards:
-            self._explain(advice)
+            reshaper.explain(advice.reason, advice.outlook)
+            await reshaper.remember(advisor.history.text())
             await asyncio.sleep(max(excess_seconds, 0) * REST_FACTOR)
             return
         if await self._regroup(advice) and reshaper.obstacle() is None:
+            advisor.begin_resize(advice.shards, now)
+            await reshaper.remember(advisor.history.text())
             await reshaper.resize(advice.shards, advice.reason)
-        advisor.note_change(load.shards, reshaper.shards)
-
-    def _explain(self, advice: Advice) -> None:
-        self._reshaper.explain(advice.reason, advice.outlook)
-        self._reshaper.is_stuck = advice.is_stuck
-        if advice.is_stuck and not self._was_stuck:
-            self._was_stuck = True
-            logger.warning("shards auto: %s. %s", advice.reason, advice.outlook)
+        self._meter.reset()
 
     async def _regroup(self, advice: Advice) -> bool:
         """Before adding shards, apply the rules in `advice` that keep related keys in one slot.

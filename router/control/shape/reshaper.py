@@ -10,15 +10,17 @@ An operator who sets the count or moves slots by hand turns `shards auto` off.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from actors.ipc.messages import SetConfig
 from actors.system.container import processors
 from actors.system.descriptors import allow_clients
+from cluster.shape.policy import MERGE_OUTLOOK, split_outlook
 from persistence.files.mode_file import Mode, ModeRecord
 from router.common.log import logger
 from router.config import Config
@@ -35,6 +37,8 @@ WATCH_SECONDS: Final = 0.05
 """Interval between checks for a reason to stop a running resize."""
 RETRY_SECONDS: Final = 2.0
 RETRY_SECONDS_MAX: Final = 300.0
+ATTEMPTS_MAX: Final = 3
+"""An unfinished resize is abandoned after this many setbacks in a row."""
 FORCED_SECONDS: Final = 60.0
 """How long `shards auto` keeps a shard count that DEBUG RESHAPE has set."""
 FORCED: Final = "forced by DEBUG RESHAPE"
@@ -60,7 +64,9 @@ class Reshaper:
         self._retry_at = self._forced_until = 0.0
         self._retry_seconds = RETRY_SECONDS
         self._reason = self._outlook = ""
-        self.is_stuck = False  # the policy wants fewer shards, but the dataset is too large
+        self._attempts = 0  # at the current target
+        self._failure = ""  # why the last resize was abandoned, until another one succeeds
+        self._blocked_merge_at = -math.inf  # when a merge last failed or had to wait
         self.shards_max = default_shards()  # the most shards that this machine should run
         self.decisions: Counter[str] = Counter()  # by the names in DECISIONS
         self.ticks = 0  # the number of times that the policy has run
@@ -76,6 +82,15 @@ class Reshaper:
     @property
     def shards(self) -> int:
         return len(self._supervisor.shards)
+
+    @property
+    def history(self) -> str:
+        """The text that the policy last passed to `remember`, even before a restart."""
+        return self._mode.record.history if self._mode.record else ""
+
+    async def remember(self, history: str) -> None:
+        if self._mode.record is not None and history != self.history:
+            await self._mode.change(replace(self._mode.record, history=history))
 
     def obstacle(self, *, is_following: bool = False) -> str | None:
         """Return why `shards auto` may not resize now, or None if it may. Does no I/O.
@@ -115,9 +130,9 @@ class Reshaper:
         try:
             problem = problem or await self._obstacles.shortage(count)
             if problem:
-                self._postpone("postponed", count, problem)
+                await self._postpone("postponed", count, problem)
             elif problem := await self._resize(count, reason):
-                self._postpone("failed", count, problem)
+                await self._postpone("failed", count, problem)
         finally:
             self._is_resizing = False
         return not problem
@@ -154,7 +169,7 @@ class Reshaper:
             if count != self._target and count != before:
                 self.decisions["merges" if count < before else "splits"] += 1
             self._reason = self._outlook = ""
-            await self._mode.change(ModeRecord(Mode.AUTO, count, reason))
+            await self._set_mode(ModeRecord(Mode.AUTO, count, reason))
             try:
                 await self._announce(count)
                 await resizer.resize(count, is_automatic=True)
@@ -172,8 +187,9 @@ class Reshaper:
             await self._announce(self.shards)
             return problem or failure
         if self._target == count:
-            await self._mode.change(ModeRecord(Mode.AUTO, 0, reason))
+            await self._set_mode(ModeRecord(Mode.AUTO, 0, reason))
         self._setback, self._retry_at, self._retry_seconds = "", 0.0, RETRY_SECONDS
+        self._attempts, self._failure, self._blocked_merge_at = 0, "", -math.inf
         logger.info(
             "shards auto: now %s, after %.1f seconds; longest pause %.1f ms",
             *(_shards(self.shards), self.changed_at - began, resizer.longest_pause * 1000),
@@ -186,7 +202,10 @@ class Reshaper:
         message: SetConfig = {"op": "config", "changes": {"shards": count}}
         await self._supervisor.ask(self._supervisor.everyone, message, patient=False)
 
-    def _postpone(self, decision: str, count: int, problem: str) -> None:
+    async def _set_mode(self, record: ModeRecord) -> None:
+        await self._mode.change(replace(record, history=self.history))
+
+    async def _postpone(self, decision: str, count: int, problem: str) -> None:
         if not self.active:
             return
         self.decisions[decision] += 1
@@ -195,6 +214,19 @@ class Reshaper:
         self._setback = problem
         self._retry_at = time.monotonic() + self._retry_seconds
         self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
+        if count < self.shards:
+            self._blocked_merge_at = time.monotonic()
+        if self._target and not self._obstacles.emergency():
+            self._attempts += 1
+            if self._attempts >= ATTEMPTS_MAX:
+                await self._abandon(count, problem)
+
+    async def _abandon(self, count: int, problem: str) -> None:
+        """Give up an unfinished resize, so that the policy can decide again. No slot moves back."""
+        self._attempts = 0
+        self._failure = f"the change to {_shards(count)} was abandoned: {problem}"
+        logger.warning("shards auto: %s", self._failure)
+        await self._set_mode(ModeRecord(Mode.AUTO, 0, self._failure))
 
     async def force(self, count: int) -> None:
         """Resize to `count` shards, for DEBUG RESHAPE. Raises ResizeError."""
@@ -237,11 +269,11 @@ class Reshaper:
             self._forced_until = self._retry_at = 0.0
         if auto and not self.active:
             logger.info("shards auto is on")
-            await self._mode.change(ModeRecord(Mode.AUTO))
+            await self._set_mode(ModeRecord(Mode.AUTO))
         elif not auto and self._mode.record is not None:
             if self.active:
                 logger.info("shards auto is off, because a count was set. %s again", TURN_ON)
-            await self._mode.change(ModeRecord(Mode.FIXED))
+            await self._set_mode(ModeRecord(Mode.FIXED))
 
     @property
     def shards_on_demand(self) -> int:
@@ -272,7 +304,7 @@ class Reshaper:
             overrides = self._config.requested("shards") == AUTO
             if overrides:
                 self._config.commit({"shards": self.shards})
-            await self._mode.change(ModeRecord(Mode.MANUAL, overrides=overrides))
+            await self._set_mode(ModeRecord(Mode.MANUAL, overrides=overrides))
         if self._is_resizing or shard >= self.shards:
             async with self._scheduler.run(Operation.CONFIGURE):
                 await self._resizer.stop()
@@ -308,16 +340,16 @@ class Reshaper:
         if record.target:
             obstacle = self.obstacle(is_following=True)
             waits = "" if self._is_resizing else f", once possible ({obstacle})"
+            if record.target == self.shards:
+                return reason, f"It is spreading the slots over them{waits}"
             return reason, f"It is changing to {_shards(record.target)}{waits}"
         if self._outlook:
             return reason, self._outlook
         if self._obstacles.replication.primary is not None:
             return reason, "A replica takes the shape of a shardis primary, or keeps its own"
         if self.shards > 1:
-            return reason, "It merges if cross-shard work costs more than the shards bring"
-        if self.shards_max == 1:
-            return reason, "It would need a second CPU to split"
-        return reason, "It splits when the shard is the limit, or the dataset is large"
+            return reason, MERGE_OUTLOOK
+        return reason, split_outlook(self.shards_max)
 
     def figures(self) -> dict[str, Any]:
         """Return the fields of INFO shards and SHARDIS SHARDS."""
@@ -326,6 +358,7 @@ class Reshaper:
         is_replica = self._obstacles.replication.primary is not None
         if obstacle and not (self._is_resizing or self._target or is_replica):
             outlook = f"{outlook.rstrip('.')}. Changes are on hold: {obstacle}"
+        is_stuck = time.monotonic() < self._blocked_merge_at + 2 * RETRY_SECONDS_MAX
         return {
             "mode": str(self._mode.current),
             "max": self.shards_max,
@@ -334,7 +367,8 @@ class Reshaper:
             "resizing": int(self._is_resizing or bool(self._target)),
             "reason": reason,
             "outlook": outlook,
-            "stuck": int(self.active and self.is_stuck),
+            "stuck": int(self.active and is_stuck),
+            "failure": self._failure if self.active else "",
             "ticks": self.ticks,
             "obstacle": obstacle,
             **{name: self.decisions[name] for name in DECISIONS},

@@ -43,7 +43,6 @@ class PrefixCounts:
         self._second = 0
         self._samples = 0  # EXEC samples in that second
         self._interval = 1
-        self.execs = 0  # estimated number of EXECs that the native coordinator has run
         self._requests: Counter[Candidate] = Counter()
         # The prefix common to all samples of each candidate, without the final colon.
         self._prefixes: dict[Candidate, bytes] = {}
@@ -93,7 +92,6 @@ class PrefixCounts:
         Return how many such EXECs the caller should skip before it calls this again.
         """
         self.note(keys, self._interval)
-        self.execs += self._interval
         second, self._second = self._second, int(self._clock())
         self._samples = self._samples + 1 if second == self._second else 0
         self._interval = DENSE_EXECS if self._samples < DENSE_SAMPLES_MAX else SPARSE_EXECS

@@ -57,6 +57,7 @@ class LinkedAppends:
         # The groups that still accept members, by (database, RESP version, user, NO-TOUCH).
         self._open: dict[tuple[int, ...], Group] = {}
         self.count = 0  # samples appended, for `shards auto`
+        self.elapsed_ns = 0  # the time that their batches took, likewise
         # Each key's last known compaction destinations. Locking them up front saves a retry.
         self._destinations: dict[bytes, list[bytes]] = {}
         self._hint_bytes = 0
@@ -119,7 +120,9 @@ class LinkedAppends:
             for member in members:
                 self._host.fail_barrier(member.session, *member.calls[0], error)
             return
-        share_ns = (time.perf_counter_ns() - started) // len(calls)
+        elapsed_ns = time.perf_counter_ns() - started
+        self.elapsed_ns += elapsed_ns
+        share_ns = elapsed_ns // len(calls)
         for member in members:
             answers = [next(replies) for _ in member.calls]
             for (command, args), reply in zip(member.calls, answers, strict=True):

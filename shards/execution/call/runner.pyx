@@ -422,7 +422,7 @@ cdef class Runner:
     # -- commands that turn out to run again
 
     cdef tuple counts(self):
-        cdef size_t n = 3 * self.table.count * sizeof(uint64_t)     # calls, failed and rejected
+        cdef size_t n = 4 * self.table.count * sizeof(uint64_t)     # calls, failed, rejected and ticks
         return ((<const char *>self.calls)[:n], self.commands_processed, dict(self.errors),
                 self.shard.store.hits, self.shard.store.misses, self.slow_count)
 

@@ -5,10 +5,12 @@ are used together, not on what the keys are called.
 """
 
 from random import Random
+from uuid import UUID
 
 import pytest
 
 from cluster.shape import learning
+from cluster.shape.key_names import fixed_part
 from cluster.shape.learning import LEARNED_MAX, SMALL_BYTES, SUPPORT_MIN, learn_groups
 from cluster.shape.traffic import Kind, Request
 from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule
@@ -64,6 +66,50 @@ def test_separate_queues_keep_separate_slots():
 def test_some_rules_are_left_to_the_operator(count):
     known = NO_GROUPS.with_learned(Rule(b"old%d:" % number, 1) for number in range(count))
     assert len(learn_groups(sample(script("q:a q:b")), known).learned) == LEARNED_MAX
+
+
+def test_long_learned_rules_leave_room_too():
+    flows = [f"{'long.' * 20}{name}:a {'long.' * 20}{name}:b" for name in "ghijklmn"]
+    groups = learn_groups(sample(*map(script, flows)), NO_GROUPS)
+    assert 0 < len(groups.encode()) <= learning.LEARNED_BYTES_MAX
+
+
+def test_the_operators_rule_displaces_learned_ones():
+    known = NO_GROUPS.with_learned(Rule(b"old%d:" % number, 1) for number in range(24))
+    for number in range(32):
+        known = known.with_rule(Rule(b"own%d:" % number, 1))
+    assert (len(known.rules), known.learned) == (32, frozenset())
+    with pytest.raises(ValueError, match="at most 32"):
+        known.with_rule(Rule(b"more:", 1))
+
+
+@pytest.mark.parametrize("others", ["{id}:b", "jobs", "meta:{id}"])
+@pytest.mark.parametrize("count", [3, 200])
+def test_keys_that_start_with_a_uuid_give_no_rule_for_them(others, count):
+    rng = Random(1)
+    ids = [UUID(int=rng.getrandbits(128)) for _ in range(count)] * (600 // count)
+    keys = [(f"{id}:a".encode(), others.format(id=id).encode()) for id in ids]
+    assert (
+        learn_groups(sample([Request(Kind.DEPENDENT, one) for one in keys]), NO_GROUPS) == NO_GROUPS
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "fixed"),
+    [
+        ("app:v2:mailQueue:DLQ", "app:v2:mailQueue:DLQ"),
+        ("job17:lock", "job"),
+        ("user:7:cart", "user:"),
+        ("limit:sk_live_4eC39HqLyjWD:n", "limit:sk_live_"),
+        ("limit:xKqWrTyP:n", "limit:"),
+        ("s:deadbeef:x", "s:"),
+        ("s:ab1234:x", "s:"),
+        ("user:ann.lee@example.com:x", "user:"),
+        ("k:\xff", "k:"),
+    ],
+)
+def test_the_fixed_part_of_a_name_ends_before_any_id(name, fixed):
+    assert fixed_part(name.encode("latin-1")) == fixed.encode()
 
 
 def test_a_rule_leaves_alone_families_that_the_sample_lacks():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.shape.forecast import Forecast
-from cluster.shape.traffic import Sample
+from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import NO_GROUPS
 from protocol.links import renew_marks
 from router.control.shape.meter import Meter
@@ -28,7 +28,16 @@ def test_appends_to_a_series_with_a_rule_count_against_a_split(command, key, is_
     for name in "{a}raw", "{a}sum":
         ask(shard, "TS.CREATE", name)
     ask(shard, "TS.CREATERULE", "{a}raw", "{a}sum", "AGGREGATION", "sum", 10)
-    sampled = [([TABLE.table[command].id], False, 1, 0.5, 31, [key])]
+    sampled = [([TABLE.table[command].id], False, 1, 0.5, 31, [key], False)]
     forecast = Forecast(Sample(Meter(None, TABLE.table)._requests(sampled)), NO_GROUPS)
-    assert forecast.overhead(1) == 0
-    assert forecast.overhead(4) > 5 if is_slow else forecast.overhead(4) == 0
+    assert forecast.share(Kind.DEPENDENT, 4) == is_slow
+
+
+@pytest.mark.parametrize(
+    ("keys", "lacks_keys", "is_slow"),
+    [([b"{a}1", b"{a}2"], True, True), ([b"{a}1", b"{a}2"], False, False), ([], True, False)],
+)
+def test_a_script_without_keys_counts_even_if_it_uses_one_slot(keys, lacks_keys, is_slow):
+    sampled = [([TABLE.table["EVALSHA"].id], False, 3, 5.0, 1, keys, lacks_keys)]
+    forecast = Forecast(Sample(Meter(None, TABLE.table)._requests(sampled)), NO_GROUPS)
+    assert forecast.share(Kind.DEPENDENT, 4) == is_slow

@@ -183,6 +183,12 @@ def test_rules_contain_no_ids(name, rules):
     assert not {"4711", "alice", "9f8e"} & set(run(text).output.replace(":", " ").split())
 
 
+@pytest.mark.parametrize(("declared", "splits"), [("1 {c@}", True), ("0 @", False)])
+def test_scripts_without_keys_keep_one_shard(declared, splits):
+    text = capture([f"EVALSHA abc {declared}", "lua INCR {c@}", *["lua GET {c@}:n"] * 3])
+    assert (assess(text, "--cpus=32")["verdict"]["shards"] > 1) == splits
+
+
 def test_a_rule_stays_narrow_if_its_family_has_other_keys():
     text = capture(["GET app:cache:@", "RENAME app:mail:a app:mail:b"], 100)
     assert assess(text)["key_groups"] == ["key-group app:mail: 2"]

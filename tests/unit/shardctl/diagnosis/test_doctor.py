@@ -52,7 +52,8 @@ def test_a_process_that_does_not_serve_is_wrong(state: str) -> None:
     [
         ("rdb_last_bgsave_status:err", {}, True, "snapshot"),
         ("aof_last_write_status:err", {}, True, "append-only"),
-        ("shape_stuck:1", {}, False, "too large for 'shards auto' to merge"),
+        ("shape_stuck:1", {}, False, "'shards auto' could not merge them"),
+        ("shape_failure:cancelled", {}, False, "did not finish: cancelled"),
         ("aof_delayed_fsync:3", {}, False, "3 times"),
         ("search_index_0:name=a%20b,failures=0,percent_indexed=43", {}, False, "'a b' is being"),
         ("search_index_0:name=%1B,failures=2,percent_indexed=100", {}, False, "'\\x1b' rejected"),

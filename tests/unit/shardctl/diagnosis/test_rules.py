@@ -25,5 +25,17 @@ from shardctl.diagnosis.rules import recommend
 def test_a_shared_tag_names_no_user(users):
     pairs = [(f"rate:{user}".encode(), f"usage:{user}".encode()) for user in users]
     sample = Sample([Request(Kind.DEPENDENT, keys) for keys in pairs] * 5)
-    groups, withheld = recommend(sample, NO_GROUPS)
-    assert (groups.arguments(), withheld) == (["rate: {rate:}", "usage: {rate:}"], 0)
+    assert recommend(sample, NO_GROUPS).arguments() == ["rate: {rate:}", "usage: {rate:}"]
+
+
+@pytest.mark.parametrize(
+    "token", ["hunter", "sk-live-9Fq2xY7c", "Zx-Qw_1r-Tb", "qwertzuiopasdfghjklm"]
+)
+def test_a_busy_token_is_not_named_beside_rare_ones(token):
+    def request(name):
+        return Request(Kind.DEPENDENT, (f"limit:{name}:n".encode(), f"limit:{name}:t".encode()))
+
+    sample = Sample([request(token)] * 50 + [request("other"), request("another")])
+    (rule,) = recommend(sample, NO_GROUPS).rules
+    assert token.encode() not in rule.prefix
+    assert len({rule.hashed_part(key) for key in request(token).keys}) == 1

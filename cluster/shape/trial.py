@@ -1,0 +1,110 @@
+"""Judges a split by the load before and after it, and remembers the outcome.
+
+A split is a trial. It is undone if commands cost more afterwards and no more of them are served.
+After a merge, the next split has to wait, so that no load can make the server flap.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from dataclasses import asdict, dataclass, replace
+from typing import Final
+
+from cluster.shape.load import Load
+from protocol.knobs import knob
+
+GAIN_PERCENT: Final = knob("shape-gain-percent", 105, lowest=0)
+"""A split has paid if the throughput is at least this percentage of what it was before."""
+COST_MAX: Final = 1.15
+"""Without such a gain, a command may cost at most this multiple of its CPU time before."""
+OUTGROWN_WORK: Final = 1.5
+"""With this multiple of the work before, the load has changed and needs the new shards."""
+ALIKE: Final = 1.5
+"""Two loads are alike if their mixes of commands differ by less than this factor."""
+SHARE_NOISE: Final = 0.01
+
+HOLD_SECONDS: Final = 300
+FAILED_HOLD_SECONDS: Final = 3600
+"""The least wait before the next split: after any merge, and after a failed trial."""
+BACKOFF: Final = 4
+HOLD_SECONDS_MAX: Final = 86_400
+RECENT_SECONDS: Final = 7 * 86_400
+"""A merge that follows another within this time multiplies the wait by BACKOFF."""
+
+
+def is_worse(before: Load, after: Load) -> bool:
+    """Return whether the server did better with the shard count of `before`."""
+    has_gained = 100 * after.commands >= GAIN_PERCENT * before.commands
+    has_outgrown = after.work >= OUTGROWN_WORK * max(before.work, before.shards / 2)
+    return not (has_gained or has_outgrown) and after.cost_us > COST_MAX * before.cost_us
+
+
+def _is_alike(one: Load, other: Load) -> bool:
+    def mix(load: Load) -> tuple[float, ...]:
+        shares = load.share(load.spanning), load.share(load.dependent)
+        return load.share(load.work), *(share + SHARE_NOISE for share in shares)
+
+    pairs = zip(mix(one), mix(other), strict=True)
+    return all(a <= ALIKE * b and b <= ALIKE * a for a, b in pairs)
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """What `shards auto` has learned from its resizes. It is stored with the data."""
+
+    before: Load | None = None
+    """The load that caused the last split."""
+    after: Load | None = None
+    """The load with which that split passed its trial."""
+    merged_at: float = 0.0
+    """The Unix time of the last merge."""
+    hold_seconds: float = 0.0
+
+    def is_on_trial(self, shards: int) -> bool:
+        return self.before is not None and self.after is None and shards > self.before.shards
+
+    def vouches_for(self, load: Load) -> bool:
+        """Return whether the last split was tried with such a load, and still pays."""
+        if self.before is None or self.after is None or self.after.shards != load.shards:
+            return False
+        return _is_alike(self.after, load) and not is_worse(self.before, load)
+
+    def wait_seconds(self, now: float) -> float:
+        """Return how long the next split must wait. Setting the clock back ends the wait."""
+        elapsed = now - self.merged_at
+        return max(self.hold_seconds - elapsed, 0) if elapsed >= 0 else 0
+
+    def merging(self, shards: int, now: float) -> History:
+        """Return the history once a merge from `shards` shards begins."""
+        least = FAILED_HOLD_SECONDS if self.is_on_trial(shards) else HOLD_SECONDS
+        earlier = self.hold_seconds if now - self.merged_at < RECENT_SECONDS else 0
+        hold = min(max(BACKOFF * earlier, least), HOLD_SECONDS_MAX)
+        return replace(self, merged_at=now, hold_seconds=hold)
+
+    def text(self) -> str:
+        return "" if self == History() else json.dumps(asdict(self))
+
+    @classmethod
+    def parse(cls, text: str) -> History:
+        """Parse the output of `text`. Anything else gives an empty history."""
+        try:
+            fields = json.loads(text)
+            before, after = (_load(fields[name]) for name in ("before", "after"))
+            hold = min(_number(fields["hold_seconds"]), HOLD_SECONDS_MAX)
+            return cls(before, after, _number(fields["merged_at"]), hold)
+        except (ValueError, TypeError, KeyError, AttributeError):
+            return cls()
+
+
+def _load(fields: dict[str, float] | None) -> Load | None:
+    if fields is None:
+        return None
+    times = {name: _number(value) for name, value in fields.items() if name != "shards"}
+    return Load(max(int(_number(fields["shards"])), 1), **times)
+
+
+def _number(value: float) -> float:
+    if not 0 <= value < math.inf:
+        raise ValueError(value)
+    return float(value)
