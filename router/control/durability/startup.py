@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import glob
+import os
+import shutil
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from persistence.aof import log_layout
 from persistence.aof import manifest as manifests
@@ -14,8 +18,11 @@ from persistence.directory import Names, expected_logs, validate
 from persistence.files import snapshot_set
 from persistence.files.layout import LayoutError
 from persistence.files.rdb_header import HEAD_BYTES, Position, read_position
+from persistence.files.slot_files import read_began
 from router.common.log import logger
 from router.config import Config
+
+ROOM_BYTES_MIN: Final = 1 << 20
 
 
 def settle(config: Config, logs: Path, *, logged: bool) -> None:
@@ -27,6 +34,8 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
     log_layout.settle(logs)
     log = str(config["appendfilename"])
     read = partial(manifests.read, name=log)
+    if read_began(logs):
+        _make_room(logs, config["appenddirname"])
     log_layout.rename_to_shard_count(logs, config["appenddirname"], read)
     snapshot_set.settle(directory, name)
     names = Names(name, config["appenddirname"], log)
@@ -37,6 +46,17 @@ def settle(config: Config, logs: Path, *, logged: bool) -> None:
         # Several shards check this during AOF recovery, but a single shard skips that step.
         if logged and len(found := expected_logs(logs, names, shards)) == 1:
             _require_all_slots(logs, found[0], read(found[0]))
+
+
+def _make_room(root: Path, folder: str) -> None:
+    """On a full disk, free the space that the AOFs under `root` have reserved past their ends.
+
+    The first start after an online resize needs a little space, to rewrite their manifests.
+    """
+    if shutil.disk_usage(root).free < ROOM_BYTES_MIN:
+        pattern = f"{glob.escape(folder)}/*.incr.aof"
+        for path in (*root.glob(pattern), *root.glob(f"shard-*/{pattern}")):
+            os.truncate(path, path.stat().st_size)
 
 
 def _require_all_slots(root: Path, log: Path, manifest: manifests.Manifest) -> None:

@@ -1,0 +1,63 @@
+"""A server that is killed on a full disk starts again, even if its AOFs await renaming."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+
+import pytest
+
+from tests.support.durable import LOGGED, digest, ours, started
+from tests.support.patience import until
+from tests.support.replicas import call, info
+
+
+@pytest.fixture
+def volume(tmp_path):
+    if subprocess.call(["mount", "-t", "tmpfs", "-osize=64m", "none", tmp_path]):
+        pytest.skip("no permission to create network namespaces")
+    yield tmp_path
+    subprocess.check_call(["umount", "--lazy", tmp_path])
+
+
+def fill(volume):
+    with contextlib.suppress(OSError), (volume / "filler").open("ab", buffering=0) as file:
+        while True:
+            file.write(bytes(1 << 20))
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 2), (3, 2), (2, 1)])
+@pytest.mark.parametrize(("is_auto", "is_killed"), [(False, True), (True, True), (False, False)])
+def test_a_start_after_a_resize_needs_no_free_space(volume, before, after, is_auto, is_killed):
+    (directory := volume / "data").mkdir()
+
+    def server_with(shards):
+        return ours(directory, *LOGGED, *("--shards", "auto") * is_auto, shards=shards, workers=1)
+
+    with started(ours(directory, *LOGGED, shards=before)) as server:
+        call(server, "SET", "first", 1)
+    with started(server_with(before)) as server:
+        call(server, "MSET", *(word for number in range(200) for word in (number, "value")))
+        words = ("DEBUG", "RESHAPE") if is_auto else ("CONFIG", "SET", "shards")
+        until(lambda: call(server, *words, after) == b"+OK\r\n")
+        done = {"shards": str(after), "shape_resizing": "0"}
+        until(lambda: done.items() <= info(server, "shards").items())
+        call(server, "SET", "last", 1)
+        expected = digest(server)
+        fill(volume)
+        if not is_killed:
+            server.stop()
+    for _ in range(2):
+        fill(volume)
+        server = server_with(after)
+        try:  # PING gets MISCONF while the disk is full
+            server.start(wait=False)
+            until(lambda one=server: one.ended or call(one, "GET", "last") == b"$1\r\n1\r\n")
+            assert not server.ended, server.log()
+            assert digest(server) == expected
+        finally:
+            server.kill()
+    (volume / "filler").unlink()
+    with started(server_with(after)) as server:
+        assert digest(server) == expected
+        assert call(server, "SET", "later", 1) == b"+OK\r\n"
