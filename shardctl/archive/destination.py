@@ -31,7 +31,7 @@ from shardctl.archive.objects import (
     parse,
     put_text,
 )
-from shardctl.archive.retention import prune
+from shardctl.archive.retention import Verdicts, prune
 from shardctl.archive.retention_setting import RetentionSetting
 from shardctl.archive.stores import PARTIAL, S3, ArchiveError, Store, StoreError
 from shardctl.archive.upload_queue import UploadQueue
@@ -66,7 +66,8 @@ class Destination:
         self._stored_mark: Mark | None = None
         self._retention = RetentionSetting(retention)
         self._compactor = Compactor(self.store, spool.path, self._retention.seconds / 4)
-        self._prune_at = 0.0
+        self._prune_at = self._prune_backoff = 0.0
+        self._verdicts: Verdicts = {}
         self._is_compaction_due = self._is_store_down = False
         # The backup's files have disappeared, perhaps with an unmounted volume. Uploads are paused.
         self._is_vanished = False
@@ -265,11 +266,12 @@ class Destination:
         if time.monotonic() >= self._prune_at:
             try:
                 self._retention.sync(self.store, self.spool.path)
-                prune(self.store, now, self._retention.seconds, self.spool.path)
-                pause = PRUNE_SECONDS
+                prune(self.store, now, self._retention.seconds, self.spool.path, self._verdicts)
+                pause, self._prune_backoff = PRUNE_SECONDS, 0
             except (OSError, StoreError) as error:
                 _log.warning("Retention failed, retrying later: %s", error)
-                pause = SLOW_RETRY_SECONDS
+                pause = min(2 * self._prune_backoff or SLOW_RETRY_SECONDS, PRUNE_SECONDS)
+                self._prune_backoff = pause
             self._prune_at = time.monotonic() + min(self._retention.seconds / 4, pause)
         if self._is_compaction_due:
             try:

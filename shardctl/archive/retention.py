@@ -40,18 +40,32 @@ from shardctl.archive.stores import CorruptError, Store, in_parallel
 _log = logging.getLogger("shardctl.backup")
 
 
-def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> None:
+Verdicts = dict[tuple[str, str], bool]
+"""Whether a snapshot is intact, by its name and stamp."""
+
+
+def prune(
+    store: Store,
+    now: Mark,
+    retention_seconds: float,
+    scratch: Path,
+    verdicts: Verdicts | None = None,
+) -> None:
     """Delete the backup objects that are no longer needed. Raises StoreError, OSError.
 
     Any point in time in the last `retention_seconds` stays restorable. `now` gives the server's
     current time and replication ID. `scratch` is a directory for temporary files.
+
+    Pass the same `verdicts` to each call, so that a retry does not download a snapshot again.
     """
+    verdicts = {} if verdicts is None else verdicts
     # List twice, because one listing may miss a segment that is being merged.
     names = {*index.list_all(store), *index.list_all(store)}
     entries, forget_ms = set(parse(names)), marker_time(FORGET, names)
     while True:
         plan = _Plan(entries, now, retention_seconds, forget_ms)
-        if not (corrupt := {one for one in plan.replacements() if not _is_intact(store, one)}):
+        corrupt = {one for one in plan.replacements() if not _is_intact(store, one, verdicts)}
+        if not corrupt:
             break
         entries -= corrupt
     if plan.ended:
@@ -76,6 +90,8 @@ def prune(store: Store, now: Mark, retention_seconds: float, scratch: Path) -> N
     for name in names.union(markers):
         if name.startswith(EXPIRED) and markers.get(name) not in left:
             store.delete(name)
+    for key in [key for key, is_intact in verdicts.items() if is_intact]:
+        del verdicts[key]  # the next deletion gets a fresh check
 
 
 class _Plan:
@@ -199,10 +215,13 @@ def _continued(catalog: Catalog, marks: list[Mark]) -> dict[str, int]:
     return limits
 
 
-def _is_intact(store: Store, snapshot: Snapshot) -> bool:
-    try:
-        verify(store, snapshot.name)
-    except CorruptError as error:
-        _log.warning("%s. Keeping older objects", error)
-        return False
-    return True
+def _is_intact(store: Store, snapshot: Snapshot, verdicts: Verdicts) -> bool:
+    key = snapshot.name, dict(store.stamps(snapshot.name)).get(snapshot.name, "")
+    if key not in verdicts:
+        try:
+            verify(store, snapshot.name)
+            verdicts[key] = True
+        except CorruptError as error:
+            _log.warning("%s. Keeping older objects", error)
+            verdicts[key] = False
+    return verdicts[key]

@@ -18,6 +18,7 @@ from shardctl.archive.catalog import Catalog
 from shardctl.archive.compaction import Compactor
 from shardctl.archive.objects import PACKS, Branch, Mark, parse, put_text, unpack
 from shardctl.archive.reader import Archive
+from shardctl.archive.retention import prune
 from shardctl.archive.retention_setting import RetentionSetting
 from shardctl.archive.segmenter import IDLE_SECONDS_MAX, Segmenter
 from shardctl.archive.stores import ArchiveError, StoreError
@@ -291,6 +292,33 @@ def test_a_store_that_refuses_deletion_gets_no_more_copies(store, tmp_path, monk
             server.compactor.run()
     assert (count(store, PACKS), count(store, index.INDEX)) == (1, 1)
     assert_restores(store, server, server.truth)
+
+
+def test_a_refused_expiry_downloads_a_snapshot_once_unless_it_changes(store, tmp_path, monkeypatch):
+    server, verdicts = Server(store, tmp_path), {}
+    server.run(200, prune=False)
+
+    def refuse(name):
+        raise StoreError("Access Denied")
+
+    def attempt():
+        prune(store, server.now, server.retention_seconds, tmp_path, verdicts)
+
+    with monkeypatch.context() as patch:
+        read, downloads = store.read, []
+        patch.setattr(store, "delete", refuse)
+        patch.setattr(store, "read", lambda name: downloads.append(name) or read(name))
+        for _ in range(5):
+            with pytest.raises(StoreError):
+                attempt()
+    snapshots = [name for name in downloads if name.startswith("snapshot-")]
+    assert len(snapshots) == len(set(snapshots))
+    offsets = {one.name: one.offset for one in parse(snapshots)}
+    replacement = min(offsets, key=offsets.get)
+    store.objects[replacement] = b"corrupt"
+    attempt()
+    assert min(one.offset for one in parse(store.names("snapshot-"))) < offsets[replacement]
+    assert restored(Archive(store)) == server.data
 
 
 def test_compaction_goes_around_a_corrupt_segment(store, tmp_path):
