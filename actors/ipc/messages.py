@@ -214,7 +214,7 @@ class RedirectTo(Op[Literal["redirect-to"]]):
     directory: str
 
 
-class ClientEvent(Op[Literal["settle", "demoted"]]): ...
+class ClientEvent(Op[Literal["settle", "demoted", "deposed"]]): ...
 
 
 _Pauses = Pause | HoldSlots | HandoverStep | Regroup | LeaveShard

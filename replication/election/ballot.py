@@ -11,8 +11,9 @@ data therefore has all confirmed writes, and wins.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from enum import IntEnum
 from typing import Any, Final, TypeVar
 
@@ -54,6 +55,7 @@ class Ballot:
     is_chosen: bool = False  # the operator has allowed it to win, at the risk of losing writes
     lease_ms: int = 0  # how long a primary may serve reads after this member last heard from it
     silent_ms: int = 0  # time since it last heard from its primary; 0 in INFO
+    group: int = 0  # a digest of its group ID; 0 if it has none, and in the ballots of 0.4.0
 
     def __str__(self) -> str:
         return ",".join(f"{name}={int(getattr(self, name))}" for name in NAMES)
@@ -66,7 +68,7 @@ class Ballot:
         """
         pairs = filter(None, map(PAIR.fullmatch, text.split(",")))
         found: dict[str, Any] = {pair[1]: int(pair[2]) for pair in pairs if pair[1] in NAMES}
-        return cls(**found) if len(found) == len(NAMES) else None
+        return cls(**found) if found.keys() >= REQUIRED else None
 
     @property
     def is_serving(self) -> bool:
@@ -86,6 +88,7 @@ class Ballot:
 
 
 NAMES: Final = tuple(field.name for field in fields(Ballot))
+REQUIRED: Final = frozenset(NAMES) - {"group"}
 
 
 def choose(ballots: Mapping[K, Ballot], named: K, *, planned: bool = False) -> K | None:
@@ -132,7 +135,14 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
     either `named` (the primary according to the sentinels) or None, which leaves it to the
     operator.
     """
-    intact = {key: one for key, one in ballots.items() if not one.is_damaged}
+    # The epochs on a volume from another group say nothing about this one.
+    groups = Counter(one.group for one in ballots.values() if one.group)
+    strange = {group for group, count in groups.items() if 2 * count <= groups.total()}
+    intact = {
+        key: replace(one, epoch=NONE) if one.group in strange else one
+        for key, one in ballots.items()
+        if not one.is_damaged
+    }
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
     placed = {key: one for key, one in intact.items() if one.epoch != NONE}
     if placed:

@@ -7,7 +7,7 @@ this:
 2. `report`: having stopped writing and replicating, it tells the sentinel its offset.
 3. `lead` or `follow`: it becomes the primary if it has won, and otherwise replicates the winner.
 
-Nothing here does I/O or is saved to disk.
+Nothing here does I/O. The caller must store `promised` on disk before a ballot leaves the server.
 """
 
 from __future__ import annotations
@@ -37,6 +37,17 @@ class Offer(NamedTuple):
     end: Point  # read after the replica connected, so it covers all that the replica ever had
 
 
+def promise_at_start(stored: int, elected: int, voted: int) -> int:
+    """Return the epoch of the latest election that a restarted server must assume it has joined.
+
+    `stored` is the promise on its disk, or NONE. `elected` is the latest epoch that is known to
+    have had a primary, and `voted` the latest in which a sentinel has voted.
+    """
+    # A vote may have elected nobody. A server that takes it for its own promise refuses the healthy
+    # primary until the next election, so only one that has lost its promise does that.
+    return max(elected, voted if stored == NONE else stored)
+
+
 class Elector:
     """One server's state machine for the elections that choose a primary.
 
@@ -58,8 +69,7 @@ class Elector:
     def learn(self, epoch: int) -> None:
         """Record that election number `epoch` exists, and refuse all earlier ones from now on.
 
-        A restarted server has forgotten which elections it joined, so it must assume that it joined
-        the latest one.
+        A restarted server passes the result of `promise_at_start`.
         """
         if epoch > self.promised and Rule.REMEMBER not in SKIPPED:
             self.promised, self._leader = epoch, ""

@@ -195,7 +195,7 @@ class PrimaryLink:
         request: AdmitPrimary = {"op": "admit-primary", "primary": list(self._address)}
         if resync is not None:
             request |= {"resync": list(resync[:3]), "at": [history.replid, history.offset]}
-        # Before PSYNC, the router also syncs the group's shared configuration with the primary.
+        # Before PSYNC, the router checks the primary's group, and syncs the shared configuration.
         # Under min-sync-replicas, it checks both times that the primary has won an election.
         if reason := await host.control.request(request):
             raise LinkError(f"Not following the master: {reason}")

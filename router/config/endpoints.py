@@ -39,6 +39,21 @@ class Endpoints(Addresses):
         return value
 
 
+def replacement_problem(old: str, new: str, running: Sequence[tuple[str, int]]) -> str:
+    """Return why a running server's address list cannot change from `old` to `new`, or "".
+
+    An election is safe only if its voters overlap with the servers that have confirmed writes. So
+    one address is replaced at a time, and only after its server has stopped confirming.
+    `running` has the members that still answer.
+    """
+    before, after = set(endpoints_of(old)), set(endpoints_of(new))
+    if len(before) != len(after) or len(before - after) > 1:
+        return "a running server can only replace one of its addresses with another"
+    for host, port in before.intersection(running) - after:
+        return f"{host}:{port} still answers. Stop it first"
+    return ""
+
+
 def availability_conflict(values: Mapping[str, Any]) -> str:
     """Check `primary-port` and the sentinel directives for conflicts with other settings.
 

@@ -55,7 +55,7 @@ _SHARED: Final = """
 """
 _LOCAL: Final = """
     bind bind-source-addr protected-mode port dashboard-port dashboard-bind replica-announced
-    replica-announce-ip replica-announce-port replica-priority
+    replica-announce-ip replica-announce-port replica-priority sentinel-addresses sentinel-servers
 
     tls-port tls-cluster tls-replication tls-auth-clients tls-cert-file tls-key-file
     tls-key-file-pass tls-client-cert-file tls-client-key-file tls-client-key-file-pass

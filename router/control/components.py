@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import SyncTarget
     from router.control.sentinels.elections import Elections
+    from router.control.sentinels.member import Member
     from router.control.settings import RouterSettings
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats
@@ -86,6 +87,7 @@ class Components:
     resync: SyncTarget
     failover: Failover
     elections: Elections | None  # None unless sentinel-group is set
+    member: Member | None  # likewise
     sharing: Sharing | None  # likewise
     bus: Bus | None  # None unless cluster-member is "server"
     supervised_by: str  # the init system that supervises the server, or "no"

@@ -17,6 +17,7 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, set_failed
 from router.config.directives import lookup
+from router.config.endpoints import replacement_problem
 from router.config.scopes import SHARED
 from router.config.sizing import AUTO, record_shard_count
 from router.control.durability.aof.rewriting import Rewriter
@@ -42,6 +43,7 @@ from sessions.stats.slowlog import DIRECTIVES
 
 if TYPE_CHECKING:
     from router.control.bus.bus import Bus
+    from router.control.sentinels.member import Member
 
 
 @dataclass
@@ -63,6 +65,7 @@ class Configurator:
     replication: Replication
     resync: SyncTarget
     bus: Bus | None
+    member: Member | None
 
     async def set_directives(
         self, caller: Caller, pairs: list[tuple[bytes, bytes]], local: bool = False
@@ -176,6 +179,10 @@ class Configurator:
         changes = self.config.prepare(pairs, local, is_loading)
         check_worker_count(self.supervisor, changes, in_exec, auto=self.reshaper.active)
         self.resizer.check(changes, in_exec)
+        for name in changes.keys() & {"sentinel-addresses", "sentinel-servers"}:
+            running = self.member.roster.running if self.member else []
+            if problem := replacement_problem(self.config[name], changes[name], running):
+                raise set_failed(name, problem)
         if self.bus is not None:
             self.bus.check(changes)
         return changes

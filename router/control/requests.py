@@ -16,6 +16,7 @@ from router.control.components import Components
 from router.control.durability.aof.recovery import Recovery
 from router.control.lifecycle.libraries import libraries_beside
 from router.control.replication.sync_source import SyncSource
+from router.control.sentinels.queries import QueryError
 from router.control.supervisor.child import Child, Role
 from router.control.topology.slot_migration.colocation import Colocator
 
@@ -48,7 +49,7 @@ class Requests:
                 self.blocks.end(child)
             case "resync":
                 return supervisor.to_its_end(parts.resync.answer(child, message))
-            case "admit-primary" if parts.elections is not None:
+            case "admit-primary" if parts.member is not None:
                 return self._admit(message)
             case "replication-report":
                 parts.replication.replicator.receive(message["status"])
@@ -95,8 +96,14 @@ class Requests:
 
     async def _admit(self, request: AdmitPrimary) -> str:
         parts = self.parts
-        assert parts.elections is not None
-        if parts.sharing is not None and "resync" not in request:
+        assert parts.member is not None
+        if "resync" not in request:
             host, port = request["primary"]
-            await parts.sharing.meet_primary((host, port))
-        return await parts.elections.admit(request)
+            try:
+                if reason := await parts.member.roster.refusal((host, port)):
+                    return reason
+            except QueryError as error:
+                return f"cannot check its group: {error}"
+            if parts.sharing is not None:
+                await parts.sharing.meet_primary((host, port))
+        return await parts.member.elections.admit(request)

@@ -113,6 +113,12 @@ SOMETIMES = {
         "sentinel_state": "A group member's [readiness](../availability.md#readiness).",
         "member_id": "A group member's ID, which changes if it loses its volume.",
         "member_position": "[How recent](../availability.md#comparing-positions) its data is.",
+        "group_id": "The [ID of its group](../availability.md#members), or `none`.",
+        "group_members": "Digests that identify its listed servers and sentinels.",
+        "group_standing": (
+            "`member`; `detached` on a primary that the sentinels have not confirmed; or `alone` "
+            "on the last server, after `shardctl accept-loss`."
+        ),
         "sync_guarantee": "`active` if [no write can be lost](../availability.md#no-lost-writes).",
         "sync_guarantee_reason": "Why the guarantee is `inactive`.",
         "backup_followers": "Connected followers of a continuous backup.",

@@ -99,6 +99,18 @@ async def force_failover(service: Service, caller: Caller, args: list[bytes], re
     reply.ok()
 
 
+@subcommand("APPOINT", 5)
+async def appoint(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
+    """Name the server with a run ID as the primary of an epoch, for `shardctl accept-loss`."""
+    group, run_id, epoch = group_named(service.state, args[2]), text_of(args[3]), number(args[4])
+    servers = (one for one in group.servers if not one.is_foreign and one.role == "master")
+    server = next((one for one in servers if run_id and one.endpoint.run_id == run_id), None)
+    if server is None:
+        raise error("No such primary")
+    membership.appoint(service.state, group, server, epoch)
+    save_and_confirm(service.state, reply)
+
+
 @subcommand("IS-MASTER-DOWN-BY-ADDR", 6)
 async def is_master_down(service: Service, caller: Caller, args: list[bytes], reply: Reply) -> None:
     """Tell a peer whether a primary is down, and vote if it requests a vote."""

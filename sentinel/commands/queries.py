@@ -17,6 +17,7 @@ from sentinel.core.state import State
 from sentinel.runtime.service import Service
 
 USAGE: Final = {
+    b"APPOINT <name> <run-id> <epoch>": b"Used by the last server after 'shardctl accept-loss'.",
     b"CKQUORUM <name>": b"Check that enough sentinels are reachable for a failover.",
     b"CONFIG GET <pattern> [<pattern> ...]": b"Return global settings.",
     b"CONFIG SET <option> <value> [<option> <value> ...]": b"Change global settings.",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from sentinel.core import gossip
+from sentinel.core import gossip, outsiders
 from sentinel.core.environment import NEVER, ErrorReply, Value
 from sentinel.core.health import log_error
 from sentinel.core.link import Link
@@ -61,7 +61,7 @@ def _subscribe(state: State, group: Group, server: Server) -> None:
 
     def on_message(value: Value) -> None:
         match value:
-            case ["message", _, str(text)]:
+            case ["message", _, str(text)] if outsiders.may_gossip(state, group, server):
                 gossip.receive(state, text)
             case ErrorReply(text):
                 if not text.startswith("NOAUTH"):  # the command connection logs NOAUTH

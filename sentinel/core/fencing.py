@@ -19,6 +19,7 @@ from typing import Final
 from replication.election.ballot import Ballot, Mode, choose, may_still_serve
 from sentinel.core.environment import ErrorReply, Value
 from sentinel.core.model import Failover, Group, Server
+from sentinel.core.outsiders import may_vote
 from sentinel.core.state import State
 
 ELECT: Final = "SHARDIS", "ELECT"
@@ -45,7 +46,8 @@ def applies(state: State, group: Group) -> bool:
     primary is picked.
     """
     # If no server has answered recently, go by the last report from each.
-    modes = [one.ballot and one.ballot.mode for one in _answering(state, group) or group.servers]
+    servers = _answering(state, group) or [one for one in group.servers if not one.is_foreign]
+    modes = [one.ballot and one.ballot.mode for one in servers]
     return Mode.ENFORCING in modes or set(modes) == {Mode.DECIDING}
 
 
@@ -110,10 +112,11 @@ def collect(
     ballots, primary = failover.ballots, group.primary
     # Ask a healthy primary first, so that its replicas can get its last writes.
     is_flushing = failover.flushes and state.now - failover.stage_since < FLUSH_MS_MAX
-    if is_flushing and primary not in ballots:
+    shown = _shown(state, group)
+    if is_flushing and primary not in ballots and not primary.is_foreign:
         _ask(state, group, failover, primary, on_ballot)
         return None
-    missing = [one for one in _shown(state, group) if one not in ballots]
+    missing = [one for one in shown if one not in ballots]
     for server in missing:
         _ask(state, group, failover, server, on_ballot)
     winner = _winner(group, ballots, planned=failover.coordinated)
@@ -161,7 +164,8 @@ def _ask(
         failover.retry_at[server] = state.now + RETRY_MS
         if isinstance(reply, str) and (ballot := Ballot.parse(reply)) and not failover.chosen:
             failover.ballots[server] = ballot
-            # The limit keeps a long lease from delaying the failover after a crash.
+            # The limit keeps a long lease from delaying the failover after a crash. The servers
+            # report a lease that exceeds it in `sync_guarantee`.
             lease_ms = min(ballot.lease_ms, group.policy.down_after_milliseconds)
             ends_at = state.now + lease_ms - ballot.silent_ms
             failover.leased_until = max(failover.leased_until, ends_at)
@@ -184,14 +188,16 @@ def _answering(state: State, group: Group) -> list[Server]:
         one
         for one in group.servers
         # Do not exclude SDOWN: a server that is waiting to learn its role fails PING.
-        if one.asks_sentinels and one.link.is_open
+        if one.asks_sentinels and one.link.is_open and not one.is_foreign
         # A reply on an earlier connection may predate a restart.
         if one.reported_at >= max(state.now - BALLOT_AGE_MS_MAX, one.link.dialed_at)
     ]
 
 
 def _shown(state: State, group: Group) -> dict[Server, Ballot]:
-    return {one: one.ballot for one in _answering(state, group) if one.ballot}
+    """Return the members' ballots from their latest INFO. O(servers²)"""
+    answering = _answering(state, group)
+    return {one: one.ballot for one in answering if one.ballot and may_vote(one, answering)}
 
 
 def _winner(group: Group, ballots: Mapping[Server, Ballot], *, planned: bool) -> Server | None:

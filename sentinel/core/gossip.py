@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentinel.core import membership
+from sentinel.core import membership, outsiders
 from sentinel.core.address import Address
 from sentinel.core.election import observe_epoch
 from sentinel.core.events import notify, reconfigure_clients
@@ -13,6 +13,8 @@ from sentinel.core.state import State
 
 def greet(state: State, group: Group, node: Node) -> None:
     if not node.link.ready or _pauses_writes(group, node):
+        return
+    if isinstance(node, Server) and not outsiders.may_gossip(state, group, node):
         return
     primary = group.advertised.address
     hello = Hello(

@@ -31,7 +31,8 @@ def ping(state: State, group: Group, node: Node) -> None:
 def update_sdown(state: State, group: Group, node: Node) -> None:
     now, since = state.now, node.endpoint.waiting_since
     silent = since is not None and now - since > group.policy.down_after_milliseconds
-    down = silent or (node is group.primary and _is_unfit_primary(state, group))
+    is_foreign = isinstance(node, Server) and node.is_foreign
+    down = silent or is_foreign or (node is group.primary and _is_unfit_primary(state, group))
     # `last_down_at` delays `roles.repair`, so do not advance it for a server that is down but still
     # replies, as with a DAMAGED error. Such a server can and must be reconfigured.
     is_replying = now - node.endpoint.replied_at <= 2 * state.timings.ping_period

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from sentinel.core.address import Address
+from sentinel.core.election import observe_epoch
 from sentinel.core.environment import NEVER
-from sentinel.core.events import emit, notify
+from sentinel.core.events import emit, notify, reconfigure_clients
 from sentinel.core.link import Link
 from sentinel.core.model import Endpoint, Group, Peer, Server
 from sentinel.core.settings import Policy
@@ -47,6 +48,21 @@ def switch_primary(state: State, group: Group, address: Address) -> None:
         if replica := add_replica(state, group, other):
             notify(state, group, "+slave", replica)
     state.save()
+
+
+def appoint(state: State, group: Group, server: Server, epoch: int) -> None:
+    """Make `server` the primary without a failover, unless the configuration is as new as `epoch`.
+
+    Hello messages then spread the change to the other sentinels.
+    """
+    if epoch > group.config_epoch:
+        old = group.primary.address
+        observe_epoch(state, group, epoch)
+        group.config_epoch = epoch
+        notify(state, group, "+appointed", server)
+        switch_primary(state, group, server.address)
+        if not old.matches(server.address):
+            reconfigure_clients(state, group, "observer", old, server.address)
 
 
 def add_replica(state: State, group: Group, address: Address) -> Server | None:

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from protocol.numbers import parse_int64
 from protocol.words import bytes_of
 from replication.election.ballot import FIELD, Ballot
+from replication.election.identity import Identity
 from sentinel.core.address import PORT_MAX
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
@@ -47,6 +48,7 @@ class Report:
     asks_sentinels: bool = False  # the server has sentinel-group set
     member_id: str = ""  # stored in the server's data directory, so it changes if that is lost
     ballot: Ballot | None = None  # its election state; None without min-sync-replicas
+    identity: Identity | None = None
 
     @classmethod
     def parse(cls, text: str) -> Report:
@@ -82,6 +84,7 @@ class Report:
             "sentinel_state" in fields,
             fields.get("member_id", "")[:ID_LENGTH],
             Ballot.parse(fields.get(FIELD, "")),
+            Identity.parse(fields),
         )
 
 

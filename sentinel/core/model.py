@@ -7,6 +7,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from replication.election.ballot import Ballot
+from replication.election.identity import Identity
 from sentinel.core.address import Address
 from sentinel.core.environment import NEVER, Environment
 from sentinel.core.link import Link
@@ -84,6 +85,8 @@ class Server(Node):
     asks_sentinels: bool = False
     member_id: str = ""
     ballot: Ballot | None = None  # its election state from INFO; None without min-sync-replicas
+    identity: Identity | None = None
+    is_foreign: bool = False  # it belongs to another group; see outsiders.py
     checked_at: int = NEVER
     refusal: str = ""  # an error text if it denies SHARDIS ELECT to this sentinel
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from sentinel.core import fencing
+from sentinel.core import fencing, outsiders
 from sentinel.core.election import observe_epoch
 from sentinel.core.environment import NEVER, Value
 from sentinel.core.events import notify
@@ -61,6 +61,10 @@ def _record(state: State, group: Group, server: Server, report: Report) -> None:
     if report.member_id and server.member_id not in ("", report.member_id):
         notify(state, group, "+volume-lost", server)
     server.member_id, server.ballot = report.member_id, report.ballot
+    server.identity = report.identity
+    outsiders.review(state, group)
+    if server.is_foreign:
+        return
     if report.ballot is not None:
         observe_epoch(state, group, max(report.ballot.promised, report.ballot.epoch))
         fencing.check_permission(state, group, server)

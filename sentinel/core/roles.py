@@ -17,10 +17,10 @@ KILL_CLIENTS: Final = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", 
 def assign(state: State, group: Group, server: Server, primary: Server | None) -> bool:
     """Tell `server` to replicate `primary`, or to become a primary if `primary` is None.
 
-    Return False if the connection to `server` is down or backlogged. True means only that the
-    commands were sent: a later INFO shows whether they worked.
+    Return False if the connection to `server` is down or backlogged, or if it belongs to another
+    group. True means only that the commands were sent: a later INFO shows whether they worked.
     """
-    if not server.link.ready:
+    if not server.link.ready or server.is_foreign:
         return False
 
     def on_exec(reply: Value) -> None:

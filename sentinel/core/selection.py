@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentinel.core.model import Group, Server
+from sentinel.core.outsiders import is_unlisted
 from sentinel.core.polling import URGENT_PERIOD_MS
 from sentinel.core.roles import follows, is_alias
 from sentinel.core.state import State
@@ -53,6 +54,7 @@ def _is_eligible(state: State, group: Group, replica: Server) -> bool:
         replica.is_connected
         and not replica.is_down
         and not is_alias(replica, group.primary)
+        and not (replica.is_foreign or is_unlisted(group, replica))
         and replica.replication.priority != 0
         and not replica.replication.is_blank
         and replica.replication.link_down_ms <= link_down_max

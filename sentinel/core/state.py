@@ -22,6 +22,8 @@ class State:
     timings: Timings = field(default_factory=Timings)
     groups: dict[str, Group] = field(default_factory=dict)
     endpoints: dict[str, Endpoint] = field(default_factory=dict)  # other sentinels, by ID
+    # By group name, the IDs that its servers report. They outlast SENTINEL REMOVE, but no restart.
+    group_ids: dict[str, set[str]] = field(default_factory=dict)
     ticked_at: int | None = None
     tilt_since: int | None = None
     dirty: bool = False  # there are unsaved changes, which the next tick writes to the config file

@@ -105,6 +105,13 @@ def kill_clients(dispatcher: Dispatcher, filters: dict[str, Any], caller: int) -
     return killed
 
 
+def close_applications(dispatcher: Dispatcher) -> None:
+    """Close all clients but replicas and sentinels, so that they look for the new primary."""
+    for session in list(sessions_of(dispatcher)):
+        if session.kind in ("normal", "pubsub") and not session.name.startswith(b"sentinel-"):
+            session.close_after_reply()
+
+
 def close_revoked(dispatcher: Dispatcher, caller: int) -> list[tuple[int, str]]:
     replicas = []
     for session in list(sessions_of(dispatcher)):
@@ -197,6 +204,9 @@ class ClientControl:
             case "demoted":
                 for session in sessions_of(self.dispatcher):
                     self.dispatcher.disconnect_if_blocked(session)
+                self.flush()
+            case "deposed":
+                close_applications(self.dispatcher)
                 self.flush()
             case "pause":
                 return self._pause(message)

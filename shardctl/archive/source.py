@@ -13,6 +13,7 @@ from collections import deque
 from dataclasses import replace
 from typing import Final
 
+from replication.election.identity import STANDING_FIELD, Identity, Standing
 from replication.status import SILENT_REPLICA
 from shardctl.archive import admission
 from shardctl.archive.destination import Destination
@@ -38,7 +39,9 @@ class Source:
         self.observed = 0.0, Mark(0, "", 0)  # (monotonic time of the request, latest mark)
         self.answered = 0.0  # when the server last replied to INFO
         self.streaming = ""  # the replication ID of the stream that is being spooled
-        self._replicas: list[Target] = []
+        self._replicas: list[Target] = []  # the last ones that the server has listed
+        self._attached: list[Target] = []  # those in its latest reply, which may list none
+        self._group_id = ""  # the ID of the server's sentinel group, if it has one
 
     def find(self) -> tuple[Target, Mark, dict[str, str]]:
         """Connect to the server, and check that it has the dataset that this backup is for.
@@ -49,6 +52,8 @@ class Source:
         with self._connect() as client:
             asked = time.monotonic()
             now, info = read_position(client)
+            if info.get(STANDING_FIELD) == Standing.DETACHED:
+                raise ConnectionError(f"the sentinels do not name {client.target} as the primary")
             self._destination.group = self._admit(client, info)
         self.current, self.observed = client.target, (asked, now)
         return client.target, now, info
@@ -65,15 +70,27 @@ class Source:
                 with contextlib.suppress(*CLIENT_ERRORS):
                     with Client(replica) as client:
                         _, info = read_position(client)
-                    if self._is_related(info) and info.get("master_link_status") != "down":
+                    if self._can_stand_in(replica, info):
                         return Client(replica)
             raise
 
-    def _is_related(self, info: dict[str, str]) -> bool:
-        destination = self._destination
-        with destination.lock:
-            replids = info["master_replid"], info["master_replid2"]
-            return any(map(destination.received.knows, replids))
+    def _can_stand_in(self, replica: Target, info: dict[str, str]) -> bool:
+        """Return whether `replica`, whose INFO is `info`, mirrors or has succeeded the server.
+
+        Replication IDs cannot tell a successor from a replica that was detached for another use.
+        """
+        with self._destination.lock:
+            knows = self._destination.received.knows
+            is_known, has_branched = knows(info["master_replid"]), knows(info["master_replid2"])
+        if info.get("master_link_status") == "down" or not (is_known or has_branched):
+            return False
+        if is_known:
+            return True
+        if self._group_id and "sentinel_state" not in info:
+            return False
+        if self._group_id and (identity := Identity.parse(info)):
+            return identity.group == self._group_id and info[STANDING_FIELD] != Standing.DETACHED
+        return replica in self._attached  # it did not leave while the server was running
 
     def _admit(self, client: Client, info: dict[str, str]) -> str:
         """Raise ArchiveError if the existing backup belongs to another server.
@@ -117,10 +134,13 @@ class Source:
                 mark, info = read_position(client)
                 self.answered = time.monotonic()
                 replicas = replication_from(info).replicas
-                if replicas and source == self.target:
-                    self._replicas = [
+                if source == self.target:
+                    self._attached = [
                         replace(source, host=one.host, port=one.port, path="") for one in replicas
                     ]
+                    self._replicas = self._attached or self._replicas
+                    identity = Identity.parse(info)
+                    self._group_id = identity.group if identity else ""
                 if has_current_offset(info):
                     self.observed = asked, mark
                     if len(self.marks) < PENDING_MARKS_MAX:

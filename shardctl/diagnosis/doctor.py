@@ -240,7 +240,7 @@ def replicas(facts: Facts) -> Iterator[Finding]:
             "min-sync-replicas is inactive, so a failover can lose acknowledged writes: "
             f"{facts.info.get('sync_guarantee_reason')}.",
             "It needs three or more sentinel-servers that all set it, and shardis's sentinels, "
-            "all newer than 0.3.0.",
+            "all newer than 0.3.0. Keep sync-replicas-timeout at most down-after-milliseconds.",
         )
     lost = facts.info.get("lost_replicas", "").split()
     for name in lost:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 
 from replication.election.ballot import NONE, Ballot, choose
-from replication.election.elector import Elector, Offer, Point
+from replication.election.elector import Elector, Offer, Point, promise_at_start
 
 
 class Ledger:
@@ -39,20 +39,27 @@ class Node:
         self.ledger, self.members = ledger, members
         self.log, self.priority, self.is_durable = (), 100, False
         self.elector, self.led, self.stored_epoch = Elector(), NONE, NONE
+        self.stored_promise = NONE
         self.restart(0, 0)
 
     def restart(self, kept, voted):
         """Simulate a restart after which the node has only its first `kept` writes.
 
-        `kept=None` simulates a wiped disk. `voted` is the number of the sentinels' latest election.
-        The restarted node refuses to take part in older ones.
+        `kept=None` simulates a wiped disk. `voted` is the number of the sentinels' latest election,
+        or None if the caller will `inform` the node later.
         """
         self.stored_epoch = max(self.stored_epoch, self.ballot().epoch) if self.log else NONE
         if kept is None:  # a wiped disk loses the stored election epochs too
-            self.stored_epoch = self.led = NONE
+            self.stored_epoch = self.led = self.stored_promise = NONE
         self.log, self.replid = self.log[: kept or 0], str(next(self.ledger.ids))
         self.elector, self.source, self.is_primary = Elector(), None, False
-        self.elector.learn(max(voted, self.stored_epoch))
+        if voted is not None:
+            self.inform(0, voted)
+
+    def inform(self, elected, voted):
+        elected = max(elected, self.stored_epoch)
+        self.elector.learn(promise_at_start(self.stored_promise, elected, voted))
+        self.stored_promise = self.elector.promised
 
     def crash_shard(self):
         self.log, self.replid = self.log[::2], str(next(self.ledger.ids))
@@ -107,6 +114,7 @@ class Node:
             return None
         if self.elector.promised == epoch:
             self.source, self.is_primary = None, False
+        self.stored_promise = self.elector.promised
         self.elector.report(epoch, self.at)
         return self.ballot()
 

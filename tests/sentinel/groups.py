@@ -35,6 +35,7 @@ class Group:
             addresses = [("127.0.0.1", port) for port in ports]
         *servers, monitor = (f"{host}:{port}" for host, port in addresses)
         common = *SERVER, "sentinel-group main", f"sentinel-addresses {monitor}"
+        common += ("sync-replicas-timeout 1500",)  # at most down-after-milliseconds
         self.common = *common, f"sentinel-servers {' '.join(servers)}"
         self.servers = [first] if first else []
         for number in range(len(self.servers), 3):

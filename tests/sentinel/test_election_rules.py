@@ -164,6 +164,9 @@ EMPTY, RESTORED = Ballot(3), Ballot(3, has_keys=True)
         (RESTORED, RESTORED, RESTORED, "a"),
         (EMPTY, RESTORED, RESTORED, None),
         (RESTORED, STORED, STORED, None),
+        # One volume comes from another group.
+        (replace(LAST, group=1), replace(LAST, group=2, epoch=99), replace(STORED, group=1), "a"),
+        (replace(LAST, group=2, epoch=99), replace(LAST, group=1), replace(STORED, group=1), None),
         (replace(RESTORED, is_chosen=True), STORED, None, "a"),
         (replace(RESTORED, is_chosen=True), CURRENT, replace(CURRENT, offset=101), "c"),
     ],
@@ -171,6 +174,19 @@ EMPTY, RESTORED = Ballot(3), Ballot(3, has_keys=True)
 def test_the_winner(a, b, c, winner):
     ballots = {name: one for name, one in zip("abc", (a, b, c), strict=True) if one}
     assert choose(ballots, "a") == winner
+
+
+def test_a_stored_promise_binds_a_restarted_node_and_a_mere_vote_does_not():
+    group = Trio()
+    a, b, c = group.nodes
+    group.ask(group.begin(), b)
+    for node in b, c:
+        node.restart(0, group.voted)
+    assert (b.follow(a), c.follow(a)) == (False, True)
+
+
+def test_a_ballot_of_version_0_4_parses():
+    assert Ballot.parse(str(CURRENT).removesuffix(",group=0")) == CURRENT
 
 
 def test_a_planned_switch_keeps_the_primary_only_if_it_is_ahead():
@@ -189,7 +205,9 @@ def test_an_epoch_has_one_leader_and_one_chance():
     assert not a.promise(1)  # a late request must not stop the primary of that very epoch
 
 
-@pytest.mark.parametrize("text", ["", "members=3", f"{CURRENT},epoch=", f"{CURRENT}"[:-1] + "x"])
+@pytest.mark.parametrize(
+    "text", ["", "members=3", f"{CURRENT},epoch=", str(CURRENT).removesuffix(",group=0")[:-1] + "x"]
+)
 def test_a_malformed_ballot_never_parses_as_another(text):
     assert Ballot.parse(text) in (None, CURRENT)
     assert Ballot.parse(f"{CURRENT},later=1") == CURRENT

@@ -7,11 +7,13 @@ from dataclasses import replace
 import pytest
 
 from replication.election.ballot import FIELD, Mode
-from sentinel.core import failover, fencing
+from replication.election.identity import Identity, tag
+from sentinel.core import failover, fencing, membership
 from sentinel.core.environment import ErrorReply
 from sentinel.core.model import Stage
+from tests.sentinel import electors
 from tests.sentinel.electors import Ledger, Node
-from tests.sentinel.network import Network
+from tests.sentinel.network import IP, Network
 from tests.sentinel.world import Redis, Sentinel, World
 from tests.support.soak import scaled
 
@@ -22,6 +24,8 @@ UNKNOWN = 9999
 class Member(Redis):
     """A simulated server. A primary writes in every tick, and replicas lag by a random amount."""
 
+    group_id = "ours"
+
     def __init__(self, world, port):
         self.node, self.kept, self.yields = Node(world.ledger), 0, False
         self.heard_at = 0
@@ -31,7 +35,7 @@ class Member(Redis):
     def start(self):
         super().start()
         self.upstream, self.is_informed, self.is_paused = UNKNOWN, False, False
-        self.node.restart(self.kept, 0)
+        self.node.restart(self.kept, None)
 
     def crash(self, kept=...):
         self.kept = len(self.node.log) if kept is ... else kept
@@ -79,10 +83,16 @@ class Member(Redis):
         others = [one.port for one in self.world.servers if one is not self]
         self.extra_info = [
             "sentinel_state:ready",
+            *map(":".join, self._identity().fields),
             f"{FIELD}:{replace(self.node.ballot(), mode=mode)}",
             *(f"slave{port}:ip=127.0.0.1,port={port}" for port in others),
         ]
         return super()._info().replace(f"master_port:{UNKNOWN}", "master_port:0")
+
+    def _identity(self):
+        world = self.world
+        sentinels = tuple(tag("main", one.state.id) for one in world.sentinels)
+        return Identity(self.group_id, sentinels, tuple(tag(one.run_id) for one in world.servers))
 
     def _tick(self):
         world, node = self.world, self.node
@@ -99,12 +109,35 @@ class Member(Redis):
                 node.source = None
         elif len(groups := [one.group for one in world.sentinels if self.reaches(one)]) > 1:
             if not self.is_informed:
-                node.elector.learn(max(max(one.vote.epoch, one.config_epoch) for one in groups))
+                node.inform(max(x.config_epoch for x in groups), max(x.vote.epoch for x in groups))
                 self.is_informed = True
             named = max(groups, key=lambda one: one.config_epoch).advertised.address.port
             for port in {named, self.upstream} - {UNKNOWN}:
-                if self.reaches(world.hosts[port]) and node.follow(world.hosts[port].node):
+                source = world.hosts[port]
+                is_member = self._identity().lists(source.run_id)
+                if is_member and self.reaches(source) and node.follow(source.node):
                     self.upstream = port
+
+
+class Outsider(Member):
+    """A primary that is no member, and whose epoch would win any election."""
+
+    def __init__(self, world, port, group_id):
+        super().__init__(world, port)
+        self.group_id, self.node, self.orders = group_id, Node(Ledger()), []
+        self.upstream, self.is_informed = None, True
+        self.node.promise(1 << 30)
+        self.node.lead(1 << 30)
+
+    def execute(self, socket, words):
+        self.orders.append(" ".join(words[:3]))
+        return super().execute(socket, words)
+
+    def _identity(self):
+        return Identity(self.group_id, ("theirs",), (tag(self.run_id),))
+
+    def _tick(self):
+        pass
 
 
 class Deployment(World):
@@ -292,6 +325,58 @@ def test_after_three_crashes_all_three_are_awaited():
     assert world.settle() is a
 
 
+@pytest.mark.parametrize("group_id", ["theirs", "ours"], ids=["foreign", "unlisted"])
+def test_an_outsider_neither_votes_nor_wins(group_id):
+    world = Deployment()
+    a, b, c = world.servers
+    outsider = Outsider(world, 4, group_id)
+    for one in world.sentinels:
+        membership.add_replica(one.state, one.group, one.state.address(IP, outsider.port))
+    world.run(5000)
+    assert a.node.is_primary
+    a.crash()
+    c.crash()
+    world.run(30_000)
+    assert not b.node.is_primary
+    a.node.is_durable = True
+    world.settle()
+    forbidden = "SHARDIS ELECT PROMISE", "SHARDIS ELECT LEAD"
+    forbidden += ("SLAVEOF", "PUBLISH") * (group_id == "theirs")
+    assert not [order for order in outsider.orders if order.startswith(forbidden)]
+
+
+def test_a_foreign_primary_at_the_primary_s_address_is_replaced():
+    world = Deployment()
+    a = world.servers.pop(0)
+    a.crash()
+    outsider = Outsider(world, a.port, "theirs")
+    world.await_write(15_000)
+    assert world.seen("+foreign")
+    assert outsider.node.is_primary
+
+
+def lose_a_vote_and_a_machine(world):
+    """After a vote that elects nobody, take one replica's machine down, and restart the other."""
+    _, b, c = world.servers
+    world.isolate(world.sentinels[0])
+    world.force_failover(world.sentinels[0])
+    world.until(lambda: world.seen("-failover-abort-not-elected"))
+    world.settle()
+    c.crash()
+    world.sentinels[2].kill()
+    b.crash()
+    b.start()
+    world.await_write(30_000)
+
+
+def test_writes_resume_after_a_vote_that_elected_nobody(monkeypatch):
+    lose_a_vote_and_a_machine(Deployment())
+    monkeypatch.setattr(electors, "promise_at_start", lambda _, *epochs: max(epochs))
+    world = Deployment()
+    with pytest.raises(AssertionError):
+        lose_a_vote_and_a_machine(world)
+
+
 def disturb(world):
     rng, hosts = world.rng, list(world.hosts.values())
     match rng.randrange(6):
@@ -325,4 +410,34 @@ def test_random_faults_lose_nothing_and_the_group_recovers(seed):
                 victim.crash(rng.choice([None, rng.randint(0, len(victim.node.log))]))
                 world.later(rng.randrange(9000), lambda one=victim: one.alive or one.start())
             world.run(rng.randrange(4000))
+        world.settle()
+
+
+@pytest.mark.parametrize("seed", range(scaled(6, 300)))
+def test_writes_resume_with_one_machine_down_once_the_faults_stop(seed):
+    """Two members that hold the data, and two sentinels, must be enough."""
+    world = Deployment(seed)
+    rng = world.rng
+    for _ in range(3):
+        for _ in range(rng.randrange(1, 6)):
+            disturb(world)
+            world.run(rng.randrange(6000))
+        world.cuts.clear()
+        world.delay_ms, world.loss = 2, 0
+        for one in world.sentinels:
+            if not one.alive:
+                one.start()
+        lost = rng.randrange(3)
+        world.servers[lost].crash()
+        world.sentinels[lost].kill()
+        world.sentinels[lost].start, start = lambda: None, world.sentinels[lost].start
+        world.await_write()
+        # Let a failover that is under way end. A restart during it would be a second failure.
+        world.run(30_000)
+        world.until(world.primary)
+        replica = next(one for one in world.servers if one.alive and not one.node.is_primary)
+        replica.crash(rng.randint(1, len(replica.node.log)))
+        replica.start()
+        world.await_write()
+        world.sentinels[lost].start = start
         world.settle()

@@ -102,7 +102,8 @@ def test_the_command_tables_match(fleet: Fleet) -> None:
     tables = []
     for one in fleet.processes[2:]:
         names = sorted(one.ask("COMMAND LIST"))
-        if one.kind == "ours":  # our own subcommand, for min-sync-replicas
+        if one.kind == "ours":  # our own subcommands, for groups
+            names.remove("sentinel|appoint")
             names.remove("sentinel|leader-epoch")
         with one.client(60) as client:
             entries = parse(client.call("COMMAND", "INFO", *names)).value

@@ -148,7 +148,7 @@ class Server(World):
         self.losses = DataLoss(
             self.config, self.supervisor, self.refusals, self.replication, lambda: self.has_aof
         )
-        self.failover, self.elections = Failover(self.replication), None
+        self.failover, self.elections, self.member = Failover(self.replication), None, None
         self.blocks = AdminBlocks(self.supervisor, pause, self.replication.status, int, bool)
         self._start_processes()
         files: Any = SimpleNamespace(

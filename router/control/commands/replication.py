@@ -26,6 +26,8 @@ from router.control.durability.aof.rewriting import Rewriter
 from router.control.replication.failover import Failover, replicas_at
 from router.control.replication.role import DAMAGED, Address, Replication
 from router.control.sentinels.elections import Elections
+from router.control.sentinels.member import Member
+from router.control.sentinels.queries import QueryError
 from router.control.supervisor.supervisor import Supervisor
 from sessions.commands.replication import NOT_A_FLAG
 from shards.arguments.options import int64
@@ -71,6 +73,7 @@ async def replicaof(
     replication: Replication,
     failover: Failover,
     elections: Elections | None,
+    member: Member | None,
 ) -> None:
     """Replicate another server, or with NO ONE become a primary.
 
@@ -80,10 +83,13 @@ async def replicaof(
     if is_cluster_node(config.values) or "node" in call.caller:
         raise CommandError(b"ERR REPLICAOF not allowed in cluster mode.")
     _require_main_port(call.caller, b"REPLICAOF")
+    has_address = (call.args[1].lower(), call.args[2].lower()) != (b"no", b"one")
+    if has_address and member is not None and not call.in_exec:
+        await _require_member(member, _parse_primary(call.args[1], call.args[2]))
     if failover.is_running:
         raise CommandError(b"ERR REPLICAOF not allowed while failing over.")
     primary = replication.primary
-    if (call.args[1].lower(), call.args[2].lower()) != (b"no", b"one"):
+    if has_address:
         host, port = _parse_primary(call.args[1], call.args[2])
         is_same = primary is not None and (primary[0].lower(), primary[1]) == (host.lower(), port)
         if is_same and not (await replication.status(drain=False)).link.stopped:
@@ -115,6 +121,17 @@ def _require_main_port(caller: Caller, name: bytes) -> None:
     """
     if caller.get("primary-port"):
         raise CommandError(b"ERR %b is not allowed on primary-port. Use the main port" % name)
+
+
+async def _require_member(member: Member, address: Address) -> None:
+    """Raise CommandError if the server at `address` is outside this server's sentinel group.
+
+    This only gives an early error. Each attempt to sync checks again, which covers a server that
+    does not answer now, and REPLICAOF inside EXEC, where no query can be awaited.
+    """
+    with contextlib.suppress(QueryError):
+        if reason := await member.roster.refusal(address):
+            raise CommandError(b"ERR Cannot replicate that server: %b" % reason.encode())
 
 
 def _require_no_elections(elections: Elections | None, name: bytes) -> None:

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from router.control.lifecycle.upgrade_old import Upgrade
     from router.control.replication.role import Replication
     from router.control.sentinels.elections import Elections
+    from router.control.sentinels.member import Member
     from router.control.shape.reshaper import Reshaper
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.resizing.resizer import Resizer
@@ -182,7 +183,7 @@ async def shardis_accept_loss(
     rewriter: Rewriter,
     replication: Replication,
     losses: DataLoss,
-    elections: Elections | None,
+    member: Member | None,
 ) -> None:
     """Let a damaged server serve its remaining data. Its replicas lose the same keys.
 
@@ -190,11 +191,12 @@ async def shardis_accept_loss(
     """
     has_unloadable = rewriter.respawns.abandon(supervisor.shards)
     was_unsynced = replication.accept_unsynced()
-    was_unsynced |= elections is not None and elections.accept_loss()
-    if replication.damaged:
+    was_unsynced |= member is not None and member.elections.accept_loss()
+    if was_damaged := replication.damaged:
         await losses.accept_loss()
         await DATA_DISK.drain()  # reply only once the marker file is gone from disk
-    elif not (has_unloadable or was_unsynced):
+    is_last = member is not None and not call.in_exec and await member.last_resort.take_over()
+    if not (was_damaged or has_unloadable or was_unsynced or is_last):
         raise CommandError(b"ERR The dataset is not damaged")
     call.reply.ok()
 

@@ -169,6 +169,8 @@ class Sharing:
                 if self._has_role and self._is_informed and state.has_edits:
                     state.commit_edits()
                     next_round = 0.0
+                if listed := self._config["sentinel-servers"]:  # a member may have been replaced
+                    self.peers.set_addresses(endpoints_of(listed))
                 if time.monotonic() >= next_round:
                     await self._apply(0)
                     await self._store()

@@ -100,6 +100,9 @@ class Replication:
         self.on_configure: Callable[[], None] = lambda: None
         self.awaits_catch_up = False  # this server must catch up before it counts in an election
         self.awaits_group = False  # this server may lack changes to the group's users or scripts
+        # Clients may take this replica for the primary, which it was, or which the sentinels named.
+        self.has_primary_clients = False
+        self.term = 0  # the number of promotions so far
         self.crashes = 0  # the number of shard crashes so far
         self._has_sentinels = bool(self._config["sentinel-group"])
         self._awaits_sync = self.primary is not None  # no sync since startup or the last demotion
@@ -311,6 +314,7 @@ class Replication:
     def promote(self) -> None:
         if self.primary is not None:
             self._expects_replicas, self._primary_since = True, time.monotonic()
+            self.term += 1
             self._set_primary(None)
 
     async def settled(self) -> None:
@@ -337,6 +341,7 @@ class Replication:
         self.is_blank |= self.primary is None  # assume no keys until they are counted
         self._awaits_sync |= self.primary is None
         self._has_joined |= primary is None
+        self.has_primary_clients |= self._has_sentinels and self.primary is None
         self.primary = primary
         if primary is not None:
             self.on_demotion()
@@ -383,6 +388,11 @@ class Replication:
             await self.writes.finish_in_flight()
         if self._in_force != primary:
             await self._supervisor.ask(self._supervisor.client_holders, {"op": "demoted"})
+        if self.has_primary_clients and primary != UNKNOWN_PRIMARY:
+            # Sentinel sends CLIENT KILL only to a server that it has reconfigured itself.
+            await self._supervisor.ask(self._supervisor.client_holders, {"op": "deposed"})
+            self.has_primary_clients = False
+            self.update_refusals()
         await self._announce_role(primary)
         await self._check_blank()
         if self._has_sentinels and primary == UNKNOWN_PRIMARY:
@@ -464,6 +474,8 @@ class Replication:
             writes = b"" if has_enough else NO_REPLICAS
         if self.awaits_group:
             writes = data = AWAITS_GROUP
+        if self.has_primary_clients and self.primary and self._in_force == UNKNOWN_PRIMARY:
+            writes = data = ASKING  # until those clients have been disconnected
         if self.is_asking:
             writes = data = ping = ASKING
         if self.damaged:

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from replication.election.identity import ID_FIELD, NO_ID
 from router.control.sentinels.position import PENDING, Position
 
 LINK_DOWN_FACTOR: Final = 10
@@ -83,6 +84,7 @@ def obstacle(
     has_data: bool,
     position: Position | None,
     needs_replica: bool,
+    group: str = "",
 ) -> str:
     """Return why this restarted server must not resume as the primary, or "" if it may.
 
@@ -92,6 +94,7 @@ def obstacle(
     - `others`: each other server's INFO, or None if it did not answer.
     - `has_data`, `position`: whether this server has data, and how recent it is (None if unknown).
     - `needs_replica`: min-replicas-to-write is in effect, so another server must answer first.
+    - `group`: the group ID that is stored with this server's data, or "".
     """
     if any(view.stage not in ("", "wait_start", "select_slave") for view in views):
         return "a failover is in progress"
@@ -106,6 +109,8 @@ def obstacle(
         elif _is_eligible(info, views):
             return f"{name} may have newer data, so the sentinels should promote a replica"
         elif theirs := position_in(info):
+            if position is not None and _has_other_id(info, group):
+                return f"{name} and this server have data from different groups. {CHOOSE}"
             if position is None and has_data:
                 return f"{name} has the group's data, and this server's is of unknown age. {CHOOSE}"
             if position is None or theirs.is_ahead_of(position):
@@ -121,7 +126,12 @@ def obstacle(
 
 
 def is_successor(
-    named: Fields, others: Sequence[Fields | None], *, has_data: bool, position: Position | None
+    named: Fields,
+    others: Sequence[Fields | None],
+    *,
+    has_data: bool,
+    position: Position | None,
+    group: str = "",
 ) -> bool:
     """Whether this replica should take over from a restarted primary that has lost data.
 
@@ -130,6 +140,7 @@ def is_successor(
     - `named`: the INFO of the server that the sentinels name as the primary.
     - `others`: the INFO of each remaining server, or None if it did not answer.
     - `has_data`, `position`: whether this replica has data, and how recent it is (None if unknown).
+    - `group`: the group ID that is stored with this replica's data, or "".
     """
     members = [info for info in (named, *others) if info is not None]
     if len(members) <= len(others) or named.get("sentinel_state") != "asking":
@@ -139,6 +150,8 @@ def is_successor(
         if info.get("member_position", PENDING) == PENDING or info.get("role") != "slave":
             return False
         if theirs := position_in(info):
+            if position is not None and _has_other_id(info, group):
+                return False
             positions.append(theirs)
         elif _has_keys(info) or "damaged" in info:
             return False  # that member has data, but no position to compare
@@ -157,6 +170,11 @@ def is_stale(link_down_ms: int, views: Sequence[View]) -> bool:
     that each sentinel accepts.
     """
     return all(link_down_ms > view.link_down_ms_max for view in views)
+
+
+def _has_other_id(info: Fields, group: str) -> bool:
+    """Whether `info` shows another group ID than `group`, so that positions cannot be compared."""
+    return bool(group) and info.get(ID_FIELD, NO_ID) not in (NO_ID, group)
 
 
 def _is_eligible(info: Fields, views: Sequence[View]) -> bool:

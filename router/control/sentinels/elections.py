@@ -17,7 +17,8 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from actors.ipc.messages import AdmitPrimary
 from replication import orders
 from replication.election.ballot import FIELD, NONE, Ballot, Mode
-from replication.election.elector import Elector, Offer, Point
+from replication.election.elector import Elector, Offer, Point, promise_at_start
+from replication.election.identity import tag
 from replication.election.rules import SKIPPED, VARIABLE, Rule
 from replication.status import Status
 from router.common.log import logger
@@ -28,6 +29,7 @@ from router.control.sentinels import guarantee
 from router.control.sentinels.decision import Address, Fields
 from router.control.sentinels.guarantee import Survey, ballot_in
 from router.control.sentinels.queries import Queries
+from router.control.sentinels.roster import Roster
 from router.control.sentinels.tracker import Tracker
 from router.control.sentinels.voters import Voters
 from router.control.supervisor.supervisor import Supervisor
@@ -67,6 +69,7 @@ class Elections:
     _replication: Replication
     _supervisor: Supervisor
     _tracker: Tracker
+    _roster: Roster
     _queries: Queries
     _on_change: Callable[[], None]  # called when `fields` may have changed
     # Returns why a failover could undo a change to the group's shared configuration, or None.
@@ -79,6 +82,7 @@ class Elections:
         self._reset(Mode.DECIDING if self._config["min-sync-replicas"] else None)
         self._fencing: asyncio.Task[None] | None = None
         self._promoting: asyncio.Task[None] | None = None
+        self._storing: asyncio.Task[bool] | None = None
         self.should_yield = False  # this server was elected, but another has a better priority
         self._tracker.elected_epoch = lambda: self._elector.epoch if self._leads else None
         self._replication.on_demotion = lambda: self._elector.resign()
@@ -141,6 +145,7 @@ class Elections:
             is_damaged=replication.damaged,
             is_chosen=self._is_chosen,
             lease_ms=config["sync-replicas-timeout"],
+            group=int(tag(group), 16) if (group := self._tracker.group) else 0,
         )
         ballot = self._elector.ballot(stored, self._point(status))
         # Do not appear as the elected primary until the promotion is complete and its epoch is on
@@ -176,19 +181,37 @@ class Elections:
         if survey is not self._survey:
             return
         survey.sentinels |= {address: one.problem for address, one in votes.items()}
+        survey.down_after_ms |= {at: x.down_after_ms for at, x in votes.items() if x.down_after_ms}
         if votes:
             survey.sentinels_known = max(one.sentinels for one in votes.values())
         # A member without a stored epoch may have lost its volume, and the sentinel on the same
         # machine may have lost its votes too. Such a member needs a reply from every sentinel.
-        needed = len(queries.sentinels) // 2 + 1 if self._tracker.epoch else len(queries.sentinels)
+        tracker = self._tracker
+        needed = len(queries.sentinels) // 2 + 1 if tracker.epoch else len(queries.sentinels)
         if len({one.id for one in votes.values()}) >= max(needed, 1) and not self._is_informed:
             self._is_informed = True
-            self._elector.learn(max(self._tracker.epoch, *(one.epoch for one in votes.values())))
+            elected = max(tracker.epoch, *(one.config_epoch for one in votes.values()))
+            voted = max(one.epoch for one in votes.values())
+            self._elector.learn(promise_at_start(tracker.promised, elected, voted))
+            self._store_promise()
         self._update()
+
+    def _store_promise(self) -> asyncio.Task[bool]:
+        """Return a task that stores the latest promise on disk, and says whether it succeeded."""
+        tracker, task = self._tracker, self._storing
+        has_failed = task is not None and task.done() and not task.result()
+        if task is None or has_failed or self._elector.promised > tracker.promised:
+            tracker.promised = max(tracker.promised, self._elector.promised)
+            task = self._storing = asyncio.ensure_future(tracker.save())
+        return task
 
     async def _ask_server(self, address: Address) -> Fields | None:
         survey, info = self._survey, await self._queries.info(address, "server", "replication")
+        if info is not None and self._roster.is_foreign(info):
+            survey.foreigners.add(address)
+            return None
         if info is not None and address in endpoints_of(self._config["sentinel-servers"]):
+            survey.foreigners.discard(address)
             survey.servers[address] = info
         return info
 
@@ -246,6 +269,8 @@ class Elections:
     def _update(self) -> None:
         mode, survey, replication = self._mode, self._survey, self._replication
         if mode is not None:
+            survey.keep_only({*self._roster.listed, *self._queries.sentinels})
+            survey.identity = self._roster.identity
             if guarantee.obstacle(self._config.values, survey):
                 mode = Mode.WAITING
             elif mode is Mode.DECIDING and self._is_informed:
@@ -285,6 +310,19 @@ class Elections:
         logger.warning("Possible data loss accepted: this server can be elected without a quorum")
         self._is_chosen = True
         return True
+
+    @property
+    def latest_epoch(self) -> int:
+        return max(self._elector.promised, self._tracker.promised, self._tracker.epoch)
+
+    def appoint(self, epoch: int, offset: int) -> None:
+        """Become the primary of `epoch` at replication offset `offset`, without an election."""
+        if self._mode is not None:
+            self._elector.adopt(epoch, offset)
+            self._is_informed, self._is_chosen = True, False
+            self._promoting = asyncio.ensure_future(self._store_epoch())
+        self._replication.promote()
+        self._update()
 
     # Replicating from a primary
 
@@ -346,8 +384,11 @@ class Elections:
             is_loose = not (replication.is_asking or _is_running(self._fencing))
             if epoch != self._fenced_for or is_loose:
                 self._fence(epoch, flush)
+        storing = self._store_promise()
         with contextlib.suppress(ControlClosed, ControlFailure, TimeoutError):
             async with asyncio.timeout(REPLY_SECONDS_MAX):
+                if not await asyncio.shield(storing):
+                    raise Refused("TRYAGAIN This server cannot store its promise")
                 if self._fencing is not None:
                     await asyncio.wait([self._fencing])
                 await replication.settled()

@@ -9,11 +9,12 @@ Only a reply can turn the guarantee off. If silence could, so could any network 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from replication.election.ballot import FIELD, MEMBERS_MIN, Ballot, Mode
+from replication.election.identity import Identity
 from router.config.endpoints import endpoints_of
 from router.control.sentinels.decision import Address, Fields
 
@@ -35,6 +36,16 @@ class Survey:
     sentinels_known: int = 0  # the highest count of sentinels that any sentinel reports
     # Replicas that act as members, but are not in sentinel-servers (see voters.py).
     strangers: list[Address] = field(default_factory=list)
+    foreigners: set[Address] = field(default_factory=set)  # listed, but in another group
+    down_after_ms: dict[Address, int] = field(default_factory=dict)  # by sentinel
+    identity: Identity = field(default_factory=Identity)  # this server's
+
+    def keep_only(self, listed: Collection[Address]) -> None:
+        """Forget the servers and sentinels that have been replaced."""
+        self.foreigners.intersection_update(listed)
+        for replies in self.servers, self.sentinels, self.down_after_ms:
+            for address in replies.keys() - listed:
+                del replies[address]
 
     @property
     def others(self) -> dict[Address, Fields]:
@@ -94,6 +105,8 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
     for address in sentinels:
         if address not in survey.sentinels:
             return f"sentinel {_name(address)} has not answered yet"
+    if survey.foreigners:
+        return f"{_name(min(survey.foreigners))} belongs to another group"
     if len(survey.others) < len(servers) - 1:
         silent = next(one for one in servers if one not in survey.servers)
         return f"{_name(silent)} has not answered yet"
@@ -101,6 +114,18 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
         return f"the group has {survey.sentinels_known} sentinels, more than sentinel-addresses"
     if survey.strangers:  # such a replica confirms no write, but an election could count it
         return f"{_name(survey.strangers[0])} acts as a member, but is not in sentinel-servers"
+    for address, info in survey.others.items():
+        if (theirs := Identity.parse(info)) and survey.identity.has_other_members(theirs):
+            return f"{_name(address)} has other sentinel-servers"
+    # An election waits for the old primary's lease, but no longer than down-after-milliseconds.
+    ballots = filter(None, map(ballot_in, survey.others.values()))
+    lease_ms = max((settings["sync-replicas-timeout"], *(one.lease_ms for one in ballots)))
+    for address, down_after_ms in survey.down_after_ms.items():
+        if down_after_ms < lease_ms:
+            return (
+                f"sync-replicas-timeout is {lease_ms}, above the down-after-milliseconds of "
+                f"sentinel {_name(address)}, so reads can be stale"
+            )
     if mode is not Mode.ENFORCING:
         return "this server has not caught up with the group yet"
     return f"{_name(survey.waiting[0])} has not caught up yet" if survey.waiting else None

@@ -31,7 +31,9 @@ from router.control.sentinels.decision import (
 )
 from router.control.sentinels.elections import Elections
 from router.control.sentinels.isolation import IsolationMonitor, SetPort
+from router.control.sentinels.last_resort import LastResort
 from router.control.sentinels.queries import Queries, QueryError
+from router.control.sentinels.roster import Roster
 from router.control.sentinels.tracker import Tracker
 from router.control.supervisor.supervisor import Supervisor
 
@@ -72,9 +74,10 @@ class Member:
         self.queries = queries()
         self.new_queries = queries
         self._tracker = Tracker(config, replication, rewriter, queries(), on_change)
-        self.elections = Elections(
-            config, replication, supervisor, self._tracker, queries(), on_change, sharing_problem
-        )
+        self.roster = Roster(config, replication, self._tracker, queries(), on_change)
+        parts = config, replication, supervisor, self._tracker, self.roster
+        self.elections = Elections(*parts, queries(), on_change, sharing_problem)
+        self.last_resort = LastResort(replication, self.roster, self.elections, queries())
         self._isolation = IsolationMonitor(config, replication, queries(), set_port)
         self._logged = ""
         self._chosen: Address | None = None  # the primary that the sentinels named, until connected
@@ -94,9 +97,8 @@ class Member:
             )
         await self._resolver.start()
         await self._tracker.open()
-        await asyncio.gather(
-            self._keep_role(), self._tracker.run(), self._isolation.run(), self.elections.run()
-        )
+        parts = self._tracker, self.roster, self._isolation, self.elections
+        await asyncio.gather(self._keep_role(), *(part.run() for part in parts))
 
     def fields(self, shared: list[tuple[str, str]]) -> list[tuple[str, str]]:
         """Return this server's INFO fields about its sentinel group, plus those in `shared`."""
@@ -104,7 +106,7 @@ class Member:
         # So while this server has no role, it lists the other servers as its replicas. The
         # sentinels can then find one to promote.
         candidates = self._candidates if self._replication.is_asking else []
-        return [*self._tracker.fields, *self.elections.fields, *shared] + [
+        return [*self._tracker.fields, *self.roster.fields, *self.elections.fields, *shared] + [
             (f"slave{index}", f"ip={host},port={port},state=wait_bgsave,offset=0,lag=0")
             for index, (host, port) in enumerate(candidates)
         ]
@@ -183,12 +185,15 @@ class Member:
         is_own, info = await self.queries.identify(named)
         if is_own is None:
             return f"cannot resolve the primary's hostname {named[0]}"
+        if info is not None and self.roster.is_foreign(info):
+            return "the sentinels name {}:{}, which belongs to another group".format(*named)
         is_vacant = (
             replication.is_asking if is_own else (info or {}).get("sentinel_state") == "asking"
         )
         others = await self._others(views) if is_vacant else {}
         if replication.primary != before or self._has_link:
             return ""  # the role was settled during the queries, for example by REPLICAOF
+        replication.has_primary_clients |= is_own and replication.is_asking
         if self.elections.is_binding:
             self._nominate(False)
             if is_own:
@@ -220,6 +225,7 @@ class Member:
                 has_data=not replication.is_blank,
                 position=self._tracker.position,
                 needs_replica=self._has_fence,
+                group=self._tracker.group,
             )
         if not reason:
             logger.info("Starting as the primary: the sentinels name it, and no replica is newer")
@@ -252,7 +258,8 @@ class Member:
         """
         replication = self._replication
         has_data, position = not replication.is_blank, self._tracker.position
-        is_newest = is_successor(named, others, has_data=has_data, position=position)
+        group = self._tracker.group
+        is_newest = is_successor(named, others, has_data=has_data, position=position, group=group)
         self._nominate(is_newest and not replication.damaged)
         down_since = replication.replicator.status.link.down_since
         if replication.is_nominated and replication.primary and down_since is not None:
@@ -272,7 +279,8 @@ class Member:
         addresses = sorted(known.union(endpoints_of(self._config["sentinel-servers"])))
         answers = await asyncio.gather(*map(self.queries.identify, addresses))
         pairs = zip(addresses, answers, strict=True)
-        return {address: info for address, (is_own, info) in pairs if not is_own}
+        found = {address: info for address, (is_own, info) in pairs if not is_own}
+        return {at: None if x and self.roster.is_foreign(x) else x for at, x in found.items()}
 
     async def _advance_handover(self, replicas: int) -> str:
         """Take the next step in handing the primary role to a replica.

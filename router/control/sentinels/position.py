@@ -17,6 +17,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
+from replication.election.ballot import NONE
+
 HISTORIES_MAX: Final = 16
 PENDING: Final = "pending"
 """What INFO shows instead of a position while the dataset is loading."""
@@ -76,6 +78,8 @@ class Record:
     led: int = 0  # the last epoch in which this member was the primary
     boot: str = ""  # the machine's boot ID during epoch `led`, or "" if the AOF was off
     fsynced: bool = False  # whether every write was fsynced during epoch `led`
+    group: str = ""  # the group ID; see replication/election/identity.py
+    promised: int = NONE  # the latest election that it has joined, or NONE if that is unknown
 
     def encode(self) -> str:
         return json.dumps({**asdict(self), "checkpoint": str(self.checkpoint or "")}) + "\n"
@@ -94,10 +98,12 @@ class Record:
             }:
                 led, boot = rest.get("led", 0), str(rest.get("boot", ""))
                 are_numbers = all(isinstance(x, int) for x in (*epochs.values(), *files.values()))
-                if id.isalnum() and are_numbers and isinstance(led, int):
+                group, promised = str(rest.get("group", "")), rest.get("promised", NONE)
+                are_valid = are_numbers and f"{id}{group}".isalnum() and bool(id)
+                if are_valid and isinstance(led, int) and isinstance(promised, int):
                     names = tuple(map(str, monitors))
-                    fsynced = rest.get("fsynced") is True
-                    return cls(id, epochs, Position.parse(at), files, names, led, boot, fsynced)
+                    later = led, boot, rest.get("fsynced") is True, group, promised
+                    return cls(id, epochs, Position.parse(at), files, names, *later)
         raise ValueError("unexpected contents")
 
     def next_epoch(self, now_seconds: float) -> int:

@@ -35,6 +35,8 @@ class Votes(NamedTuple):
     epoch: int = 0  # the epoch of its latest vote, or its config epoch if that is higher
     sentinels: int = 0  # how many sentinels it knows, including itself
     problem: str = ""  # why it cannot lead an election, or "" if it can
+    config_epoch: int = 0  # the epoch of the latest failover that it knows to have succeeded
+    down_after_ms: int | None = None
 
 
 class Queries:
@@ -70,18 +72,32 @@ class Queries:
         await self._ask(sentinel, ("FAILOVER", self._config["sentinel-group"], "COORDINATED"))
 
     async def votes(self, sentinel: Address) -> Votes | None:
-        question = "LEADER-EPOCH", self._config["sentinel-group"]
+        questions = [(word, self._config["sentinel-group"]) for word in ("LEADER-EPOCH", "MASTER")]
         try:
-            id, (epoch, sentinels, problem, *_) = await self._ask(sentinel, ("MYID",), question)
-            return Votes(str(id), int(epoch), int(sentinels), str(problem))
+            id, (epoch, count, problem, *_), flat = await self._ask(sentinel, ("MYID",), *questions)
+            group = _pairs(flat)
+            settings = int(group["config-epoch"]), int(group["down-after-milliseconds"])
+            return Votes(str(id), int(epoch), int(count), str(problem), *settings)
         except QueryError as error:
             if str(error).lower().startswith("err unknown"):
                 return Votes(str(sentinel), problem="is Redis's, Valkey's or an older version")
             if str(error).startswith("NOPERM"):
                 return Votes(str(sentinel), problem="denies SENTINEL LEADER-EPOCH")
-        except (TypeError, ValueError):
+        except (KeyError, TypeError, ValueError):
             pass
         return None
+
+    async def sentinel_id(self, sentinel: Address) -> str | None:
+        with contextlib.suppress(QueryError):
+            return str((await self._ask(sentinel, ("MYID",)))[0])
+        return None
+
+    async def appoint(self, sentinel: Address, epoch: int) -> bool:
+        """Tell a sentinel that this server is the primary of `epoch`. Return whether it agreed."""
+        words = "APPOINT", self._config["sentinel-group"], self.run_id, str(epoch)
+        with contextlib.suppress(QueryError):
+            return bool(await self._ask(sentinel, words))
+        return False
 
     async def info(self, server: Address, *sections: str) -> Fields | None:
         command = "INFO", *(sections or ("server", "persistence", "replication", "keyspace"))

@@ -1,7 +1,7 @@
-"""Stores this server's member ID and replication position on disk, and reports them in INFO.
+"""Stores this server's IDs, election promise and replication position on disk.
 
-The ID identifies the server in its sentinel group. The position says how recent its data is (see
-position.py).
+The member ID identifies the server in its sentinel group. The position says how recent its data is
+(see position.py).
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from persistence.aof.annotations import boot_id
 from persistence.aof.backup import files_of_logs
 from persistence.files import durable
 from persistence.files.layout import MEMBER_FILE
+from replication.election.ballot import NONE
 from replication.status import Status
 from router.common.log import logger
 from router.config import Config
@@ -54,10 +55,11 @@ class Tracker:
     _on_change: Callable[[], None]
 
     def __post_init__(self) -> None:
-        sentinels = self._config["sentinel-addresses"].lower().split()
-        monitors = tuple(f"{self._config['sentinel-group']} at {one}" for one in sentinels)
-        self._stored = self._read(monitors)
-        self._record = replace(self._stored or Record(), monitors=monitors)
+        self._stored = self._read(self._monitors)
+        self._record = self._stored or Record()
+        # Whoever changes one of these two must call `save`.
+        self.group, self.promised = self._record.group, self._record.promised
+        self._writing = asyncio.Lock()
         self._files_at_start = self._sizes(self._rewriter.place.path)
         self._position: Position | None = None
         self._is_open = False
@@ -77,6 +79,16 @@ class Tracker:
         Each new replication ID in a sentinel group gets a higher epoch.
         """
         return max(self._record.epochs.values(), default=0)
+
+    @property
+    def replids(self) -> list[str]:
+        """The latest replication IDs that this server's data has had in its group."""
+        return list(self._record.epochs)
+
+    @property
+    def _monitors(self) -> tuple[str, ...]:
+        sentinels = self._config["sentinel-addresses"].lower().split()
+        return tuple(f"{self._config['sentinel-group']} at {one}" for one in sentinels)
 
     @property
     def led(self) -> int:
@@ -195,12 +207,12 @@ class Tracker:
         if epoch is None:
             # Data with a higher epoch counts as newer. So only the real primary may start an epoch,
             # or stale data could outrank its writes.
-            if not await self._is_legitimate(status):
+            if not await self.is_legitimate(status):
                 return self._position
             epoch = self._record.next_epoch(time.time())
         return Position(epoch, status.offset, status.offset, status.replid)
 
-    async def _is_legitimate(self, status: Status) -> bool:
+    async def is_legitimate(self, status: Status) -> bool:
         """Whether the sentinels name this server as the primary.
 
         If no majority of them answers, return whether min-replicas-to-write is met instead.
@@ -237,6 +249,27 @@ class Tracker:
         # Store the position only if the AOF has every write. After a failed fsync, it may not.
         has_aof = self._rewriter.is_on and self._rewriter.is_whole.is_set()
         record = replace(record, checkpoint=position if has_aof else None, files=files)
+        async with self._writing:
+            known = self._position
+            if await self._write(record):
+                self._position = position
+                self._on_change()
+            elif known and (position is None or position.replid != known.replid):
+                await self._forget()  # the old position would make the data look older than it is
+
+    async def save(self) -> bool:
+        """Write `group` and `promised` to disk. Return False if an outdated promise is left there.
+
+        If the write fails, delete the file, so that the next start asks the sentinels instead.
+        """
+        async with self._writing:
+            if self._stored is not None and await self._write(self._stored):
+                return True
+            is_outdated = self._stored is None or self._stored.promised not in (NONE, self.promised)
+            return not is_outdated or await self._forget()
+
+    async def _write(self, record: Record) -> bool:
+        record = replace(record, monitors=self._monitors, group=self.group, promised=self.promised)
         path = self._path
         try:
             if record != self._stored:
@@ -245,19 +278,20 @@ class Tracker:
             if str(error) != self._error:
                 logger.warning("Cannot store this member's position in %s: %s", path, error)
             self._error = str(error)
-            if self._position and (position is None or position.replid != self._position.replid):
-                await self._forget()  # the old position would make the data look older than it is
-            return
+            return False
         self._record = self._stored = record
-        self._position, self._error = position, ""
-        self._on_change()
+        self._error = ""
+        return True
 
-    async def _forget(self) -> None:
-        """Forget this server's replication position, and delete the file that holds it."""
+    async def _forget(self) -> bool:
+        """Forget this server's replication position. Return whether its file could be deleted."""
         self._position = self._stored = None
         self._on_change()
         with contextlib.suppress(OSError):
-            await DATA_DISK.run(self._path.unlink)  # unlike a write, this works on a full disk
+            await DATA_DISK.run(self._path.unlink, True)  # unlike a write, works on a full disk
+            await DATA_DISK.run(durable.sync_directory, self._path.parent)
+            return True
+        return False
 
     @property
     def _path(self) -> Path:

@@ -31,12 +31,16 @@ class Voters:
     def __init__(
         self, config: Config, replication: Replication, queries: Queries, run_id: str
     ) -> None:
-        self._listed = endpoints_of(config["sentinel-servers"])
+        self._config = config
         self._replication = replication
         self._queries = queries
         self._run_id = run_id
         self._checks: dict[int, asyncio.Task[None]] = {}  # by client ID
         self.strangers: dict[int, Address] = {}  # the unlisted replicas, by client ID
+
+    @property
+    def _listed(self) -> list[Address]:
+        return endpoints_of(self._config["sentinel-servers"])
 
     def review(self) -> None:
         """Start checking whether each newly connected replica is listed in sentinel-servers.

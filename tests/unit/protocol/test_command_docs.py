@@ -171,7 +171,7 @@ def test_a_wrong_entry_is_refused(text: str) -> None:
 
 def test_every_command_of_redis_is_described_and_no_other() -> None:
     core = {name for name in documented() if not module_of(name)}
-    assert core == set(NAMES) | BEYOND_72 | {"SENTINEL|LEADER-EPOCH"}
+    assert core == set(NAMES) | BEYOND_72 | {"SENTINEL|LEADER-EPOCH", "SENTINEL|APPOINT"}
     public = {one.name for one in full_table() if F.INTERNAL not in one.flags}
     assert set(documented()) - core == {name for name in public if module_of(name)}
     assert set(DIGESTS) == {name.lower() for name in NAMES}

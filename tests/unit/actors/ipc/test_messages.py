@@ -10,7 +10,7 @@ from actors.ipc.control import REQUEST, Frames
 TO_CHILD = """
 cache-scripts(scripts) cached-scripts(bytes) changes() clients(ids,kind) cluster-delete(slots)
 cluster-deliver(messages) cluster-view(before,lost_slots) complete(times,transactions)
-config(changes) demoted() denials() drain(alone,grace) dropped-slots(slots) end-commits()
+config(changes) demoted() denials() deposed() drain(alone,grace) dropped-slots(slots) end-commits()
 end-transactions(transactions) export(only_functions,path,position) feed-lost() feed-rest()
 feed-show(cut,lines) feed-take() fence(epoch,parts,worker) flush-log()
 gather-slot(most,slot,source,target) hand-back() handover(shard?,shards?,slots?,step)

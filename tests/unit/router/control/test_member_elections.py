@@ -12,11 +12,13 @@ import pytest
 
 from actors.ipc.health import Health
 from replication import orders
-from replication.election.ballot import FIELD, Ballot
+from replication.election.ballot import FIELD, NONE, Ballot
+from replication.election.identity import Identity
 from replication.status import ReplicaStatus, Status
 from router.config import Config
 from router.control.sentinels.elections import Elections
 from router.control.sentinels.queries import Votes
+from router.control.sentinels.roster import Roster
 
 SERVERS = [("server", port) for port in (1, 2, 3)]
 SENTINELS = [("sentinel", port) for port in (1, 2, 3)]
@@ -28,7 +30,7 @@ def member_info(name):
 
 
 class Member:
-    def __init__(self, stored_epoch=1):
+    def __init__(self, stored_epoch=1, promised=NONE):
         self.infos = {at: member_info(str(at[1])) for at in SERVERS}
         self.votes = {at: Votes(str(at), 1, 3, "") for at in SENTINELS}
         config = Config()
@@ -47,8 +49,14 @@ class Member:
             votes=AsyncMock(side_effect=self.votes.get),
         )
         supervisor = SimpleNamespace(plan=SimpleNamespace(run_id="1", health=Health()))
-        tracker = SimpleNamespace(epoch=stored_epoch)
-        self.elections = Elections(config, self.replication, supervisor, tracker, queries, int)
+        self.config = config
+        self.tracker = SimpleNamespace(
+            epoch=stored_epoch, promised=promised, group="ours", save=AsyncMock(return_value=True)
+        )
+        roster = Roster(config, self.replication, self.tracker, queries, int)
+        roster._sentinels = {at: str(at) for at in SENTINELS}
+        parts = config, self.replication, supervisor, self.tracker, roster
+        self.elections = Elections(*parts, queries, int)
 
     def survey(self):
         """Poll the group, and return why the `min-sync-replicas` guarantee is inactive, or None."""
@@ -122,6 +130,24 @@ def test_a_member_without_its_volume_asks_every_sentinel_for_its_promise():
     member.votes[SENTINELS[1]] = Votes("leader", 5, 3, "")
     member.survey()
     assert (member.would_follow(1), member.would_follow(5)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("promised", "elected", "lowest"), [(NONE, 1, 9), (2, 1, 2), (4, 1, 4), (2, 6, 6)]
+)
+def test_a_vote_binds_only_a_member_without_a_stored_promise(promised, elected, lowest):
+    member = Member(promised=promised)
+    member.votes[SENTINELS[0]] = Votes("candidate", 9, 3, "", elected)
+    member.survey()
+    assert (member.would_follow(lowest - 1), member.would_follow(lowest)) == (False, True)
+    assert member.tracker.promised == lowest
+
+
+def test_another_group_at_a_listed_address_is_reported_and_suspends_no_rule():
+    member = Member()
+    member.infos[SERVERS[1]] = {"run_id": "2", **dict(Identity("theirs", ("other",)).fields)}
+    assert member.survey() == "server:2 belongs to another group"
+    assert member.elections.is_binding
 
 
 def test_a_member_with_its_volume_needs_only_a_majority():

@@ -8,6 +8,7 @@ import pytest
 
 from persistence.files import durable
 from persistence.files.layout import MEMBER_FILE
+from replication.election.ballot import NONE
 from router.control.sentinels.position import Position, Record
 from router.control.sentinels.tracker import Tracker
 
@@ -99,3 +100,23 @@ def test_settings_from_after_a_crash_do_not_vouch_for_earlier_writes(directory, 
     tracker._config |= now
     tracker._boot = boot
     assert not tracker.has_all_acknowledged_writes
+
+
+def test_the_group_id_and_the_promise_are_stored_or_else_forgotten(directory, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    async def scenario():
+        tracker = await opened(directory)
+        assert (tracker.group, tracker.promised) == ("", NONE)
+        tracker.group, tracker.promised = "ours", 8
+        assert await tracker.save()
+        tracker = await opened(directory)
+        assert (tracker.group, tracker.promised, tracker.position) == ("ours", 8, STORED)
+        tracker.promised = 9
+        with monkeypatch.context() as patch:
+            patch.setattr(durable, "replace_file", fail)
+            assert await tracker.save()
+        assert (await opened(directory)).promised == NONE
+
+    asyncio.run(scenario())
