@@ -32,6 +32,7 @@ from tests.support.servers import ROOT
 PORT, PRIMARY_PORT, SENTINEL_PORT = 6379, 6380, 26379
 HOSTS = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 NAMES = "a.example", "b.example", "c.example"
+NEIGHBOR = 10  # the number of the second group's first machine
 PASSWORD = "secret"
 CLONE_NEWNET = 0x40000000
 SETTLE_SECONDS = 120
@@ -70,6 +71,16 @@ def from_manual(tree, name):
     manual = (tree / "docs/availability.md").read_text()
     block = re.search(rf"^# {re.escape(name)}.*?(?=^```)", manual, re.MULTILINE | re.DOTALL)[0]
     return block.replace("PASSWORD", PASSWORD)
+
+
+def address_of(number):
+    """Return the IP address and host name of a machine. Each group has its own "a.example"."""
+    return f"192.0.2.{number + 1}", f"{'abcd'[number % NEIGHBOR]}.example"
+
+
+def write_hosts(directory, first):
+    hosts = ("127.0.0.1", "localhost"), *map(address_of, range(first, first + 4))
+    (directory / "hosts").write_text("".join(f"{host} {name}\n" for host, name in hosts))
 
 
 def with_names(directory):
@@ -134,6 +145,12 @@ class Program:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
 
+    @contextlib.contextmanager
+    def stopped(self):
+        self.send(signal.SIGSTOP)
+        yield
+        self.send(signal.SIGCONT)
+
     def terminate(self):
         self.send(signal.SIGTERM, self.roots())
         until(lambda: not self.pids(), SETTLE_SECONDS, f"{self.log.name} ignores SIGTERM")
@@ -147,7 +164,7 @@ class Program:
 
 class Machine:
     def __init__(self, stack, directory, number, volume_mb, lines):
-        self.host, self.name = HOSTS[number], NAMES[number]
+        self.host, self.name = address_of(number)
         self.link, self.is_lost, self._rules = f"v{number}", False, itertools.count()
         self.volume = directory / f"volume-{number}"
         self.volume.mkdir()
@@ -299,8 +316,8 @@ class Group(contextlib.ExitStack):
 
     def start(self, directory, volume_mb, lines):
         self.directory, self.backup = directory, directory / "backup"
-        hosts = zip(("127.0.0.1", *HOSTS), ("localhost", *NAMES), strict=True)
-        (directory / "hosts").write_text("".join(f"{host} {name}\n" for host, name in hosts))
+        self._volume_mb, self._lines, self.neighbors = volume_mb, lines, []
+        write_hosts(directory, 0)
         self.enter_context(private_network())
         ip("link add br0 up type bridge")
         ip("address add 192.0.2.254/24 dev br0")
@@ -318,6 +335,23 @@ class Group(contextlib.ExitStack):
         self.settle()
         for machine in self.machines:
             machine.allow_nonlocal_bind()
+
+    def add_machine(self, number, lines=(), directory=None):
+        """Start and return another machine, with the first three's directives and `lines`."""
+        lines = *self._lines, *lines
+        machine = Machine(self, directory or self.directory, number, self._volume_mb, lines)
+        machine.server.start()
+        machine.sentinel.start()
+        return machine
+
+    def settle_neighbor(self):
+        """Wait until a second group is healthy, and return its primary. Start it if necessary."""
+        if not self.neighbors:
+            (directory := self.directory / "neighbor").mkdir()
+            write_hosts(directory, NEIGHBOR)
+            lines = "shards 1", "io-workers 1"
+            self.neighbors = [self.add_machine(NEIGHBOR + at, lines, directory) for at in range(3)]
+        return poll(lambda: self.primary_among(self.neighbors), what=lambda: self._seen)
 
     def shardctl(self, *words, on=None, port=PORT):
         words += () if on is None else ("-h", on.name, "-p", port)
@@ -367,7 +401,7 @@ class Group(contextlib.ExitStack):
 
     def logs(self, lines=60):
         tails = {
-            log.name: log.read_text(errors="replace").splitlines()[-lines:]
-            for log in sorted(self.directory.glob("*.log"))
+            log.relative_to(self.directory): log.read_text(errors="replace").splitlines()[-lines:]
+            for log in sorted(self.directory.glob("**/*.log"))
         }
         return "\n\n".join("\n".join((f"== {name}", *tail)) for name, tail in tails.items())

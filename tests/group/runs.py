@@ -15,10 +15,11 @@ from random import Random
 
 from tests.group.clients import Clients
 from tests.group.machines import PORT, SETTLE_SECONDS, Group, Program, ask, connect
+from tests.group.mistakes import MISTAKES
 from tests.group.steps import FAILURES, ROUTINE
 from tests.support.patience import until
 
-STEPS = {**ROUTINE, **FAILURES}
+STEPS = {**ROUTINE, **FAILURES, **MISTAKES}
 MULTIPLE_FAILURES = {"crash_all"}
 DIGEST_KEYS = 50
 
@@ -99,7 +100,7 @@ class Run:
         self.clients.await_writes()
 
     def may_lose(self, step):
-        return step in (MULTIPLE_FAILURES if self.is_sync else FAILURES)
+        return step in (MULTIPLE_FAILURES if self.is_sync else {*FAILURES, *MISTAKES})
 
     def await_equal_members(self):
         """Wait for the replicas to catch up, and assert that they have the primary's data.

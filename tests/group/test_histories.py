@@ -9,6 +9,7 @@ import time
 import pytest
 
 from tests.group.failovers import FAULTS, SCHEDULES
+from tests.group.mistakes import MISTAKES
 from tests.group.trials import BrokenPromise, trial
 from tests.integration.test_programs_bullmq import packages  # noqa: F401
 
@@ -43,8 +44,14 @@ def test_libraries_lose_nothing_in_unplanned_failovers(tmp_path, packages):  # n
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_steps_keep_histories_linearizable(tmp_path, packages, seed):  # noqa: F811
     with trial(tmp_path, seed, pause=PAUSE_SECONDS, node_path=packages) as run:
-        end, steps = time.monotonic() + SECONDS, shuffled(run, [*FAULTS, *OTHER_STEPS])
+        end, steps = time.monotonic() + SECONDS, shuffled(run, [*FAULTS, *MISTAKES, *OTHER_STEPS])
         take(run, itertools.takewhile(lambda _: time.monotonic() < end, steps))
+
+
+@pytest.mark.parametrize("step", MISTAKES)
+def test_an_operator_s_mistake_loses_nothing(tmp_path, step):
+    with trial(tmp_path, SEEDS[0], pause=PAUSE_SECONDS) as run:
+        run.step(step)
 
 
 def test_the_checks_fail_without_the_directive(tmp_path, packages):  # noqa: F811

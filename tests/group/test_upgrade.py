@@ -1,7 +1,7 @@
-"""Tests upgrading a Sentinel group from release 0.3.0 while clients write to it.
+"""Tests upgrading a Sentinel group from releases 0.3.0 and 0.4.0 while clients write to it.
 
-After the upgrade, min-sync-replicas is turned on. Release 0.3.0 is built from the git history,
-unless SHARDIS_GROUP_RELEASE names a built source tree.
+After an upgrade from 0.3.0, min-sync-replicas is turned on. The releases are built from the git
+history, unless SHARDIS_GROUP_RELEASE (0.3.0) or SHARDIS_GROUP_RELEASE_0_4 names a built tree.
 """
 
 from __future__ import annotations
@@ -23,6 +23,12 @@ RELEASE = "a2248a83"
 def released(tmp_path_factory):
     built = os.environ.get("SHARDIS_GROUP_RELEASE")
     return Path(built) if built else build(RELEASE, tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="module")
+def released_0_4(tmp_path_factory):
+    built = os.environ.get("SHARDIS_GROUP_RELEASE_0_4")
+    return Path(built) if built else build("e6da64d3", tmp_path_factory.mktemp("released"))
 
 
 def restart(run, machine):
@@ -85,3 +91,27 @@ def test_a_rolling_upgrade_turns_the_directive_on(tmp_path, released, upgrade, o
         run.note(f"the longest pause was {run.clients.longest_pause():.1f} s")
         assert not [error for error in run.clients.errors if error != "no reply"]
         run.step("partition")
+
+
+@pytest.mark.parametrize(
+    ("upgrade", "order"), [(restart, (0, 1, 2)), (upgrade_live, (2, 1, 0))], ids=["restart", "live"]
+)
+def test_a_group_of_0_4_keeps_its_guarantee_and_gets_one_id(tmp_path, released_0_4, upgrade, order):
+    def ids():
+        return {one.info().get("group_id") for one in run.group.machines}
+
+    with trial(tmp_path, tree=released_0_4) as run:
+        assert ids() == {None}
+        for count, machine in enumerate(run.group.machines[at] for at in order):
+            run.note(f"upgrade {machine}, with primary {run.primary}")
+            machine.install(TREE)
+            upgrade(run, machine)
+            run.settle()
+            run.clients.await_writes()
+            if count == 1:
+                run.step("crash")  # an election among both versions
+        poll(lambda: len(found := ids()) == 1 and found.isdisjoint((None, "none")), what=ids)
+        before = ids()
+        run.check()
+        run.step("lost_volume")
+        poll(lambda: ids() == before, what=ids)
