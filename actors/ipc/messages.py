@@ -379,15 +379,29 @@ class OnMask(Op[Literal["slots-awaited", "slots-blocked"]]):
     slots: bytes
 
 
-class FitSlots(Op[Literal["slots-fit"]]):
+class MeasureSlots(Op[Literal["slots-measure"]]):
     slots: list[int]
     bytes: int
-    indivisible: int
+    largest: int
+    streams: bool
+
+
+class ShardMemory(TypedDict):  # the reply to "slots-memory", in bytes
+    slack: int  # resident memory that holds no data
+    indexes: int
+    maximum: int  # maxmemory, or 0 if this shard does not enforce it
+    room: int  # below that limit, for the whole server
+
+
+class Compact(Op[Literal["slots-compact"]]):
+    slack: int
+    spare: int
 
 
 class LeaveSlots(Op[Literal["slots-leave"]]):
     slots: list[int]
     keys: int
+    piece: NotRequired[int]
 
 
 class ReadSlots(Op[Literal["slots-read"]]):
@@ -419,11 +433,13 @@ class HaveKeys(Op[Literal["slots-have"]]):
     keys: list[bytes]
 
 
-class MoveStep(Op[Literal["slots-left", "slots-unseal", "slots-stay", "slots-received"]]): ...
+class MoveStep(
+    Op[Literal["slots-left", "slots-unseal", "slots-stay", "slots-received", "slots-memory"]]
+): ...
 
 
 _Transfer = LeaveSlots | ReadSlots | PutSlots | Credit | MoveStep
-Migration = OnSlots | OnMask | FitSlots | CountKeys | HaveKeys | _Transfer
+Migration = OnSlots | OnMask | MeasureSlots | Compact | CountKeys | HaveKeys | _Transfer
 
 # To shards: other messages
 

@@ -15,6 +15,8 @@ from typing import Final
 ROOT: Final = Path("/sys/fs/cgroup")
 MEMBERSHIP: Final = Path("/proc/self/cgroup")
 """The file that lists the cgroups of this process."""
+MEMINFO: Final = Path("/proc/meminfo")
+RECLAIMABLE: Final = ("active_file", "inactive_file", "slab_reclaimable")
 UNLIMITED_BYTES: Final = 1 << 60
 """cgroup v1 reports "unlimited" as a number near 2^63."""
 
@@ -38,6 +40,36 @@ def memory_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
     """Return the smaller of the machine's memory and the cgroup's limit."""
     installed = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     return min([installed, *_memory_limits(root, membership)])
+
+
+def free_memory_bytes(
+    root: Path = ROOT, membership: Path = MEMBERSHIP, meminfo: Path = MEMINFO
+) -> int:
+    """Return how much more memory can be used before the machine or any cgroup runs out.
+
+    The page cache counts as free, because the kernel can reclaim it.
+    """
+    available = _figures(meminfo).get("MemAvailable:")
+    free = UNLIMITED_BYTES if available is None else available << 10
+    for controller, limit_name, usage_name, prefix in (
+        ("", "memory.max", "memory.current", ""),
+        ("memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
+    ):
+        for folder in _folders(root, membership, controller):
+            limit = _read(folder / limit_name)
+            if not (limit.isdigit() and 0 < int(limit) < UNLIMITED_BYTES):
+                continue
+            usage, stats = _read(folder / usage_name), _figures(folder / "memory.stat")
+            cache = sum(stats.get(prefix + name, 0) for name in RECLAIMABLE)
+            if usage.isdigit():
+                free = min(free, int(limit) - int(usage) + cache)
+    return free
+
+
+def _figures(path: Path) -> dict[str, int]:
+    """Parse a file whose lines begin with a name and a number."""
+    lines = (line.split() for line in _read(path).splitlines())
+    return {words[0]: int(words[1]) for words in lines if words[1:] and words[1].isdigit()}
 
 
 def throttled_share(root: Path = ROOT, membership: Path = MEMBERSHIP) -> float | None:

@@ -13,14 +13,17 @@ class Lent:
 
 @final
 class Streamed:
-    """A large module value that is copied to another shard in pieces while its key is locked."""
+    """A large module value that is copied to another shard in pieces. It must not change."""
 
     def next_piece(self) -> bytes: ...
 
-def lend(ctx: Context, key: bytes, database: int | None = None) -> bytes | Lent | Streamed:
+def lend(
+    ctx: Context, key: bytes, database: int | None = None, stream_bytes_min: int | None = None
+) -> bytes | Lent | Streamed:
     """Serialize a key, so that it can be copied to another shard.
 
-    For a large key, return an object whose `next_piece` produces the data piece by piece.
+    For a large key, return an object whose `next_piece` produces the data piece by piece. A slot
+    migration passes `stream_bytes_min`, the size from which a JSON document is Streamed.
     """
 
 @final

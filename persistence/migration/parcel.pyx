@@ -9,10 +9,10 @@ stand for a key that does not exist.
 A large one goes in pieces, so that nobody waits for all of it: `Lent` gives them as the value is
 when it is lent (persistence/snapshot/frozen), and they are unpacked piece by piece, too. The groups
 of a stream go with its first piece. The module values of a transaction have a format of their own
-(persistence/migration/streaming).
+(persistence/migration/streaming). A slot migration uses it for a large JSON document too.
 """
 
-from persistence.migration.streaming import receives_parts
+from persistence.migration.streaming import TablePartReceiver, has_tables, receives_parts
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 cimport cython
@@ -29,7 +29,7 @@ from persistence.rdb.encode cimport (
     COMPRESS_NOT, RDB_HASH, RDB_HASH_LISTPACK, RDB_STRING, encode_length, encode_string,
 )
 from persistence.rdb.exact cimport exact_type
-from persistence.rdb.module_format cimport RDB_MODULE
+from persistence.rdb.module_format cimport MODULE_STRING, RDB_MODULE
 from persistence.rdb.reader cimport Reader, read_length
 from persistence.rdb.values cimport encode_as, rdb_type
 from persistence.snapshot.frozen cimport (
@@ -60,6 +60,7 @@ from shards.types.kinds cimport (
     ENCODING_HT, ENCODING_LISTPACK, TYPE_HASH, TYPE_SET, EntryType, TypeHooks,
 )
 from shards.types.quicklist cimport PLAIN_BYTES_MIN, ListRules, Quicklist
+from shards.types.registry cimport load_type, module_id
 from shards.views.hash_entry cimport hash_load
 
 
@@ -70,7 +71,11 @@ cdef packed struct Label:
     uint32_t compress_depth     # of a quicklist
     uint8_t type                # RDB's
     uint8_t encoding            # EntryEncoding
-    uint8_t grows               # it is a collection that is packed piece by piece
+    uint8_t grows               # it is a collection that is packed piece by piece; see below
+
+cdef enum:                      # values of `grows` other than 1, for module values in a migration
+    GROWS_TABLES = 2            # a length and the value without its tables precede its parts
+    GROWS_DOCUMENT = 3          # its Receiver also produces the text that the AOF needs
 
 cdef packed struct Labelled:    # before each key of many
     uint32_t key_length
@@ -95,7 +100,7 @@ cdef void restore_order(Store *store, const Key *key, Decoded *decoded,
         dict_grow(store_pool(store, key.database), <Dict *>decoded.value, label.fill)
 
 
-cdef void start(Buffer *out, const Entry *entry, bint grows=False) noexcept nogil:
+cdef void start(Buffer *out, const Entry *entry, uint8_t grows=0) noexcept nogil:
     """The label of a parcel, which it begins with."""
     cdef const Quicklist *quicklist
     cdef Label label
@@ -176,9 +181,10 @@ cdef class Lent:
         return piece
 
 
-def lend(ctx, bytes key not None, database=None):
+def lend(ctx, bytes key not None, database=None, stream_bytes_min=None):
     """The parcel of a key, or if it is large, what gives it piece by piece.
 
+    A slot migration passes `stream_bytes_min`: a document of that size is Streamed.
     O(n), but for what is large: O(1) for a string, O(n / 100) or so for a collection
     """
     cdef Keyspace keyspace = ctx.keyspace
@@ -194,16 +200,23 @@ def lend(ctx, bytes key not None, database=None):
             and parcel_is_large(keyspace.store, entry)):
         sender = new_sender(entry_type(entry), entry_pointer(entry))
         if sender is not None:
-            return stream(lent, sender, entry)
+            return stream(lent, sender, entry, 1)
+    elif (live and stream_bytes_min is not None and not has_parts(entry)
+          and store_entry_footprint(keyspace.store, entry) >= stream_bytes_min):
+        sender = new_sender(entry_type(entry), entry_pointer(entry))
+        if sender is not None:
+            return stream(lent, sender, entry, GROWS_DOCUMENT)
     if is_collection or (live and is_long(keyspace.store, entry)):
         lent.frozen = frozen_new(keyspace.store, native.database, entry, False, COMPRESS_NOT)
         # Of a collection 32 KiB: a millisecond, in which it is made elsewhere.
         lent.piece_bytes = bytes_max // 2 if is_collection else bytes_max * 3
         if is_collection:
             lent.watch()
-        # Other module values are decoded whole.
-        start(&lent.out, entry, is_collection and (
-            lent.frozen.core != NULL or receives_parts(entry_type(entry))))
+        if is_collection and stream_bytes_min is not None and has_tables(entry_type(entry)):
+            start_tables(&lent.out, entry)
+        else:       # other module values are decoded whole
+            start(&lent.out, entry, is_collection and (
+                lent.frozen.core != NULL or receives_parts(entry_type(entry))))
         encode_length(&lent.out, frozen_length(lent.frozen))
         if has_trailer(entry_type(entry)):
             encoder = Encoder(&lent.out, COMPRESS_NOT, entry_encoding(entry), rdb_type(entry))
@@ -213,9 +226,20 @@ def lend(ctx, bytes key not None, database=None):
     return lent.parcel if <size_t>len(lent.parcel) <= bytes_max else lent
 
 
+cdef int start_tables(Buffer *out, const Entry *entry) except -1:
+    cdef uint64_t length = 0
+    start(out, entry, GROWS_TABLES)
+    cdef size_t at = out.used
+    buffer_append(out, &length, sizeof(length))
+    new_sender(entry_type(entry), entry_pointer(entry)).write(out, 0)
+    length = out.used - at - sizeof(length)
+    memcpy(out.data + at, &length, sizeof(length))
+    return 0
+
+
 @cython.final
 cdef class Streamed:
-    """Like Lent, for a locked module value."""
+    """Like Lent, for a module value that must not change before its last piece is read."""
 
     cdef Lent lent
     cdef Sender sender
@@ -228,7 +252,7 @@ cdef class Streamed:
         return piece
 
 
-cdef Streamed stream(Lent lent, Sender sender, const Entry *entry):
+cdef Streamed stream(Lent lent, Sender sender, const Entry *entry, uint8_t grows):
     cdef Streamed streamed = Streamed.__new__(Streamed)
     streamed.lent, streamed.sender = lent, sender
     lent.frozen = <Frozen *>calloc(1, sizeof(Frozen))       # it only keeps the value alive
@@ -238,7 +262,7 @@ cdef Streamed stream(Lent lent, Sender sender, const Entry *entry):
     lent.frozen.type, lent.frozen.encoding = entry_type(entry), entry_encoding(entry)
     lent.piece_bytes = lent.keyspace.store.inline_bytes_max // 2 + 1
     lent.watch()
-    start(&lent.out, entry, True)
+    start(&lent.out, entry, grows)
     return streamed
 
 
@@ -275,6 +299,7 @@ cdef class Parcel:
     cdef Keyspace keyspace      # of the first piece
     cdef public PieceLog log    # or None
     cdef Receiver receiver      # of a module value that grows
+    cdef uint64_t text_bytes    # logged of a document
 
     def __cinit__(self, PieceLog log=None):
         self.log = log
@@ -322,20 +347,51 @@ cdef class Parcel:
 
     cdef int _receive(self, const uint8_t *data, size_t n) except -1:
         cdef Decoded *decoded = &self.growing.decoded
+        cdef uint64_t length
+        self.growing.left = 1       # in case it fails
         if self.receiver is None:
             decoded.type = <EntryType>self.label.fill
             decoded.encoding = <EntryEncoding>self.label.encoding
-            self.receiver = new_receiver(decoded.type)
-            if not receives_parts(decoded.type):
-                self.log = None
-        if self.log is not None:    # as a list of pieces, until `put`
-            self.log.begin(3, b"RPUSH")
-            log_argument(self.keyspace.store, <const char *>data, n)
-            log_done(self.keyspace.store)
-        self.growing.left = 1       # in case it fails
+            if self.label.grows == GROWS_TABLES:
+                load_type(decoded.type)
+                self.receiver = TablePartReceiver()
+                self.receiver.type = decoded.type
+                memcpy(&length, data, sizeof(length))
+                self.receiver.read(&self.held.pool, <const char *>data + sizeof(length), length)
+                decoded.value = self.receiver.value
+                data += sizeof(length) + length
+                n -= sizeof(length) + length
+            else:
+                self.receiver = new_receiver(decoded.type)
+                if self.label.grows == GROWS_DOCUMENT:
+                    (<object>self.receiver).writes_text = self.log is not None
+                elif not receives_parts(decoded.type):
+                    self.log = None
         self.growing.left = self.receiver.read(&self.held.pool, <const char *>data, n)
         decoded.value = self.receiver.value
+        if self.log is not None and self.label.grows == GROWS_DOCUMENT:
+            text = (<object>self.receiver).take_text()
+            self.text_bytes += len(text)
+            self._log_piece(b"RPUSH", text, len(text))
+        elif self.log is not None:
+            self._log_piece(b"RPUSH", <const char *>data, n)
         return 0
+
+    cdef void _log_piece(self, const char *push, const char *data, size_t n) noexcept:
+        """A module value is logged as a list of the pieces of its RDB encoding, until `put`."""
+        self.log.begin(3, push)
+        log_argument(self.keyspace.store, data, n)
+        log_done(self.keyspace.store)
+
+    cdef void _log_document_frame(self) noexcept:
+        """Turn the logged text into a module value. Its length is known only now."""
+        cdef Buffer head = Buffer(NULL, 0, 0)
+        encode_length(&head, module_id(self.growing.decoded.type))
+        encode_length(&head, MODULE_STRING)
+        encode_length(&head, self.text_bytes)
+        self._log_piece(b"LPUSH", head.data, head.used)
+        self._log_piece(b"RPUSH", b"\0", 1)     # the end mark
+        buffer_free(&head)
 
     cdef int _grow(self, const uint8_t *data, size_t n) except -1:
         cdef ListRules rules
@@ -417,6 +473,8 @@ cdef class Parcel:
         cdef Blob *blob = self.blob
         cdef const CoreType *core = core_type(self.growing.decoded.type)
         if self.is_logged and self.receiver is not None:
+            if self.label.grows == GROWS_DOCUMENT:
+                self._log_document_frame()
             self.log.begin(2, b"SHARDIS.ASSEMBLE")
             log_done(keyspace.store)
         elif self.is_logged and self.held != NULL and core.log_end != NULL:

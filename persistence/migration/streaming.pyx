@@ -1,16 +1,18 @@
 """See streaming.pxd.
 
 A type may register None as its Sender. Its Receiver then reads the value's snapshot parts, which
-need no lock, so it also serves slot migration.
+need no lock, so it also serves slot migration. A type made of tables migrates likewise, through
+TablePartReceiver.
 """
 
 cimport cython
-from libc.stdint cimport uint8_t
+from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from persistence.rdb.encode cimport COMPRESS_NOT
+from persistence.rdb.module_format cimport MODULE_DOUBLE, MODULE_STRING, MODULE_UNSIGNED
 from persistence.rdb.module_io cimport omit_tables
-from persistence.rdb.reader cimport Reader
+from persistence.rdb.reader cimport Reader, read_length, take
 from protocol.buffer cimport buffer_append, buffer_free
 from shards.types.datatype cimport ENCODING_MODULE, Decoder, Encoder
 from shards.types.registry cimport VERSION_BITS, data_types, load_type, module_id
@@ -50,6 +52,14 @@ cdef Sender new_sender(EntryType type, const void *value):
 
 def receives_parts(int type) -> bool:
     return type in senders and senders[type] is None
+
+
+def has_tables(int type) -> bool:
+    return senders.get(type) is TableSender
+
+
+def has_sender(int type) -> bool:
+    return senders.get(type) is not None
 
 
 cdef Receiver new_receiver(EntryType type):
@@ -96,7 +106,6 @@ cdef class TableSender(Sender):
         return 0
 
 
-@cython.final
 @cython.internal
 cdef class TableReceiver(Receiver):
     cdef Buffer tables
@@ -131,4 +140,55 @@ cdef class TableReceiver(Receiver):
         if self.value == NULL:
             self.tables.used = 0
             raise MemoryError
+        return 0
+
+
+@cython.final
+cdef class TablePartReceiver(TableReceiver):
+    """Takes TableSender's first piece, and then fills the tables from the value's snapshot parts.
+
+    The tables are the first strings in those parts. All other fields were in the first piece.
+    """
+
+    cdef bint has_id
+    cdef size_t filled          # the number of complete tables
+    cdef uint64_t string_left   # bytes of the current string
+
+    cdef bint read(self, Pool *pool, const char *data, size_t n) except -1:
+        cdef Reader reader
+        memset(&reader, 0, sizeof(reader))
+        reader.p, reader.end = <const uint8_t *>data, <const uint8_t *>data + n
+        if self.value == NULL:
+            self.allocate(pool, reader.p, n)
+            return True
+        if not self.has_id:
+            self.has_id = True
+            read_length(&reader)
+        while reader.p < reader.end and not reader.failed:
+            if self.string_left:
+                self.read_string(&reader)
+                continue
+            opcode = read_length(&reader)
+            if opcode == MODULE_STRING:
+                self.string_left = read_length(&reader)
+            elif opcode == MODULE_UNSIGNED:
+                read_length(&reader)
+            elif opcode == MODULE_DOUBLE:
+                take(&reader, sizeof(double))
+        if reader.failed:
+            raise AssertionError("another shard sent a broken piece")
+        return self.filled * sizeof(Buffer) < self.tables.used
+
+    cdef int read_string(self, Reader *reader) except -1:
+        cdef size_t n = min(self.string_left, <uint64_t>(reader.end - reader.p))
+        cdef Buffer *table
+        if self.filled * sizeof(Buffer) < self.tables.used:
+            table = <Buffer *>self.tables.data + self.filled
+            if self.string_left != table.size - table.used:
+                raise AssertionError("another shard sent a table of the wrong size")
+            memcpy(table.data + table.used, reader.p, n)
+            table.used += n
+            self.filled += table.used == table.size
+        reader.p += n
+        self.string_left -= n
         return 0

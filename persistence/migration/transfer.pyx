@@ -23,7 +23,7 @@ from protocol.slots cimport key_slot
 from shards.keyspace.entry cimport Entry, entry_key
 from shards.keyspace.keyspace cimport Key, Keyspace
 from shards.keyspace.store cimport (
-    REMOVED_DELETED, Store, store_find, store_hash, store_key_of, store_remove,
+    REMOVED_DELETED, Store, store_clear, store_find, store_hash, store_key_of, store_remove,
     store_walk,
 )
 from shards.keyspace.table cimport EntryList
@@ -184,6 +184,7 @@ def keep(ctx, bytes items not None, size_t offset):
                     keyspace.hide_slot(slot)
                 slot = key.slot
                 keyspace.show_slot(slot)
+            store_clear(store, &key)    # only the source counts an earlier copy's expiry
             parcel_put(store, &key, <const uint8_t *>name + head.name, head.length)
             if effects_logs(store):
                 log_restore(store, &scratch, &head, name, <const uint8_t *>name + head.name)

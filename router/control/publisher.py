@@ -102,6 +102,6 @@ class Publisher:
             (rewriter.failed, rewriter.rewrites, rewriter.place.unloaded),
             (resync.is_active, parts.replication.damaged, parts.shutdown.continuity.deadline),
             bus is not None and bus.data.is_up,
-            parts.reshaper.phase,
+            (parts.reshaper.phase, parts.moves.problem, saver.is_promised),
             [(shard.epoch, shard.state) for shard in parts.supervisor.joined_shards],
         )

@@ -24,6 +24,7 @@ ALWAYS = {
         "shape_reason": "Why the server has this number of shards.",
         "shape_outlook": "What would change that number.",
         "shape_obstacle": "What prevents a change at the moment.",
+        "shape_move_problem": "Why the last resize or slot move left slots where they were.",
         "shape_splits": "Automatic splits so far.",
         "shape_merges": "Automatic merges so far.",
         "shape_regroupings": "Changes to the learned key groups so far.",

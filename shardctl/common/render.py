@@ -235,6 +235,8 @@ def screen(
     parts: list[RenderableType] = [Text(title(target, status)), "", process_table(status)]
     if status.shape:
         parts += ["", Text(wrapped(shape_summary(status), 0))]
+    if problem := status.shape.get("move_problem"):
+        parts.append(Text(wrapped(f"Some slots were not moved: {problem}.", 0)))
     if links := replication_section(status.replication):
         parts += ["", *links]
     if commands:

@@ -52,6 +52,8 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
         print_json({**found, "moves": moved})
     else:
         click.echo(_summary(found, moved))
+        if found.get("problem") and not found["error"]:
+            click.echo(f"Some slots were not moved: {found['problem']}", err=True)
         if found["error"]:
             click.echo(found["error"], err=True)
         elif has_file:

@@ -1,12 +1,15 @@
 from typing import final
 
 from shards.keyspace.keyspace import Keyspace
+from shards.keyspace.zone import Zone
 
 @final
 class DefragPass:
     """Moves keys so that the gaps between them merge, in small steps."""
 
-    def __init__(self, keyspace: Keyspace, force: bool = False) -> None: ...
+    def __init__(
+        self, keyspace: Keyspace, force: bool = False, zone: Zone | None = None, room: int = 0
+    ) -> None: ...
     def step(self) -> bool: ...  # False once the pass is complete
     @property
     def moved(self) -> int: ...  # the number of blocks moved

@@ -5,16 +5,20 @@ small gaps fill up while large ones grow. Each pass moves the first blocks of ev
 ones, so it takes a few passes to clear a sparse region.
 
 Entries, slot tables, listpacks and intsets move. The nodes of large collections do not.
+
+That is too slow for the thinly spread gaps that a slot move leaves. A pass with a Zone (zone.pxd)
+instead moves everything out of one range of the heap, and also copies collections of medium size.
 """
 
 cimport cython
-from libc.stdint cimport intptr_t, uint32_t, uint64_t, uintptr_t
+from libc.stdint cimport int64_t, intptr_t, uint32_t, uint64_t, uintptr_t
 from libc.string cimport memcpy
 
 from protocol.native cimport prefetch
 from protocol.slots cimport SLOTS
 from shards.keyspace.entry cimport (
-    FLAG_EXPIRES, Entry, entry_bytes, entry_encoding, entry_key, entry_pointer, entry_set_pointer,
+    FLAG_EXPIRES, TYPE_STRING, Entry, entry_bytes, entry_encoding, entry_key, entry_pointer,
+    entry_set_pointer, entry_type,
 )
 from shards.keyspace.fenwick cimport fenwick_next
 from shards.keyspace.hidden cimport is_hidden
@@ -23,9 +27,10 @@ from shards.keyspace.store cimport LISTEN_BEFORE, Database, Key, Store, store_fi
 from shards.keyspace.table cimport (
     Table, bucket_entry, bucket_of, table_buckets, table_bytes, table_find_bits,
 )
+from shards.keyspace.zone cimport Zone
 from shards.memory.allocation cimport Pool, malloc_usable_size, pool_alloc, pool_free, pool_resize
 from shards.types.intset cimport Intset, intset_bytes
-from shards.types.kinds cimport ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX
+from shards.types.kinds cimport ENCODING_INTSET, ENCODING_LISTPACK, ENCODING_LISTPACK_EX, TypeHooks
 from shards.types.listpack cimport Listpack
 
 from shards.memory.heap import heap_start
@@ -35,9 +40,11 @@ cdef extern from "<unistd.h>":
 
 cdef enum:
     STEP_BUCKETS_MAX = 16
+    ZONE_STEP_BUCKETS_MAX = 128     # with a Zone, most entries stay where they are
     RUN_ENTRIES_MAX = 16            # adjacent ones, moved in one visit
     GUESS_BYTES = 256               # a longer key name ends such a run
     BLOCK_BYTES_MAX = 32 << 10      # larger blocks stay in place
+    ZONE_BYTES_MAX = 128 << 10      # of a block or collection that is moved out of a Zone
     GAP_FRACTION_MIN = 16           # so do those that are this many times larger than the gap
     GAP_WASTE_MAX = 8 << 10         # HeapSweep returns the rest of a larger gap
     PREV_INUSE = 1                  # a flag in the size field of glibc's chunk header
@@ -57,11 +64,14 @@ cdef class DefragPass:
     """One incremental pass over a keyspace. Commands may run between steps.
 
     Keys in a table that is resized meanwhile may be missed. `force` moves blocks whether or not
-    they follow a gap, for tests.
+    they follow a gap, for tests. With a `zone`, copies may raise used_memory by `room` bytes.
     """
 
     cdef Keyspace keyspace
     cdef bint force
+    cdef Zone zone                  # or None
+    cdef int64_t room
+    cdef size_t step_bytes          # moved out of the zone in this step
     cdef uintptr_t heap_start
     cdef uint32_t database          # physical; with the next two, where the pass continues
     cdef uint32_t slot
@@ -70,9 +80,11 @@ cdef class DefragPass:
     cdef readonly uint64_t pinned   # keys whose value could not move at the time
     cdef readonly uint64_t wasted   # resident bytes in the gaps that were found
 
-    def __cinit__(self, Keyspace keyspace not None, bint force=False):
+    def __cinit__(self, Keyspace keyspace not None, bint force=False, Zone zone=None,
+                  int64_t room=0):
         self.keyspace = keyspace
         self.force = force
+        self.zone, self.room = zone, room
         self.heap_start = heap_start()
 
     def step(self) -> bool:
@@ -97,14 +109,21 @@ cdef class DefragPass:
                 self._visit_table(&database.pool, &database.expiring[self.slot])
         cdef Table *table = database.keys[self.slot]
         cdef uint64_t *buckets = table_buckets(table)
-        cdef size_t i, end = min(self.bucket + STEP_BUCKETS_MAX, <size_t>table.mask + 1)
+        cdef size_t count = STEP_BUCKETS_MAX
+        if self.zone is not None:
+            count = ZONE_STEP_BUCKETS_MAX
+        cdef size_t i, end = min(self.bucket + count, <size_t>table.mask + 1)
+        self.step_bytes = 0
         for i in range(self.bucket, end):
             if buckets[i]:
-                prefetch(<size_t *>bucket_entry(buckets[i]) - 1)
+                prefetch(<size_t *>bucket_entry(buckets[i]) - (self.zone is None))
         for i in range(self.bucket, end):
             if buckets[i]:
                 self._visit_value(database, bucket_entry(buckets[i]))
                 self._visit_entry(database, bucket_entry(buckets[i]))
+            if self.step_bytes > ZONE_BYTES_MAX:
+                end = i + 1
+                break
         self.bucket = end
         if end > table.mask:
             self.slot += 1
@@ -127,6 +146,29 @@ cdef class DefragPass:
         cdef Key key
         if size and self._should_move(value, size) and self._find_movable(database, entry, &key):
             entry_set_pointer(entry, entry_encoding(entry), self._move(&database.pool, value, size))
+        elif self.zone is not None and not size and entry_type(entry) != TYPE_STRING:
+            self._copy_value(database, entry)
+
+    cdef void _copy_value(self, Database *database, Entry *entry) noexcept:
+        """Move a collection of many blocks. They were usually allocated near its first one."""
+        cdef const TypeHooks *hooks = &database.types[<int>entry_type(entry)]
+        cdef void *value = entry_pointer(entry)
+        cdef Key key
+        if not self.zone.contains(value):
+            return
+        cdef int64_t size = hooks.footprint(entry_encoding(entry), value)
+        if size > ZONE_BYTES_MAX or not self._find_movable(database, entry, &key):
+            return
+        cdef void *copy = hooks.copy(&database.pool, entry_encoding(entry), value)
+        cdef int64_t growth = <int64_t>hooks.footprint(entry_encoding(entry), copy) - size
+        self.step_bytes += size
+        if growth <= self.room:
+            self.room -= growth
+            entry_set_pointer(entry, entry_encoding(entry), copy)
+            self.moved += 1
+        else:
+            value = copy
+        self.zone.keep_value(&database.pool, hooks, entry_encoding(entry), value)
 
     cdef void _visit_entry(self, Database *database, Entry *entry) noexcept:
         """Move an entry and those right behind it: the more of them, the larger the gap is."""
@@ -147,7 +189,7 @@ cdef class DefragPass:
             old, bucket[0] = bucket[0], bucket_of(copy, key.hash)
             if copy.key_flags & FLAG_EXPIRES:
                 table_find_bits(database.expiring[key.slot], key.hash, old)[0] = bucket[0]
-            if following >= end:
+            if following >= end or self.zone is not None:
                 return
             entry = self._entry_at(following)
             if entry == NULL or entry_bytes(entry) > BLOCK_BYTES_MAX:
@@ -181,6 +223,8 @@ cdef class DefragPass:
         return table_find_bits(database.keys[key.slot], key.hash, bucket_of(entry, key.hash))
 
     cdef bint _should_move(self, const void *block, size_t size) noexcept:
+        if self.zone is not None:
+            return size <= ZONE_BYTES_MAX and self.zone.contains(block)
         if size > BLOCK_BYTES_MAX:
             return False
         cdef size_t gap = self._gap_before(block)
@@ -200,6 +244,10 @@ cdef class DefragPass:
         return 0 if header[1] & PREV_INUSE else header[0]
 
     cdef void *_move(self, Pool *pool, void *block, size_t size) noexcept:
+        self.moved += 1
+        if self.zone is not None:
+            self.step_bytes += size
+            return self.zone.move(pool, block, size)
         # malloc would return the block vacated last, from its thread cache. A realloc that has to
         # grow bypasses the cache, so the smallest blocks are grown and then cut back.
         cdef void *copy = pool_alloc(pool, 1)
@@ -208,5 +256,4 @@ cdef class DefragPass:
         copy = pool_resize(pool, copy, size)
         memcpy(copy, block, size)
         pool_free(pool, block)
-        self.moved += 1
         return copy

@@ -10,6 +10,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from protocol.native cimport CLOCK_MONOTONIC, clock_ns, prefetch
 from shards.keyspace.entry cimport entry_expire_ms
+from shards.keyspace.hidden cimport is_hidden
 from shards.keyspace.store cimport (
     REMOVED_EXPIRED,
     Database,
@@ -46,6 +47,8 @@ cdef uint64_t expire_sample(Store *store, uint32_t number, uint64_t wanted,
     for i in range(found.count):
         if store_is_expired(store, found.entries[i]):
             store_key_of(store, found.entries[i], number, &key)
+            if is_hidden(database.keys_tree, key.slot):     # it moved while the cursor was in it
+                continue
             if store.locked != NULL and store.locked(store.locks, key.hash, key.slot):
                 continue
             store_remove(store, &key, found.entries[i], REMOVED_EXPIRED)

@@ -1,6 +1,6 @@
 from typing import Final, final
 
-from persistence.migration.parcel import Lent
+from persistence.migration.parcel import Lent, Streamed
 from shards.execution.call.runner import Runner
 from shards.migration.leaving import Changes
 
@@ -20,7 +20,7 @@ class Following:
         """Stop following all keys. Idempotent."""
     def end(self) -> None:
         """Stop following all current keys, so that they are sent again in full."""
-    def begin(self, database: int, key: bytes) -> bytes | Lent:
+    def begin(self, database: int, key: bytes) -> bytes | Lent | Streamed:
         """Start copying a value. Return a chunk reader, or the serialized value if it is small."""
     def copied(self) -> None:
         """Mark the current copy as finished."""

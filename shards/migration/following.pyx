@@ -67,6 +67,9 @@ cdef enum:
 # Of commands that are sent together.
 cdef Knob CHUNK_BYTES = knob("move-catch-up-bytes", 64 << 10, lowest=64)
 
+# A JSON document of this size is not followed: it could only be copied at once, which would stall.
+cdef Knob STREAM_BYTES = knob("move-document-bytes", 1 << 20, lowest=0)
+
 BYTES_MAX = 64 << 20
 """Of commands that wait to be sent: a value of which more is logged is sent anew."""
 
@@ -245,13 +248,16 @@ cdef class Following:
     # The copy
 
     def begin(self, int database, bytes key not None):
-        """What gives the value piece by piece (Lent); or its parcel, if it has become a small one."""
+        """What gives the value piece by piece (Lent); or its parcel, if it has become a small one.
+
+        A Streamed value is not followed: it must be sent anew once it is in `changes.keys`.
+        """
         if not self.attached:
             effects_attach(self.keyspace.store, &self.consumer)
             self.attached = True
         self.keyspace.store.replaying = True    # it moves even if expired: a replica must keep it
         try:
-            found = lend(self.context, key, database)
+            found = lend(self.context, key, database, STREAM_BYTES.value)
         finally:
             self.keyspace.store.replaying = False
         if isinstance(found, Lent):

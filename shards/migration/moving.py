@@ -11,11 +11,14 @@ The slots stay available for most of a migration:
 The router (router/control/topology/slot_migration) directs these steps with the messages below.
 Quoted words are message fields, and -> marks the reply.
 
-    source  slots-fit       -> the largest N such that the first N listed slots fit in "bytes"
+    source  slots-measure   -> the sizes of the leading slots (shards/migration/inventory.py)
+            slots-memory    -> the shard's slack, its search indexes, and the room below maxmemory
+            slots-compact   release the pages of moved keys, until the slack is at most "slack"
             slots-blocked   -> how many blocked commands the workers would have to resend to the
                             target, and how many keys they wait for
             slots-leave     start tracking changes in these slots. "keys" is the approximate number
-                            of keys per slots-read; 0 means as many as fit
+                            of keys per slots-read; 0 means as many as fit. If a value has a piece
+                            larger than "piece", slots-read replies only with its slot and size
             slots-read      write up to "bytes" of keys to shared memory (actors/ipc/passage): first
                             the existing keys, then those changed since. Data that does not fit is
                             split, and each part but the last is marked "cut". If "seals" is set,
@@ -47,7 +50,8 @@ Quoted words are message fields, and -> marks the reply.
 
 Keys are sent in the format of persistence/migration/transfer. A large value is sent as a snapshot,
 in chunks. The commands that have changed it since then follow (shards/migration/following). If it
-is overwritten meanwhile, it is sent again.
+is overwritten meanwhile, it is sent again. So is a large JSON document after any change, because
+it has no snapshot.
 
 A migration is not replicated, but it is logged: the target writes the new keys to its AOF, and the
 source writes their deletion. After a crash between the two, a shard may load keys that it does not
@@ -59,9 +63,8 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from array import array
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping
 from enum import IntEnum
 from functools import partial
 from itertools import islice
@@ -71,7 +74,7 @@ from typing import Any, Final
 from actors.ipc.control import split_chunks
 from actors.ipc.messages import Migration, PutSlots, ReadSlots, ToRouter
 from actors.ipc.passage import PLACE_BYTES, Passage
-from persistence.migration.parcel import Parcel
+from persistence.migration.parcel import Parcel, Streamed
 from persistence.migration.piece_log import PieceLog
 from persistence.migration.transfer import WHOLE, Cargo, forget, item, keep
 from persistence.rdb.dump import as_restore
@@ -85,12 +88,12 @@ from shards.execution.call.runner import Runner
 from shards.execution.state.locks import Locks
 from shards.execution.state.memory_limit import TransitAccount
 from shards.lane.effects import TO_AOF
+from shards.migration.compaction import Compactor
 from shards.migration.following import Following
+from shards.migration.inventory import STEP_SECONDS, count_keys, measure_slots, memory_of
 from shards.migration.leaving import Changes
 from shards.migration.sizing import measure_slot
 
-STEP_SECONDS: Final = 0.001
-"""The longest time slice for migration work, before other work gets to run."""
 BYTES_AT_ONCE: Final = knob("move-message-bytes", 512 << 10, lowest=256)
 """The target size of the key data in one message."""
 PUT_SECONDS: Final = 0.003
@@ -122,6 +125,7 @@ class Kind(IntEnum):
     GIVEN_UP = 3  # the large value was overwritten, and will be sent again
     COMMANDS = 4  # commands that have changed a large value since it was copied
     LOCAL_TTL = 5  # expiry times (as TIMES) of a key that a writable replica expires itself
+    UNINDEXED = 6  # what SKIPINITIALSCAN has left out of the search indexes, for this key
 
 
 def without(slots: bytes, others: bytes) -> bytes:
@@ -148,7 +152,7 @@ def document_keys(items: bytes) -> Iterator[bytes]:
     offset = 0
     while offset < len(items):
         database, key, kind, _, offset = item(items, offset)
-        if database == 0 and kind != Kind.PIECE:
+        if database == 0 and kind not in (Kind.PIECE, Kind.UNINDEXED):
             yield key
 
 
@@ -170,6 +174,7 @@ class Leaving:
         self.slots = slots
         self.keyspace = runner.keyspace
         self.locks = locks
+        self.context = runner.context
         replica = runner.context.replica
         self.local_expiry = None if replica is None else replica.local_expiry
         self.changes = Changes(runner.keyspace)
@@ -182,10 +187,12 @@ class Leaving:
         self.begun: set[tuple[int, bytes]] = set()  # large keys whose transfer was ever started
         self.is_again = False  # the large key in flight is being resent
         self.sealed = False
-        self.keys_at_once = sys.maxsize
+        self.keys_at_once = self.piece_bytes_max = sys.maxsize
+        self.oversized: tuple[int, int] | None = None  # the slot and size of a larger piece
         self.steps = self._steps()
 
     def close(self) -> None:
+        self.steps.close()  # releases a value that is being streamed
         self.following.close()
         self.changes.close()
 
@@ -248,9 +255,17 @@ class Leaving:
             is_enough = cargo.keys - keys >= self.keys_at_once or time.perf_counter() >= until
             if is_enough and not all_there_are:
                 break
-        self.parts = split_chunks(cargo.take(), PLACE_BYTES)
+        self.parts = split_chunks(self._with_omissions(cargo.take()), PLACE_BYTES)
 
-    def _steps(self) -> Iterator[bool]:
+    def _with_omissions(self, items: bytes) -> bytes:
+        """Add a record for each document in `items` that the target must not index in full."""
+        if self.context.search is None:
+            return items
+        for key, omitted in self.context.search.follower.omissions(document_keys(items)):
+            self.cargo.add(0, key, Kind.UNINDEXED, omitted)
+        return items + self.cargo.take()
+
+    def _steps(self) -> Generator[bool]:
         """Serialize keys into the send buffer (`cargo`): first all keys, then those that change.
 
         Yields True after each step of work, and False whenever there is nothing to send.
@@ -335,8 +350,12 @@ class Leaving:
         self.is_again = self.unfinished in self.begun
         self.begun.add(self.unfinished)
         self.sent_bytes = 0
-        while following.is_copying:
+        is_streamed = isinstance(lent, Streamed)
+        while (database, key) not in changes.keys if is_streamed else following.is_copying:
             data = lent.next_piece()
+            while len(data) > self.piece_bytes_max:  # until the router aborts the move
+                self.oversized = key_slot(key), len(data)
+                yield False
             if not data:
                 following.copied()
                 self.unfinished = None
@@ -371,6 +390,7 @@ class Moving:
         passage: Passage,
         shard: int,
         clock: Callable[[], float] = time.monotonic,
+        compactor: Compactor | None = None,
     ) -> None:
         self._runner = runner
         self._executor = executor
@@ -383,6 +403,7 @@ class Moving:
         self._note_sealed = partial(passage.publish_sealed, shard)
         self._note_sealed(False)  # clear any flag left by this shard's previous process
         self._clock = clock  # for the deadline ("until") in the router's messages
+        self._compactor = compactor
         self.owned = owned
         self._open: Mapping[int, bool] = {}  # slot -> True if migrating, False if importing
         self._leaving: Leaving | None = None
@@ -477,15 +498,19 @@ class Moving:
             case "slots-read" | "slots-put" if not self._is_in_time(message):
                 return None  # the router has stopped waiting
             case "slots-leave":
-                return self._begin(message["slots"], message["keys"])
+                return self._begin(message["slots"], message["keys"], message.get("piece", 0))
             case "slots-read":
                 return self._read(message)
             case "slots-awaited":
                 return self._executor.serving.awaited_slots(message["slots"])
             case "slots-blocked":
                 return self._executor.serving.count_blocked(message["slots"])
-            case "slots-fit":
-                return self._fit(message["slots"], message["bytes"], message["indivisible"])
+            case "slots-measure":
+                return measure_slots(self._runner, message)
+            case "slots-memory":
+                return memory_of(self._runner, self._compactor)
+            case "slots-compact" if self._compactor is not None:
+                return self._compactor.compact(message["slack"], message["spare"])
             case "slots-received":
                 return max(self._incoming.balance, 0)
             case "slots-credit":
@@ -514,7 +539,9 @@ class Moving:
             case "slots-drop":
                 self._drop(message["slots"])
             case "slots-count":
-                return self._count(message.get("database"), message.get("slots"))
+                return count_keys(
+                    self._runner, self.kept, message.get("database"), message.get("slots")
+                )
             case "slots-have":
                 return bytes(map(self._has, message["keys"]))
         return None
@@ -522,43 +549,13 @@ class Moving:
     def _is_in_time(self, message: ReadSlots | PutSlots) -> bool:
         return "until" not in message or self._clock() < message["until"]
 
-    def _count(self, database: int | None, only: list[int] | None) -> bytes:
-        """Return the key count of each slot in `only`, as packed 32-bit integers. O(slots)
-
-        None for `only` means all slots, and None for `database` sums over all databases.
-        """
-        slots = range(SLOTS) if only is None else only
-        counts = array("I", bytes(4 * len(slots)))
-        kept = self.kept
-        for one in range(self._context.databases) if database is None else (database,):
-            for at, slot in enumerate(slots) if self._keyspace.size(one) else ():
-                if kept is None or kept[slot]:
-                    counts[at] += self._keyspace.slot_size(one, slot)
-        return counts.tobytes()
-
     # The source
 
-    async def _fit(self, slots: list[int], room: int, indivisible_max: int) -> int:
-        """Return how many of the leading `slots` fit in `room` bytes. O(keys in those slots)
-
-        Also stop at a slot with a value that cannot be split into chunks of at most
-        `indivisible_max` bytes.
-        """
-        until = time.perf_counter() + STEP_SECONDS
-        for count, slot in enumerate(slots):
-            for size, indivisible in measure_slot(self._keyspace, slot):
-                room -= size
-                if room < 0 or indivisible > indivisible_max:
-                    return count
-                if time.perf_counter() >= until:
-                    await asyncio.sleep(0)
-                    until = time.perf_counter() + STEP_SECONDS
-        return len(slots)
-
-    def _begin(self, slots: list[int], keys_at_once: int) -> None:
+    def _begin(self, slots: list[int], keys_at_once: int, piece_bytes_max: int) -> None:
         self._stay()
         self._leaving = Leaving(self._runner, self._executor.locks, slots)
         self._leaving.keys_at_once = keys_at_once or sys.maxsize
+        self._leaving.piece_bytes_max = piece_bytes_max or sys.maxsize
         self._tell_search(slots)
 
     def _read(self, message: ReadSlots) -> dict[str, Any]:
@@ -574,6 +571,8 @@ class Moving:
         keys = leaving.cargo.keys
         if not leaving.parts:
             leaving.load(message.get("bytes") or BYTES_AT_ONCE, all_there_are=seals)
+        if leaving.oversized is not None:
+            return {"oversized": leaving.oversized}
         part = leaving.parts.popleft()
         self._passage.write(place, part)
         return {
@@ -743,6 +742,10 @@ class Moving:
         if kind == Kind.LOCAL_TTL:
             self._local_ttls[database, key] = TIMES.unpack(data)
             return True
+        if kind == Kind.UNINDEXED:
+            if self._context.search is not None:
+                self._context.search.follower.omit(key, data)
+            return True
         if kind == Kind.COMMANDS:
             return run_followed(self._runner, data, database, key)
         if self._parcel is None:
@@ -755,6 +758,7 @@ class Moving:
         slot = (key_slot(key),)
         is_logged = self._parcel.is_logged
         self._show(slot)
+        self._keyspace.clear(database, key)  # only the source counts an earlier copy's expiry
         self._parcel.put(self._place, key)
         self._hide(slot)
         if self._context.logs and not is_logged:
@@ -834,7 +838,7 @@ class Moving:
             if not is_kept and self._keyspace.slot_databases(slot)
         ]
         self._garbage.add(
-            sum(size for slot in found for size, _ in measure_slot(self._keyspace, slot))
+            sum(size for slot in found for size, *_ in measure_slot(self._keyspace, slot))
         )
         self._hide(found)
         self._forget(found)

@@ -1,11 +1,16 @@
+from array import array
 from collections.abc import Iterator
 
 from shards.keyspace.keyspace import Keyspace
 
-def measure_slot(keyspace: Keyspace, slot: int) -> Iterator[tuple[int, int]]:
-    """Scan a slot that is not hidden, and yield two sizes in bytes for each batch of keys.
+def measure_slot(
+    keyspace: Keyspace, slot: int, streams: bool = True
+) -> Iterator[tuple[int, int, int, int]]:
+    """Scan a slot that is not hidden, and yield a SlotSize's four fields for each batch of keys.
 
-    The first is the batch's total size. The second is its largest unit that cannot be split for
-    transfer: a module's whole value, or a collection's average element. The keyspace may change
-    between batches, with the guarantees of SCAN. O(keys)
+    Without `streams`, a JSON document counts as a value that is copied whole. The keyspace may
+    change between batches, with the guarantees of SCAN. O(keys)
     """
+
+def add_key_counts(keyspace: Keyspace, number: int, counts: array[int]) -> None:
+    """Add each slot's key count in database `number` to `counts`, hidden keys too. O(slots)"""

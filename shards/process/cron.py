@@ -14,6 +14,7 @@ from shards.commands.stream_claims import wake_claimers
 from shards.durability.appendonly import AppendOnly
 from shards.execution.batch.executor import Executor
 from shards.lane.context import Settings
+from shards.migration.compaction import Compactor
 from shards.port.port import ShardPort
 from shards.process.key_sampling import KeySampling
 from shards.process.memory_stats import used_memory
@@ -55,6 +56,7 @@ class Cron:
         surveying: KeySampling,
         monitor: Monitor,
         port: ShardPort | None,
+        compactor: Compactor,
     ) -> None:
         self.boot = boot
         self.loop = loop
@@ -71,7 +73,7 @@ class Cron:
         self.expire_cycle_us = 0
         self.cron_us = 0
         self.limited_bytes = 0  # total over all shards at the last maxmemory check
-        self.reclaimer = Reclaimer(loop, self.keyspace, self.runner.memory_limit)
+        self.reclaimer = Reclaimer(loop, self.keyspace, compactor)
         self.collected_at = time.monotonic()
         self.collect_all_at = 0.0
         self.expire_from = 0.0  # CLIENT PAUSE suspends expiry until this time

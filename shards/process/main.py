@@ -46,6 +46,7 @@ from shards.keyspace.keyspace import Keyspace
 from shards.lane.context import Context, Settings
 from shards.lane.handler import NativeLane
 from shards.memory.heap import trim_memory, tune_allocator
+from shards.migration.compaction import Compactor
 from shards.migration.moving import ALL_SLOTS, Moving
 from shards.modules import native
 from shards.modules.definitions import current_definitions, restore_definitions
@@ -162,6 +163,7 @@ class ShardProcess:
         self.appendonly.census = self.census
         self.appendonly.slots_of = self._slots_of
         self.appendonly.writer.is_saving = lambda: self.saving.snapshot is not None
+        self.compactor = Compactor(self.keyspace, self.runner.memory_limit)
         self.moving = Moving(
             self.runner,
             self.executor,
@@ -171,6 +173,7 @@ class ShardProcess:
             on_released=self.scheduler.serve_more,
             passage=boot.passage,
             shard=boot.index,
+            compactor=self.compactor,
         )
         self.regrouping = Regrouping(self.executor, self.appendonly.record_groups)
         has_bus = config["cluster-enabled"] and config["cluster-member"] == "server"
@@ -235,6 +238,7 @@ class ShardProcess:
             self.surveying,
             self.monitor,
             self.port,
+            self.compactor,
         )
         self.config = LiveConfig(
             boot,

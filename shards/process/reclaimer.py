@@ -11,16 +11,14 @@ the interpreter's memory and partly used pages.
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import Iterator
 from typing import Final
 
-from actors.system.process_stats import resident_bytes
-from shards.execution.state.memory_limit import MemoryLimit
 from shards.keyspace.defrag import DefragPass
 from shards.keyspace.keyspace import Keyspace
 from shards.memory.heap import HeapSweep
+from shards.migration.compaction import Compactor
 
 CHECK_SECONDS: Final = 1.0
 CHECKS_MIN: Final = 3
@@ -44,7 +42,6 @@ It also ends when the gaps are at most WASTE_SHARE_MIN of the data.
 """
 CPU_SHARE_MAX: Final = 0.05
 """The next defragmentation waits until the last one has averaged this share of a core."""
-CHUNK_HEADER_BYTES: Final = 8
 
 
 class Reclaimer:
@@ -54,10 +51,11 @@ class Reclaimer:
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, keyspace: Keyspace, limit: MemoryLimit
+        self, loop: asyncio.AbstractEventLoop, keyspace: Keyspace, compactor: Compactor
     ) -> None:
         self.loop = loop
-        self.limit = limit
+        self.compactor = compactor
+        self._slack = compactor.slack
         self.keyspace = keyspace
         self.initial = self._slack()
         self.retry_at = time.monotonic() + RETRY_SECONDS
@@ -80,7 +78,7 @@ class Reclaimer:
         is_due = self.checks >= CHECKS_MIN or (
             is_retry_due and self._is_excess(slack - self.initial)
         )
-        if is_due and not self.keyspace.lazyfree_pending:
+        if is_due and not (self.keyspace.lazyfree_pending or self.compactor.is_running):
             self.checks = 0
             self.retry_at = now + RETRY_SECONDS
             self._run(self._reclaim())
@@ -89,7 +87,7 @@ class Reclaimer:
 
     def _run(self, steps: Iterator[bool]) -> None:
         until, cpu_before = time.monotonic() + SLICE_SECONDS, time.thread_time()
-        for _ in steps:
+        for _ in () if self.compactor.is_running else steps:
             if time.monotonic() >= until:
                 self.cpu_seconds += time.thread_time() - cpu_before
                 self.loop.call_later(PAUSE_SECONDS, self._run, steps)
@@ -126,8 +124,3 @@ class Reclaimer:
 
     def _is_excess(self, slack: int) -> bool:
         return slack > max(SLACK_BYTES_MIN, self.keyspace.used_memory * SLACK_SHARE_MIN)
-
-    def _slack(self) -> int:
-        headers = self.keyspace.total_size * CHUNK_HEADER_BYTES
-        used = self.keyspace.used_memory + self.limit.search_bytes
-        return resident_bytes(os.getpid()) - used - headers

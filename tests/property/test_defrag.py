@@ -9,6 +9,7 @@ import pytest
 
 from persistence.snapshot.snapshot import Snapshot
 from shards.keyspace.defrag import DefragPass
+from shards.keyspace.zone import Zone
 from tests.support.shard import Shard, Word
 from tests.support.snapshots import digest, load
 
@@ -24,6 +25,8 @@ def write(rng: Random) -> list[Word]:
         ["HSETEX", key, "EX", 1000, "FIELDS", 1, "f", value],
         ["SET", key, value, "EX", 1000],
         ["XADD", key, "*", "f", value],
+        ["JSON.SET", key, "$", '{"a":[1,"%s"]}' % ("x" * len(value))],
+        ["BF.ADD", key, value],
         ["EXPIRE", key, 1000],
         ["RENAME", key, other],
         ["DEL", key, other],
@@ -31,20 +34,24 @@ def write(rng: Random) -> list[Word]:
     return rng.choice(commands)
 
 
-def endless_steps(shard: Shard, moved: list[int]) -> Iterator[bool]:
+def endless_steps(shard: Shard, moved: list[int], *, has_zone: bool) -> Iterator[bool]:
     while True:
-        defrag = DefragPass(shard.keyspace, force=True)
+        zone = Zone(0, is_everything=True) if has_zone else None
+        while zone and zone.prepare():
+            pass
+        defrag = DefragPass(shard.keyspace, force=True, zone=zone, room=len(moved) % 2 * 10_000)
         yield from iter(defrag.step, False)
         moved.append(defrag.moved)
         shard.keyspace.check()
 
 
+@pytest.mark.parametrize("has_zone", [False, True])
 @pytest.mark.parametrize("seed", range(2))
-def test_commands_and_snapshots_are_unaffected(seed: int) -> None:
+def test_commands_and_snapshots_are_unaffected(seed: int, has_zone: bool) -> None:
     rng, shard, model = Random(seed), Shard(), Shard()
     shard.keyspace.tune(incremental_min=8, step=1, inline_bytes_max=1000)
     moved: list[int] = []
-    steps = endless_steps(shard, moved)
+    steps = endless_steps(shard, moved, has_zone=has_zone)
 
     def run(count: int) -> None:
         for _ in range(count):

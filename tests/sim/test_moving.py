@@ -16,7 +16,7 @@ from router.control.topology import retry, slot_pauses
 from router.control.topology.slot_migration import copier, cutover, mover
 from sessions.core.dispatcher import WRITES_HELD
 from shards.migration import moving
-from shards.migration.moving import Leaving, Moving
+from shards.migration.moving import Leaving
 from tests.sim.queues import push_and_wait
 from tests.sim.router import Control, MovingWorld
 from tests.sim.sharers import Call, Sharer, each_seed, keys_of_all_shards, live, trouble
@@ -69,7 +69,7 @@ def test_few_slots_move_at_once_unless_a_shard_is_known_to_be_small(
     if why == "memory":
         monkeypatch.setattr(mover, "SMALL_SHARD_BYTES", 0)
     else:
-        monkeypatch.setattr(Moving, "_count", lambda *_: None)
+        monkeypatch.setattr("shards.migration.moving.count_keys", lambda *_: None)
     world = Watched(1, tmp_path, moves=2)
     world.run()
     assert all(job.state == "done" for job in world.jobs)

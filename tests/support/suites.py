@@ -32,8 +32,8 @@ OPERATIONS = [
         machine_limits memory_in_transit merged_copy moving_slots one_directory one_history
         open_slots operations own_server power_loss renamed_directory replaced_install replica
         shards_auto* full_disk_start
-        replication_chain reported_version resident_memory restarting router_disk saving
-        slot_migrations startup stuck_processes supervisor undo upgrad*""",
+        replication_chain reported_version resident_memory resize_limits restarting router_disk
+        saving slot_migrations startup stuck_processes supervisor undo upgrad*""",
     ),
     *files(
         "integration/replication",

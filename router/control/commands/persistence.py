@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+
 from protocol.commands import F
 from protocol.errors import SYNTAX, CommandError
 from router.control.admin import Call, admin_command
 from router.control.durability.aof.rewriting import Rewriter
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots.saving import Saver
-from router.control.maintenance.scheduler import Resource, Scheduler
+from router.control.maintenance.scheduler import Operation, Resource, Scheduler
 
 IN_PROGRESS = b"ERR Background save already in progress"
 ANOTHER_ACTIVE = (
@@ -17,6 +20,8 @@ ANOTHER_ACTIVE = (
 )
 NOT_MERGED = b"ERR The shards saved the DB, but the merged RDB file was not updated: "
 REWRITE_IN_PROGRESS = b"ERR Background append only file rewriting already in progress"
+BGSAVE_WAIT_SECONDS_MAX = 2.0
+RESHARDING = {Operation.MOVE_SLOTS, Operation.COMPACT, Operation.ADD_SHARD, Operation.REMOVE_SHARD}
 NOT_REWRITTEN = (
     b"ERR Can't execute an AOF background rewriting. Please check the server logs for more "
     b"information."
@@ -45,14 +50,25 @@ async def save(call: Call, saver: Saver) -> None:
     call.reply.ok()
 
 
+async def _resharding_pauses(scheduler: Scheduler) -> bool:
+    """If a step of a resize or slot move has locked the dataset, return whether it ends soon."""
+    if scheduler.running & RESHARDING:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(BGSAVE_WAIT_SECONDS_MAX):
+                await scheduler.wait_for(Resource.DATASET)
+                return True
+    return False
+
+
 @admin_command("BGSAVE", arity=-1, flags=F.ADMIN | F.NOSCRIPT | F.NO_ASYNC_LOADING)
 async def save_in_background(
     call: Call, scheduler: Scheduler, saver: Saver, rewriter: Rewriter
 ) -> None:
     """Start saving a snapshot in the background. O(1)
 
-    Inside EXEC or during a slot migration, the save is scheduled instead. During an AOF rewrite,
-    plain BGSAVE fails, and BGSAVE SCHEDULE schedules the save.
+    Inside EXEC, the save is scheduled instead. During an AOF rewrite, plain BGSAVE fails, and
+    BGSAVE SCHEDULE schedules the save. During a slot migration, the reply waits for the current
+    batch. If that takes long, the save is scheduled, but INFO already shows it as in progress.
     """
     if [word.upper() for word in call.args[1:]] not in ([], [b"SCHEDULE"]):
         raise CommandError(SYNTAX)
@@ -68,9 +84,12 @@ async def save_in_background(
     if rewriter.in_background and not call.in_exec and len(call.args) == 1:
         raise CommandError(ANOTHER_ACTIVE)
     if scheduler.in_use(Resource.DATASET) or call.in_exec:
-        saver.scheduled = True
-        call.reply.status(b"Background saving scheduled")
-        return
+        is_plain = not (call.in_exec or rewriter.in_background)
+        if not (is_plain and await _resharding_pauses(scheduler)):
+            saver.scheduled = True
+            saver.is_promised = is_plain or saver.is_promised
+            call.reply.status(b"Background saving scheduled")
+            return
     saver.requesters.start(call.node)
     try:
         await saver.save_in_background()

@@ -28,6 +28,7 @@ def persistence(
         sum(part["saving"][at] for part in parts if part["saving"]) for at in range(4)
     )
     changes = saver.unsaved.from_stats(figures.shards) if figures.node is None else 0
+    is_saving = saver.in_background or saver.is_promised
     return [
         ("loading", int(loading and not loads_async)),
         ("async_loading", int(loads_async)),
@@ -39,7 +40,7 @@ def persistence(
         ("current_save_keys_processed", written),
         ("current_save_keys_total", keys),
         ("rdb_changes_since_last_save", changes),
-        ("rdb_bgsave_in_progress", int(saver.in_background or figures.replication.sends_snapshot)),
+        ("rdb_bgsave_in_progress", int(is_saving or figures.replication.sends_snapshot)),
         ("rdb_last_save_time", int(saver.last_save)),
         ("rdb_last_bgsave_status", "err" if saver.failed else "ok"),
         ("rdb_last_bgsave_time_sec", saver.last_seconds),

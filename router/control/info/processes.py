@@ -16,6 +16,7 @@ from router.control.shape.reshaper import Reshaper
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
+from router.control.topology.slot_migration.mover import SlotMover
 
 
 def cpu(figures: Figures, stats: ServerStats) -> Fields:
@@ -46,7 +47,9 @@ def cpu_seconds(figure: dict[str, Any]) -> str:
     return f"{figure.get('cpu_user', 0.0) + figure.get('cpu_system', 0.0):.6f}"
 
 
-def shards(figures: Figures, config: Config, supervisor: Supervisor, reshaper: Reshaper) -> Fields:
+def shards(
+    figures: Figures, config: Config, supervisor: Supervisor, reshaper: Reshaper, moves: SlotMover
+) -> Fields:
     owned: Counter[int] = Counter()
     for first, last, shard in supervisor.plan.slots:
         owned[shard] += last - first + 1
@@ -54,7 +57,7 @@ def shards(figures: Figures, config: Config, supervisor: Supervisor, reshaper: R
     children = joined if figures.node is None else [supervisor.shards[figures.node]]
     found = list(zip(children, figures.shards, strict=False))  # a resize may be in progress
     fields: Fields = [("shards", len(found) if figures.node is None else len(joined))]
-    shape = reshaper.figures()
+    shape = {**reshaper.figures(), "move_problem": moves.problem}
     fields += [(f"shape_{name}", _as_one_value(str(value))) for name, value in shape.items()]
     for child, answer in found:
         figure = answer or {}

@@ -41,6 +41,7 @@ class Operation(Enum):
     ADD_SHARD = "add an empty shard", Resource.NEW_SHARDS, Resource.DATASET
     REMOVE_SHARD = "remove an empty shard", Resource.DATASET
     MOVE_SLOTS = "move one batch of slots", Resource.DATASET
+    COMPACT = "release the memory of moved keys, which a snapshot would pin", Resource.DATASET
     SAVE = "save a snapshot", Resource.DATASET
     SAVE_FLUSHED = "save the empty dataset after FLUSHALL", Resource.DATASET
     REWRITE = "rewrite the AOF", Resource.DATASET

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import shutil
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
-from actors.system.container import memory_bytes
 from actors.system.disk_queue import DATA_DISK
-from protocol.slots import SLOTS
 from router.config import Config
 from router.control.clients.refusals import Refusals
 from router.control.durability.aof.rewriting import Rewriter
@@ -23,12 +19,8 @@ from router.control.replication.sync_target import SyncTarget
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import Regrouping
 from router.control.topology.resizing.resizer import Resizer
-from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SMALL_SHARD_BYTES, SlotMover
+from router.control.topology.slot_migration.mover import SlotMover
 
-PROCESS_BYTES: Final = 24 << 20
-"""The private memory of a process without data."""
-MEMORY_SHARE_MAX: Final = 0.9
-"""The fraction of the machine's or container's memory that may be in use during a resize."""
 SHARD_DISK_BYTES: Final = 8 << 20
 """The disk space that each shard preallocates for its AOF."""
 
@@ -97,11 +89,8 @@ class Obstacles:
         """Return a reason if memory or disk is too low to resize to `count` shards, else None."""
         used = self.supervisor.plan.page.total("used_memory")
         added = max(count - len(self.supervisor.shards), 0)
-        batch = max(used * SLOTS_AT_ONCE // SLOTS, min(used, SMALL_SHARD_BYTES))
-        needed = added * PROCESS_BYTES + batch
-        occupied = used + len(self.supervisor.everyone) * PROCESS_BYTES
-        if needed > min(MEMORY_SHARE_MAX * memory_bytes() - occupied, _available_memory()):
-            return "there is not enough free memory"
+        if problem := await self.moves.limits.shortage(added):
+            return problem
         # Moved keys are appended to their new shard's AOF, and a sharded snapshot is stored twice.
         needed = 2 * used + added * SHARD_DISK_BYTES if self.rewriter.is_on else 0
         needed += 2 * used if added and self.config["save"] else 0
@@ -113,10 +102,3 @@ class Obstacles:
             if usage.free < needed:
                 return "there is not enough free disk space"
         return None
-
-
-def _available_memory() -> float:
-    """Return the bytes that the kernel can provide without swapping; infinity if unknown."""
-    with contextlib.suppress(OSError, ValueError, IndexError):
-        return int(Path("/proc/meminfo").read_text().split("MemAvailable:")[1].split()[0]) << 10
-    return float("inf")

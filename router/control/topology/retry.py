@@ -20,6 +20,18 @@ class MoveError(Exception):
     """The topology change failed, and the slots have not moved. The message says why."""
 
 
+class Refused(MoveError):
+    """A limit forbids the move, so a retry is useless. The message says what to do instead."""
+
+
+class Immovable(Refused):
+    """These slots cannot move within the limits, but others may."""
+
+    def __init__(self, slots: list[int], reason: str) -> None:
+        super().__init__(reason)
+        self.slots = slots
+
+
 class Again(Exception):
     """A step failed for a temporary reason, and can be retried."""
 

@@ -66,6 +66,8 @@ class SlotPauses:
         self.held: bytes | None = None  # a mask of the paused slots
         self.deadline = math.inf  # loop time at which this pause's steps time out
         self._slack_seconds = 0.0
+        self._held_since = math.inf
+        self.longest = 0.0  # the longest pause in seconds, since a resize last reset this
 
     @property
     def awaits_shard(self) -> bool:
@@ -115,6 +117,7 @@ class SlotPauses:
     async def hold(
         self, slots: Iterable[int], shard: int = -1, how: int = 1, *, idle: Sequence[Child] = ()
     ) -> None:
+        self._held_since = min(self._held_since, asyncio.get_running_loop().time())
         self.held = mask_of(slots, how)  # processes that start during the pause inherit this
         await self.settle({"op": "hold-slots", "slots": self.held, "shard": shard}, idle)
 
@@ -231,3 +234,5 @@ class SlotPauses:
         self.held, self.deadline, self._slack_seconds = None, math.inf, 0.0
         holders = self._supervisor.client_holders
         await self._supervisor.ask(holders, {"op": "hold-slots", "slots": None, "shard": -1})
+        self.longest = max(self.longest, asyncio.get_running_loop().time() - self._held_since)
+        self._held_since = math.inf

@@ -15,6 +15,7 @@ from shards.modules.json.node cimport (
     KIND_ARRAY, KIND_DOUBLE, KIND_OBJECT, KIND_STRING, VALUE_BYTES, Item, Kind, Node, node_append,
     node_name, node_new, node_next, node_read,
 )
+from shards.modules.json.text cimport write_item, write_string
 from shards.modules.json.tree cimport Tree
 
 cdef packed struct Token:
@@ -85,9 +86,41 @@ cdef class DocumentSender(Sender):
 @cython.final
 cdef class DocumentReceiver(Receiver):
     cdef Buffer stack
+    cdef public bint writes_text    # also write the document as JSON text, for the AOF
+    cdef Buffer text
 
     def __dealloc__(self):
         buffer_free(&self.stack)
+        buffer_free(&self.text)
+
+    def take_text(self) -> bytes:
+        """Return the JSON text of what has been read since the last call."""
+        text = self.text.data[:self.text.used] if self.text.used else b""
+        self.text.used = 0
+        return text
+
+    cdef int write_text(self, const Node *parent, const char *name, size_t length,
+                        const Item *item) except -1:
+        """Write a value that has just been added to `parent`, or the bracket that opens it."""
+        if parent.count > 1:
+            buffer_append(&self.text, b",", 1)
+        if parent.is_object:
+            write_string(&self.text, name, length)
+            buffer_append(&self.text, b":", 1)
+        if item.node == NULL:
+            return write_item(&self.text, item)
+        buffer_append(&self.text, b"{" if item.node.is_object else b"[", 1)
+        return 0
+
+    cdef void close_brackets(self) noexcept:
+        """Pop the complete nodes. The first frame is the tree's top node, which has no brackets."""
+        cdef const Frame *frame
+        while self.stack.used > sizeof(Frame):
+            frame = <const Frame *>(self.stack.data + self.stack.used) - 1
+            if frame.left:
+                return
+            buffer_append(&self.text, b"}" if frame.node.is_object else b"]", 1)
+            self.stack.used -= sizeof(Frame)
 
     cdef bint read(self, Pool *pool, const char *data, size_t n) except -1:
         cdef const char *end = data + n
@@ -118,8 +151,12 @@ cdef class DocumentReceiver(Receiver):
         else:
             node_append(pool, frame.node, name, token.name_length, &item)
             frame.left -= 1
+            if self.writes_text:
+                self.write_text(frame.node, name, token.name_length, &item)
             tree.size += text_bytes + VALUE_BYTES * (2 if frame.node.is_object else 1)
         if item.node != NULL:
             push(&self.stack, item.node, token.length)
+        if self.writes_text:
+            self.close_brackets()
         tree.footprint += pool.bytes - before
         return sizeof(Token) + text_bytes

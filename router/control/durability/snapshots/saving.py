@@ -72,6 +72,8 @@ class Saver:
         self.last_seconds = -1
         self.started: float | None = None  # start of the background save; monotonic
         self.scheduled = False
+        self.is_promised = False
+        """A BGSAVE is queued. INFO shows it as running, or a backup would copy the old file."""
         self.requesters = Requesters()
         self._flushes = 0  # FLUSHALL notifications, one per shard
         # `_flushes` at the snapshot points of the last started save and the last successful one
@@ -199,6 +201,8 @@ class Saver:
             if isinstance(error, SaveError):
                 await self._note_failure(error)
             raise
+        finally:
+            self.is_promised = False
         logger.info("Background saving started by pid %d", self._supervisor.shards[0].pid)
         self.saves += 1
         self.run_in_background(Operation.SAVE, self._end_background(number, scheduled))

@@ -12,6 +12,9 @@ To remove a shard:
 2. Commit a slot map without it, and notify all processes.
 3. Stop it.
 
+A slot that cannot move within the limits (../slot_migration/limits.py) stays where it is. If it is
+on a departing shard, the resize fails before any slot has moved.
+
 A crash at any step is safe, because a shard has no keys when it enters or leaves the map.
 
 During step 2, cross-shard commands are paused, and all AOFs get a new header. Recovery starts from
@@ -51,8 +54,13 @@ from router.control.supervisor.child import Child
 from router.control.supervisor.scheduling import follow_process_count
 from router.control.supervisor.supervisor import StartError, Supervisor
 from router.control.topology.ownership import Step
-from router.control.topology.retry import Again, MoveError
+from router.control.topology.retry import Again, Lost, MoveError, Refused
 from router.control.topology.shard_ports.shard_nodes import ShardNodes
+from router.control.topology.slot_migration.limits import (
+    NO_FREE_MEMORY,
+    PROCESS_BYTES,
+    spare_memory,
+)
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_migration.mover import SlotMover
 from router.control.topology.slot_pauses import PauseBudget
@@ -159,12 +167,13 @@ class Resizer:
     @property
     def error(self) -> str:
         """The reason why the last resize did not finish moving slots or removing shards, or ""."""
-        return self._error or next((job.error for job in self._jobs if job.error), "")
+        errors = (job.error for job in self._jobs if not job.only_left_slots)
+        return self._error or next(filter(None, errors), "")
 
     @property
     def longest_pause(self) -> float:
         """The longest client pause of the last resize, in seconds."""
-        return max((pause for job in self._jobs for pause in job.pauses), default=0.0)
+        return max([self._moves.holds.longest, *(job.longest_pause for job in self._jobs)])
 
     def figures(self) -> dict[str, Any]:
         """Return the shard count and the progress of a resize, for shardctl."""
@@ -173,6 +182,7 @@ class Resizer:
             "wanted": self.wanted,
             "changing": self.is_changing,
             "error": self._error,  # from the last resize
+            "problem": self._moves.problem,  # also names slots that were left where they are
             "moves": [job.id for job in self._jobs],
         }
 
@@ -185,6 +195,7 @@ class Resizer:
         """
         await self.stop()
         self._jobs, self._error = [], ""
+        self._moves.problem, self._moves.holds.longest = "", 0.0
         shards = self._supervisor.shards
         del self._chosen[: max(0, len(self._chosen) - max(0, len(shards) - count))]
         for shard in shards:
@@ -207,6 +218,8 @@ class Resizer:
         shards = self._supervisor.shards
         try:
             while len(shards) < count:
+                if spare_memory() < PROCESS_BYTES:
+                    raise Refused(NO_FREE_MEMORY)
                 await self._add()
         except (ListenError, MoveError, OSError, SaveError, StartError) as error:
             self._set_count(len(shards))
@@ -319,7 +332,7 @@ class Resizer:
         except ResizeCancelled:
             self._error = "cancelled; the remaining slots were not moved"
         except (MoveError, OSError) as error:
-            self._error = str(error)
+            self._error = self._moves.problem = str(error)
             logger.warning("Resharding stopped at %d shards: %s", len(shards), error)
         if self._error and not self._ended.is_set():  # a new resize may have chosen shards
             self._chosen.clear()
@@ -342,6 +355,7 @@ class Resizer:
         Return True if all slots are now on those shards. Raises ResizeCancelled, MoveError.
         """
         shards = len(self._supervisor.shards)
+        await self._take_inventory(count)
         loads = mixed_loads(await self._moves.keys())
         weights = [float(shard < count) for shard in range(shards)]
         plan = make_plan(
@@ -349,15 +363,29 @@ class Resizer:
         )
         self._jobs = [self._moves.begin(slots, to) for slots, _, to in plan.moves]
         for job in self._jobs:
-            job.budget = self._budget
+            job.budget, job.is_automatic = self._budget, self._budget is not None
+            job.is_forced = False
         while any(job.is_under_way for job in self._jobs):
             await self._rest(LOOK_SECONDS)
         if any(job.state == "cancelled" for job in self._jobs):
             raise ResizeCancelled
+        owners = self._moves.owners
         for job in self._jobs:
-            if job.too_large:
-                raise MoveError(job.error)
-        return all(owner < count for owner in self._moves.owners)
+            is_harmless = job.only_left_slots and all(owners[slot] < count for slot in job.slots)
+            if job.is_refused and not is_harmless:
+                raise Refused(job.error)
+        return all(owner < count for owner in owners)
+
+    async def _take_inventory(self, count: int) -> None:
+        """Raise Refused if a slot cannot leave one of the shards beyond the first `count`."""
+        owners = self._moves.owners
+        for shard in self._supervisor.shards[count:]:
+            if slots := [slot for slot, owner in enumerate(owners) if owner == shard.index]:
+                with contextlib.suppress(Lost):  # each batch is measured again
+                    await self._moves.limits.require_all(
+                        shard, slots, is_automatic=self._budget is not None
+                    )
+        await self._rest(0)
 
     async def _prepare_exit(self, shard: Child) -> Step:
         """Prepare to remove a shard that has no slots, and return a function that detaches it.

@@ -12,7 +12,8 @@ from actors.ipc.messages import PutSlots, ReadSlots
 from actors.ipc.passage import PLACES
 from protocol.knobs import knob
 from router.control.supervisor.child import Child
-from router.control.topology.retry import Again, Lost, MoveError, ask
+from router.control.topology.retry import Again, Immovable, Lost, MoveError, ask
+from router.control.topology.slot_migration.limits import NO_FREE_MEMORY, too_slow
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
@@ -35,6 +36,13 @@ LOCKED_BYTES_MAX: Final = 4 << 20
 A hot key may never be unlocked while clients are running.
 """
 EMPTIED: Final = "a database was flushed or swapped"
+
+
+def _require_small_pieces(found: dict[str, Any]) -> None:
+    """Raise Immovable if the source has met a huge element, which an average size can hide."""
+    if "oversized" in found:
+        slot, size = found["oversized"]
+        raise Immovable([slot], too_slow(slot, size))
 
 
 class Copier:
@@ -65,9 +73,12 @@ class Copier:
             while job.state == "moving":
                 # Sleep before each step, as changes would pile up in a sleep after the last one.
                 await self._pace(job)
+                if job.is_short_of_memory:
+                    raise Lost(NO_FREE_MEMORY)
                 began = time.monotonic()
                 size = job.step_bytes if rests and not hurries else 0
                 found = await ask(giver, {"op": "slots-read", "place": next(places), "bytes": size})
+                _require_small_pieces(found)
                 if kept is not None and not await kept:
                     found["void"] = True
                 kept = None
@@ -102,6 +113,7 @@ class Copier:
     async def copy_rest(self, job: Job, giver: Child, taker: Child, deadline: float) -> None:
         while True:
             found = await self._ask_in_time(giver, {"op": "slots-read", "place": 0, "seals": True})
+            _require_small_pieces(found)
             # Send the final message even without keys, to verify that the earlier ones survived.
             if found["void"] or (
                 (found["bytes"] or found["sealed"])

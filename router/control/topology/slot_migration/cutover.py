@@ -23,7 +23,7 @@ from router.control.topology.slot_migration.copier import (
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import HELD_SECONDS_MAX, SlotPauses
 
-PAUSE_BYTES_MAX: Final = knob("move-pause-bytes", 16 << 20, lowest=0)
+PAUSE_BYTES_MAX: Final = knob("move-pause-bytes", LOCKED_BYTES_MAX, lowest=0)
 """If more than this remains to be copied, pause only writes first, and copy again."""
 WRITES_HELD_SECONDS_MAX: Final = 60.0
 """How long to copy with only writes paused, before pausing all commands.

@@ -26,11 +26,16 @@ class Job:
     bytes_max: int = 0  # the job is cancelled once it has copied more; 0: no limit
     is_optional: bool = False  # started by `auto-unite`, so it fails rather than delay clients
     budget: PauseBudget | None = None  # limits the pauses of an automatic resize
-    too_large: set[int] = field(default_factory=set)  # slots too large to copy in memory
+    is_automatic: bool = False  # no operator asked for it, so its limits are stricter
+    is_forced: bool = False  # an operator named this one slot, and so accepts a long pause
+    immovable: dict[int, str] = field(default_factory=dict)  # slots that stay, and why
+    is_refused: bool = False  # it failed because of a limit
+    is_short_of_memory: bool = False  # the running copy must be aborted
     copied_until: float = 0.0  # loop time until which the rate limit is used up
     keys: int = 0  # keys copied so far
     bytes: int = 0
     pauses: list[float] = field(default_factory=list)  # the length of each pause, in seconds
+    longest_wait: float = 0.0  # for a reply from the source or the target, in seconds
     started: float = 0.0  # monotonic
     ended: float = 0.0
     has_ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -39,6 +44,16 @@ class Job:
     def is_under_way(self) -> bool:
         """Whether the job is queued or running, and so can be cancelled."""
         return self.state in ("waiting", "moving")
+
+    @property
+    def longest_pause(self) -> float:
+        """The longest time that clients waited, for a cutover or for a busy shard, in seconds."""
+        return max([self.longest_wait, *self.pauses])
+
+    @property
+    def only_left_slots(self) -> bool:
+        """Whether the job failed only in that its immovable slots have stayed."""
+        return self.is_refused and self.immovable.keys() >= set(self.slots)
 
     def figures(self) -> dict[str, Any]:
         """Return the job's progress, for shardctl."""
@@ -53,5 +68,5 @@ class Job:
             "keys": self.keys,
             "bytes": self.bytes,
             "seconds": round(until - self.started, 3) if self.started else 0.0,
-            "pause_ms_max": round(max(self.pauses, default=0.0) * 1000, 1),
+            "pause_ms_max": round(self.longest_pause * 1000, 1),
         }

@@ -17,6 +17,8 @@ After a crash, the slot map decides. Before the commit, the source still owns th
 target's copies are deleted. No save or AOF rewrite runs during a move, because it would contain the
 keys twice or not at all.
 
+limits.py cuts each batch to the memory that is available, and finds the slots that cannot move.
+
 The shards' side is in shards/migration/moving.
 """
 
@@ -33,10 +35,9 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
 
-from actors.ipc.messages import CountKeys, FitSlots
+from actors.ipc.messages import CountKeys, LeaveSlots
 from protocol.knobs import knob
 from protocol.slots import SLOTS
-from protocol.transit import transit_budget
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.location import AofLocation
@@ -44,9 +45,24 @@ from router.control.maintenance.scheduler import Operation, Scheduler
 from router.control.supervisor.child import Child
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.ownership import Ownership, Step
-from router.control.topology.retry import Again, Lost, MoveError, ask, delays, insist
+from router.control.topology.retry import (
+    Again,
+    Immovable,
+    Lost,
+    MoveError,
+    Refused,
+    ask,
+    delays,
+    insist,
+)
 from router.control.topology.slot_migration.copier import Copier
 from router.control.topology.slot_migration.cutover import Cutover
+from router.control.topology.slot_migration.limits import (
+    ELEMENT_BYTES_MAX,
+    SMALL_SHARD_BYTES,
+    Limits,
+    is_memory_critical,
+)
 from router.control.topology.slot_migration.move_job import Job
 from router.control.topology.slot_pauses import SlotPauses
 
@@ -54,8 +70,8 @@ SLOTS_AT_ONCE: Final = 512
 """The usual number of slots per batch. All slots of a batch share one client pause."""
 KEYS_AT_ONCE: Final = knob("move-batch-keys", 100_000, lowest=1)
 """On a small shard, a batch grows beyond SLOTS_AT_ONCE slots until it has this many keys."""
-SMALL_SHARD_BYTES: Final = knob("move-small-shard-bytes", 64 << 20, lowest=0)
-"""A shard is small up to this size. Until the cutover, a batch's keys use memory on both shards."""
+TABLES_AT_ONCE: Final = 16 * SLOTS
+"""The most slots times databases in a batch. The cutover visits each of these tables."""
 PACED_SECONDS: Final = 5.0
 """The target duration of a rate-limited batch (at least one slot), since saves must wait for it."""
 COPY_SECONDS_MAX: Final = 10.0
@@ -64,8 +80,11 @@ FLIPS_MAX: Final = 8
 """The number of cutover attempts. If all fail, waiting saves may run, and the copy starts over."""
 OPTIONAL_FLIPS_MAX: Final = 3
 OPTIONAL_RETRY_SECONDS: Final = 0.25
-OPTIONAL_STEP_BYTES_MAX: Final = 2 << 20
-"""The largest JSON document or element that `auto-unite` moves. Larger ones would block a shard."""
+HOT_BYTES_MAX: Final = 8 << 20
+"""An automatic move leaves a slot in which clients keep overwriting more than this."""
+PROBE_SECONDS: Final = 0.01
+MEMORY_CHECK_SECONDS: Final = 0.05
+"""How often a job measures its shards' response time, and checks the free memory."""
 ASK_SECONDS_MAX: Final = 5.0
 JOBS_KEPT: Final = 100
 """The number of jobs kept for status queries. Unfinished jobs are never dropped."""
@@ -92,6 +111,8 @@ class SlotMover:
         self.ownership = Ownership(*core, self._place, self.holds, self._on_owners)
         self._copier = Copier(self.holds)
         self._cutover = Cutover(*core, self.holds, self._copier, self.ownership)
+        self.limits = Limits(*core)
+        self.problem = ""  # why the latest moves or resize stopped short, for INFO
         self._count = 0
 
     @property
@@ -137,6 +158,7 @@ class SlotMover:
             raise MoveError(f"shard {target} is being removed")
         wanted = sorted(set(slots))
         self.require_movable(wanted)
+        is_single = len(wanted) == 1
         if len(self._waiting) >= WAITING_MAX:
             raise MoveError(f"{WAITING_MAX} moves are already queued; wait for them or cancel some")
         owners = self.owners
@@ -144,6 +166,7 @@ class SlotMover:
         self._count += 1
         job = Job(self._count, wanted, target, len(wanted))
         job.bytes_per_second, job.keys_at_once = bytes_per_second, keys_at_once
+        job.is_forced = is_single
         ended = [job for job in self.jobs if job.has_ended.is_set()]
         for old in ended[: max(len(self.jobs) + 1 - JOBS_KEPT, 0)]:
             self.jobs.remove(old)
@@ -164,9 +187,11 @@ class SlotMover:
                     "SETSLOT NODE first"
                 )
 
-    async def bring(self, slots: Iterable[int], target: int) -> None:
+    async def bring(self, slots: Iterable[int], target: int, *, is_automatic: bool = False) -> None:
         """Move these slots to a shard, and wait until they arrive. Raises MoveError."""
         job = self.begin(slots, target)
+        if is_automatic:
+            job.is_automatic, job.is_forced = True, False
         await job.has_ended.wait()
         if job.state != "done":
             raise MoveError(job.error or job.state)
@@ -202,6 +227,8 @@ class SlotMover:
             await asyncio.wait([self._task])
 
     async def _run(self) -> None:
+        self.limits.begin()
+        problem, was_refused = "", False
         while self._waiting:
             job = self._waiting.popleft()
             if job.state == "waiting":
@@ -211,6 +238,7 @@ class SlotMover:
                     await self._move(job)
                 except MoveError as error:
                     job.state, job.error = "failed", str(error)
+                    job.is_refused = isinstance(error, Refused)
                     if job.is_optional:
                         logger.info("auto-unite: postponed: %s", error)
                     else:
@@ -220,13 +248,17 @@ class SlotMover:
                     logger.exception("Failed to move slots to shard %d", job.target)
                 job.ended = time.monotonic()
                 job.slots = self._left(job)  # a batch may have finished during cancellation
+                if not job.is_optional:
+                    self.problem = problem = job.error or problem
+                was_refused |= job.is_refused and not job.only_left_slots
+            self.limits.end(was_refused=was_refused)
             job.has_ended.set()
             if job.state == "done":
                 logger.info(
                     "%d slots with %d keys moved to shard %d in %.1f seconds; longest pause %.1f "
                     "ms",
                     *(job.total, job.keys, job.target, job.ended - job.started),
-                    max(job.pauses, default=0.0) * 1000,
+                    job.longest_pause * 1000,
                 )
 
     def _left(self, job: Job) -> list[int]:
@@ -241,15 +273,22 @@ class SlotMover:
             if not job.slots:
                 job.state = "done"
                 return
-            movable = [slot for slot in job.slots if slot not in job.too_large]
+            movable = [slot for slot in job.slots if slot not in job.immovable]
             if not movable:
-                raise MoveError(
-                    f"not enough memory to copy slot {job.slots[0]}; raise transit-memory-budget "
-                    "or maxmemory"
-                )
+                others = len(job.slots) - 1
+                more = f" ({others} more slot{'s' * (others != 1)} stayed too)" if others else ""
+                raise Refused(job.immovable[job.slots[0]] + more)
             source = owners[movable[0]]
             slots = [slot for slot in movable if owners[slot] == source]
-            await self._move_batch(job, source, slots[: await self._batch(job, source, slots)])
+            count = min(await self._batch(job, source, slots), self._slots_max)
+            try:
+                await self._move_batch(job, source, slots[:count])
+            except Immovable as error:
+                job.immovable.update(dict.fromkeys(error.slots, str(error)))
+
+    @property
+    def _slots_max(self) -> int:
+        return max(TABLES_AT_ONCE // int(self._config["databases"]), SLOTS_AT_ONCE)
 
     async def _batch(self, job: Job, source: int, slots: list[int]) -> int:
         """Return how many of the leading `slots`, all on shard `source`, form the next batch."""
@@ -272,52 +311,59 @@ class SlotMover:
         Memory is the limit because keys exist on both shards while they move. Raises MoveError.
         """
         giver = self._supervisor.shards[source]
+        taker = self._supervisor.shards[job.target]
+
+        async def attempt_optional() -> None:
+            if not await self.limits.fit_optional(job, giver, slots):  # all or nothing
+                job.state = "cancelled"
+                return
+            await self.holds.require_short_handover(slots, giver)
+            async with self._scheduler.run(Operation.MOVE_SLOTS):
+                await self._try(job, source, slots)
 
         async def attempt() -> None:
-            if job.state != "moving" or not (batch := await self._fitting(job, giver, slots)):
-                return
-            if job.is_optional:
-                await self.holds.require_short_handover(batch, giver)
             async with self._scheduler.run(Operation.MOVE_SLOTS):
-                await self._try(job, source, batch)
-            if self._room():  # wait until the source frees the moved keys, for the next batch
-                with contextlib.suppress(Lost):
-                    await ask(giver, {"op": "slots-size", "slots": batch})
+                if job.state != "moving":
+                    return
+                count, size = await self.limits.fit(job, giver, slots)
+                job.is_short_of_memory = False
+                await self._try(job, source, slots[:count])
+            if self.owners[slots[0]] != source:
+                self.limits.moved(giver, size)
+                with contextlib.suppress(Lost):  # wait until the source has freed the moved keys
+                    await ask(giver, {"op": "slots-size", "slots": slots[:count]})
+                    await self.limits.reclaim(job, giver)
 
+        probe = asyncio.ensure_future(self._probe(job, (giver, taker)))
         try:
-            await (attempt() if job.is_optional else insist(attempt))
+            await (attempt_optional() if job.is_optional else insist(attempt))
         except (Again, Lost) as reason:
             raise MoveError(str(reason)) from None
+        finally:
+            probe.cancel()
 
-    def _room(self) -> int:
-        """Return how many bytes the copies of migrating keys may use, or 0 if there is no limit.
+    async def _probe(self, job: Job, shards: Sequence[Child]) -> None:
+        """Watch a batch: record how long its shards keep a request waiting, and check the memory.
 
-        This is transit-memory-budget plus the unused part of maxmemory.
+        Clients wait just as long, whether the cause is a cutover or a slow step of the copy.
         """
-        budget = transit_budget(self._config.values)
-        if not budget:
-            return 0
-        used = self._supervisor.plan.page.total("limited_memory")
-        return budget + max(int(self._config["maxmemory"]) - used, 0)
+        clock = asyncio.get_running_loop().time
 
-    async def _fitting(self, job: Job, giver: Child, slots: list[int]) -> list[int]:
-        """Return as many leading `slots` as there is memory to copy from their shard, `giver`.
+        async def time_reply(shard: Child) -> None:
+            while True:
+                began = clock()
+                with contextlib.suppress(Lost, MoveError):
+                    await ask(shard, {"op": "heartbeat"})
+                    if job.bytes:  # otherwise the move has given the shards no work
+                        job.longest_wait = max(job.longest_wait, clock() - began)
+                await asyncio.sleep(PROBE_SECONDS)
 
-        An `auto-unite` job is all or nothing: if some slots do not fit, cancel it and return [].
-        Raises Lost if `giver` is down.
-        """
-        room = min(filter(None, (self._room(), job.bytes_max)), default=0)
-        if not room:
-            return slots
-        step = OPTIONAL_STEP_BYTES_MAX if job.is_optional else room
-        request: FitSlots = {"op": "slots-fit", "slots": slots, "bytes": room, "indivisible": step}
-        count = await ask(giver, request)
-        if job.is_optional and count < len(slots):
-            job.state = "cancelled"
-            return []
-        if not count:
-            job.too_large.add(slots[0])
-        return slots[:count]
+        async def check_memory() -> None:
+            while True:
+                await asyncio.sleep(MEMORY_CHECK_SECONDS)
+                job.is_short_of_memory = is_memory_critical()
+
+        await asyncio.gather(check_memory(), *map(time_reply, shards))
 
     async def _transfer_usage(self, giver: Child, taker: Child) -> None:
         """Make the moved keys count towards maxmemory on shard `taker` instead of `giver`.
@@ -340,8 +386,13 @@ class SlotMover:
         try:
             if await ask(taker, {"op": "slots-await", "slots": slots}):
                 raise MoveError(f"{taker.name} already has keys in these slots")
-            await ask(giver, {"op": "slots-leave", "slots": slots, "keys": job.keys_at_once})
+            piece = 0 if job.is_forced else ELEMENT_BYTES_MAX
+            await ask(
+                giver, LeaveSlots(op="slots-leave", slots=slots, keys=job.keys_at_once, piece=piece)
+            )
             left = await self._copier.copy(job, giver, taker, COPY_SECONDS_MAX)
+            if job.is_automatic and job.state == "moving" and left > HOT_BYTES_MAX:
+                raise _too_hot(await ask(giver, {"op": "slots-left"}), slots)
             optional = delays(OPTIONAL_FLIPS_MAX, OPTIONAL_RETRY_SECONDS)
             for delay in optional if job.is_optional else delays(FLIPS_MAX):
                 if job.state != "moving":
@@ -374,6 +425,17 @@ class SlotMover:
         if taker.link is not None:
             has_moved = self.owners[slots[0]] == taker.index
             taker.link.notify({"op": "slots-charge" if has_moved else "slots-drop", "slots": slots})
+
+
+def _too_hot(hot: list[int], batch: list[int]) -> Exception:
+    """Return the error for a batch in which the slots `hot` change faster than they are copied."""
+    if not hot:
+        return Again("the keys change faster than they can be copied")
+    reason = (
+        f"slot {hot[0]} changes faster than it can be copied; to pause its writes meanwhile, move "
+        f"it with 'shardctl move {hot[0]} --to SHARD'"
+    )
+    return Refused(reason) if len(hot) == len(batch) > 1 else Immovable(hot, reason)
 
 
 def _few_keys(counts: Sequence[int]) -> int:

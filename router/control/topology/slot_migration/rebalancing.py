@@ -153,7 +153,7 @@ class Rebalancing:
                 slot for slot in last_of(slots, loads) if not self._moves.ownership.is_open(slot)
             ]
             if some:
-                await self._moves.bring(some, target)
+                await self._moves.bring(some, target, is_automatic=True)
                 return len(some)
         return 0
 

@@ -7,6 +7,7 @@ the scan that builds an index finds it. Refreshing a key twice does no harm.
 
 from __future__ import annotations
 
+import marshal
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
@@ -27,7 +28,7 @@ from shards.modules.search.index.keys import (
 from shards.modules.search.index.scan import Scan, matching_keys
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
     from shards.lane.context import Context
     from shards.modules.search.index.index import Index
@@ -92,6 +93,7 @@ class Follower:
         self._prepared: set[Index] = set()  # these need no scan when migrating slots are gained
         self.imported: set[bytes] = set()
         """Keys that a slot migration has written, and that are not indexed yet."""
+        self._omitted: dict[bytes, bytes] = {}  # for imported keys; see `omissions`
         self.touched: set[Index] = set()
         """Indexes that have changed since the catalog last cleared this set."""
         self.disposal = Disposal()
@@ -146,6 +148,7 @@ class Follower:
         With `is_backfill`, the scan only fills the fields that FT.ALTER added, and the index stays
         usable.
         """
+        self._omitted.clear()
         for scan, was_backfill in list(self._builds.get(index, {}).items()):
             # Keep scans of migrated slots: the new scan would miss keys that the migration deleted.
             if scan.is_full:
@@ -187,6 +190,7 @@ class Follower:
 
     def rebuild(self) -> None:
         """Schedule a rebuild of all indexes, after keys were loaded without change events."""
+        self._omitted.clear()
         if self._indexes:
             self._changed.invalidate()
 
@@ -211,8 +215,34 @@ class Follower:
         """
         if self._indexes:
             prefixes, lengths = self._by_prefix, self._prefix_lengths
-            self.imported.update(key for key in keys for n in lengths if key[:n] in prefixes)
+            found = [key for key in keys for n in lengths if key[:n] in prefixes]
+            self.imported.update(found)
+            for key in found if self._omitted else ():
+                self._omitted.pop(key, None)
             self._on_work()
+
+    def omissions(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
+        """Yield those of the outgoing `keys` that SKIPINITIALSCAN has left out of an index.
+
+        Each comes with a value for the target's `omit`. It maps an index's name to None if the
+        document is missing, and otherwise to the identifiers of its missing fields.
+        """
+        partial = [one for one in self._indexes if one.is_partial and one not in self.building()]
+        if partial:
+            self.apply_writes()
+        for key in keys if partial else ():
+            omitted = {
+                index.definition.name: missing
+                for index in partial
+                if key.startswith(tuple(index.definition.prefixes))
+                and (missing := index.missing_fields(key)) != []
+            }
+            if omitted:
+                yield key, marshal.dumps(omitted)
+
+    def omit(self, key: bytes, omitted: bytes) -> None:
+        """Index an imported key only as far as its source had, until a client writes it."""
+        self._omitted[key] = omitted
 
     def slots_changed(self, before: bytes | None, after: bytes | None) -> None:
         """Index the keys in the slots that this shard has gained, and hide those in slots it lost.
@@ -227,7 +257,7 @@ class Follower:
         if gained := new & ~old:
             prepared = set() if gained & ~slot_bits(self._migrating) else self._prepared
             self._scan_slots(self._indexes - prepared, gained.to_bytes(SLOTS), [])
-            if len(self.imported) > BACKLOG_KEYS_MAX:
+            if len(self.imported) > (0 if self._omitted else BACKLOG_KEYS_MAX):
                 self._scan_slots(self._indexes, NO_SLOTS, list(self.imported))
             else:
                 self._changed.keys.update(self.imported)
@@ -374,6 +404,8 @@ class Follower:
             self._turn = (self._turn + 1) % len(scans)
             is_done = self._run_scan(scans[self._turn], monotonic() + seconds)
             has_more |= not is_done or len(scans) > 1
+        if self._omitted and not self._scans and self._migrating == NO_SLOTS:
+            self._omitted = {}
         self._changed.is_armed = True
         return has_more
 
@@ -499,6 +531,7 @@ class Follower:
     def _refresh_changed(self) -> None:
         changed, retimed = self._changed.keys, self._changed.retimed
         key = changed.pop()
+        self._omitted.pop(key, None)
         if key not in retimed or not self._retime(key):
             self._refresh(key)
         retimed.discard(key)
@@ -603,6 +636,13 @@ class Follower:
         if document is None:
             index.delete(key)
             return False
+        if key in self._omitted:
+            missing = marshal.loads(self._omitted[key]).get(index.definition.name, [])
+            index.is_partial |= missing != []
+            if missing is None:
+                index.delete(key)
+                return True
+            document = {name: values for name, values in document.items() if name not in missing}
         index.put(key, document, deadline_ms)
         if deadline_ms != NEVER:
             self._sweep_later(index, deadline_ms)

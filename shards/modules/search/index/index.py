@@ -182,6 +182,14 @@ class Index:
         name = value.lower() if isinstance(value, str) else None
         return name if name in LANGUAGES and name != self.definition.language else None
 
+    def missing_fields(self, key: bytes) -> list[bytes] | None:
+        """Return the identifiers without an indexed value for `key`; None if it is not indexed."""
+        doc_id = self.ids.get(key)
+        if doc_id is None:
+            return None
+        indexed = {field.identifier for field, _, present, _ in self._columns if doc_id in present}
+        return [one.identifier for one in self.definition.fields if one.identifier not in indexed]
+
     def accepts(self, document: Mapping[bytes, list[Any]]) -> bool:
         """Whether the document can be indexed: each of its values is valid for its field."""
         try:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from actors.system.container import memory_bytes, processors
+from actors.system.container import free_memory_bytes, memory_bytes, processors
 
 
 @pytest.fixture(autouse=True)
@@ -83,3 +83,28 @@ def test_without_limits_or_files_there_is_what_the_machine_has(tmp_path: Path) -
         },
     )
     assert memory_bytes(*huge) == installed
+
+
+@pytest.mark.parametrize(
+    "contents",
+    [
+        {
+            "membership": "0::/pod/app",
+            "sys/pod/app/memory.max": "max",
+            "sys/pod/memory.max": "1000",
+            "sys/pod/memory.current": "900",
+            "sys/pod/memory.stat": "anon 600\nactive_file 100\ninactive_file 200",
+        },
+        {
+            "membership": "4:memory:/",
+            "sys/memory/memory.limit_in_bytes": "1000",
+            "sys/memory/memory.usage_in_bytes": "900",
+            "sys/memory/memory.stat": "active_file 1\ntotal_active_file 300",
+        },
+    ],
+    ids=["v2", "v1"],
+)
+def test_free_memory_includes_the_page_cache(tmp_path: Path, contents: dict[str, str]) -> None:
+    places = files(tmp_path, {**contents, "much": "MemAvailable: 9 kB", "none": "MemAvailable: 0"})
+    assert free_memory_bytes(*places, tmp_path / "much") == 400
+    assert free_memory_bytes(*places, tmp_path / "none") == 0

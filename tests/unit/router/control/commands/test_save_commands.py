@@ -44,7 +44,26 @@ def test_during_a_rewrite_a_save_is_scheduled_only_if_that_is_asked_for(
     assert bgsave(*words, busy=False, rewrites=True, in_exec=in_exec).startswith(answer)
 
 
-def test_a_save_waits_for_slots_that_move() -> None:
+@pytest.mark.parametrize("ends", [True, False])
+def test_a_save_during_a_slot_move_starts_or_shows_as_running(monkeypatch, ends: bool) -> None:
+    monkeypatch.setattr(persistence, "BGSAVE_WAIT_SECONDS_MAX", 60 if ends else 0)
+    saver = Mock(in_background=False, is_promised=False, save_in_background=AsyncMock())
+    scheduler, reply = Scheduler(), Reply(2)
+
+    async def scenario() -> None:
+        await scheduler.begin(Operation.MOVE_SLOTS)
+        if ends:
+            asyncio.get_running_loop().call_soon(scheduler.end, Operation.MOVE_SLOTS)
+        call = Call({"exec": False}, [b"BGSAVE"], reply)
+        await persistence.save_in_background(call, scheduler, saver, Mock(in_background=False))
+
+    asyncio.run(scenario())
+    assert reply.take() == (STARTED if ends else SCHEDULED)
+    assert (saver.save_in_background.called, saver.is_promised) == (ends, not ends)
+
+
+def test_a_save_waits_for_slots_that_move(monkeypatch) -> None:
+    monkeypatch.setattr(persistence, "BGSAVE_WAIT_SECONDS_MAX", 0)
     assert bgsave(busy=True, rewrites=False) == SCHEDULED
     assert bgsave(busy=False, rewrites=False) == STARTED
     assert bgsave(b"SCHEDULE", busy=False, rewrites=False) == STARTED

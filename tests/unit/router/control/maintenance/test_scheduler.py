@@ -34,7 +34,7 @@ EXCLUSIVE = {
     "key groups can only change with one shard": "REGROUP ADD_SHARD",
     "a file or replica would get keys twice or not at all": """
         SAVE SAVE_FLUSHED REWRITE BACK_UP RELOAD SEND_SYNC LOAD_SYNC CHECK_AOF
-        MOVE_SLOTS ADD_SHARD REMOVE_SHARD SWITCH_GROUPS RELOAD_SHARD""",
+        MOVE_SLOTS COMPACT ADD_SHARD REMOVE_SHARD SWITCH_GROUPS RELOAD_SHARD""",
     "there is one slot map and one pause": "CHANGE_SLOTS PAUSE_SHARD LINK_AOF MOVE_AOF",
     "one set of files is the AOF": "MOVE_AOF COMMIT_AOF",
 }
@@ -156,7 +156,7 @@ def components(scheduler, monkeypatch):
     rewriter = Rewriter(*first, saver, Mock(), MagicMock())
     moves = SlotMover(*first, Mock())
     moves.ownership.map_is_kept = True
-    monkeypatch.setattr(moves, "_fitting", AsyncMock(return_value=[0]))
+    monkeypatch.setattr(moves.limits, "fit", AsyncMock(return_value=(1, 0)))
     monkeypatch.setattr(moves, "_copier", AsyncMock())
     for module in ("mover", "cutover"):
         name = f"router.control.topology.slot_migration.{module}.ask"
@@ -198,7 +198,8 @@ def add_shard_with_aof(server):
 
 
 def move(server):
-    return server.moves._move_batch(Mock(state="moving", is_optional=False, target=0), 0, [0])
+    job = Mock(state="moving", is_optional=False, is_automatic=False, target=0, bytes=0)
+    return server.moves._move_batch(job, 0, [0])
 
 
 CALLS = [  # each call, with the operations that it nests, outermost first

@@ -37,7 +37,8 @@ class Moves:
     async def keys(self) -> list[int]:
         return self.counts
 
-    async def bring(self, slots: list[int], target: int) -> None:
+    async def bring(self, slots: list[int], target: int, *, is_automatic: bool) -> None:
+        assert is_automatic
         for slot in slots:
             self.owners[slot] = target
         self.steps.append(len(slots))

@@ -1,0 +1,40 @@
+"""A range of the malloc heap that is being emptied, so that its pages can return to the kernel.
+
+malloc cannot be told where to allocate. A Zone therefore allocates all free chunks in its range
+("plugs" them), and keeps every block that is moved out of it. New blocks then land in the gaps
+elsewhere. When the Zone releases what it holds, the range becomes a few large free chunks.
+
+Contract
+1. Call `prepare` until it returns False, move the blocks, then call `release` until it does too.
+2. A Zone is only a hint. With another allocator it is empty, and a block that stays costs a page.
+"""
+
+from libc.stdint cimport uint8_t, uint64_t, uintptr_t
+
+from protocol.buffer cimport Buffer
+from shards.memory.allocation cimport Pool
+from shards.types.kinds cimport EntryEncoding, TypeHooks
+
+
+cdef class Zone:
+    cdef uintptr_t heap_start       # page-aligned
+    cdef size_t page_count
+    cdef uint8_t *pages             # the PageState of each page of the heap
+    cdef size_t surveyed            # pages whose state is known
+    cdef size_t wanted_pages
+    cdef readonly size_t first_page     # of the range; pass it as the next Zone's `end_page`
+    cdef bint is_everything
+    cdef int misses                 # consecutive plugs that came from released pages
+    cdef Pool pool                  # of the blocks in the next two lists
+    cdef uint64_t pool_total
+    cdef void **held                # blocks in the range; the first word of each links to the next
+    cdef void **spare               # plugs outside the range, which are freed again
+    cdef Buffer values              # of HeldValue
+
+    cdef int state_of(self, const void *address) noexcept
+    cdef bint contains(self, const void *block) noexcept
+    # Copy `size` bytes of a block of `pool` to a new block outside the range, and keep the old one.
+    cdef void *move(self, Pool *pool, void *block, size_t size) noexcept
+    # Take over a collection of `pool` that has been replaced by a copy.
+    cdef void keep_value(self, Pool *pool, const TypeHooks *hooks, EntryEncoding encoding,
+                         void *value) noexcept

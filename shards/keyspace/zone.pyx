@@ -1,0 +1,176 @@
+"""See zone.pxd."""
+
+cimport cython
+from libc.stdint cimport intptr_t, uint8_t, uintptr_t
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcpy
+
+from protocol.buffer cimport buffer_append, buffer_free
+from shards.memory.allocation cimport (
+    Pool, malloc_usable_size, page_bytes, pool_alloc, pool_charge, pool_discharge, pool_free,
+    pool_resize,
+)
+from shards.types.kinds cimport EntryEncoding, TypeHooks
+
+from shards.memory.heap import heap_start
+
+cdef extern from "<unistd.h>":
+    void *sbrk(intptr_t)
+
+cdef extern from "<sys/mman.h>":
+    int mincore(void *, size_t, unsigned char *)
+
+cdef enum PageState:
+    RELEASED = 0
+    RESIDENT = 1
+    IN_ZONE = 2
+
+cdef enum:
+    SURVEY_PAGES = 8192             # per step
+    BLOCKS_PER_STEP = 128
+    PLUG_BYTES = 24                 # glibc's smallest block
+    SORTING_BYTES = 1100            # a request that is too large for glibc's shortcuts
+    SPLIT_BYTES = 32                # glibc splits a chunk only if this much remains
+    MISSES_MAX = 3
+    RETRIES_MAX = 16
+
+cdef struct HeldValue:
+    const TypeHooks *hooks
+    EntryEncoding encoding
+    void *value
+
+
+cdef inline void push(void ***head, void *block) noexcept:
+    (<void **>block)[0] = head[0]
+    head[0] = <void **>block
+
+
+cdef bint free_some(Pool *pool, void ***head) noexcept:
+    """Free the first blocks of a list. False if it was empty."""
+    cdef void **block = NULL
+    for _ in range(<int>BLOCKS_PER_STEP):
+        if head[0] == NULL:
+            break
+        block = head[0]
+        head[0] = <void **>block[0]
+        pool_free(pool, block)
+    return block != NULL
+
+
+@cython.final
+cdef class Zone:
+    def __cinit__(self, size_t size, end_page=None, bint is_everything=False):
+        self.pool.total = &self.pool_total
+        self.heap_start = <uintptr_t>heap_start() & ~(page_bytes() - 1)
+        self.page_count = (<uintptr_t>sbrk(0) - self.heap_start) // page_bytes()
+        self.pages = <uint8_t *>calloc(self.page_count + 1, 1)
+        if self.pages == NULL:
+            raise MemoryError
+        self.wanted_pages = size // page_bytes()
+        self.first_page = self.page_count if end_page is None else min(end_page, self.page_count)
+        self.is_everything = is_everything
+        self.misses = MISSES_MAX if is_everything else 0
+
+    def __dealloc__(self):
+        while release_some(self):
+            pass
+        buffer_free(&self.values)
+        free(self.pages)
+
+    def prepare(self) -> bool:
+        if self.surveyed < self.page_count:
+            survey(self)
+        elif self.wanted_pages and self.first_page:
+            choose(self)
+        elif self.misses < MISSES_MAX:
+            plug(self)
+        else:
+            return free_some(&self.pool, &self.spare)
+        return True
+
+    def release(self) -> bool:
+        return release_some(self)
+
+    cdef int state_of(self, const void *address) noexcept:
+        cdef size_t page = (<uintptr_t>address - self.heap_start) // page_bytes()
+        return self.pages[page] if page < self.page_count else RELEASED
+
+    cdef bint contains(self, const void *block) noexcept:
+        return self.is_everything or self.state_of(block) == IN_ZONE
+
+    cdef void *move(self, Pool *pool, void *block, size_t size) noexcept:
+        cdef size_t usable = malloc_usable_size(block)
+        cdef void *copy = pool_alloc(pool, size)
+        for _ in range(<int>RETRIES_MAX):
+            if self.state_of(copy) == IN_ZONE:      # a gap that a command has just opened
+                hold(self, pool, copy)
+                copy = pool_alloc(pool, size)
+            elif malloc_usable_size(copy) > usable:
+                # An unsplit chunk would raise used_memory, and a full cache would evict for it.
+                pool_free(pool, copy)
+                copy = pool_resize(pool, pool_alloc(pool, size + SPLIT_BYTES), size)
+            else:
+                break
+        memcpy(copy, block, size)
+        hold(self, pool, block)
+        return copy
+
+    cdef void keep_value(self, Pool *pool, const TypeHooks *hooks, EntryEncoding encoding,
+                         void *value) noexcept:
+        cdef HeldValue held = HeldValue(hooks, encoding, value)
+        pool_discharge(pool, hooks.footprint(encoding, value))
+        buffer_append(&self.values, &held, sizeof(held))
+
+
+cdef void hold(Zone zone, Pool *pool, void *block) noexcept:
+    pool_discharge(pool, malloc_usable_size(block))
+    pool_charge(&zone.pool, malloc_usable_size(block))
+    push(&zone.held, block)
+
+
+cdef void survey(Zone zone) noexcept:
+    """Find out which of the next pages are resident. If mincore fails, none is."""
+    cdef size_t page, count = min(<size_t>SURVEY_PAGES, zone.page_count - zone.surveyed)
+    mincore(<void *>(zone.heap_start + zone.surveyed * page_bytes()), count * page_bytes(),
+            zone.pages + zone.surveyed)
+    for page in range(zone.surveyed, zone.surveyed + count):
+        zone.pages[page] &= RESIDENT
+    zone.surveyed += count
+
+
+cdef void choose(Zone zone) noexcept:
+    """Extend the range downwards until it has enough resident pages."""
+    while zone.wanted_pages and zone.first_page:
+        zone.first_page -= 1
+        if zone.pages[zone.first_page] == RESIDENT:
+            zone.pages[zone.first_page] = IN_ZONE
+            zone.wanted_pages -= 1
+
+
+cdef void plug(Zone zone) noexcept:
+    """malloc uses the smallest free chunk first, so released pages mean that no gap is left."""
+    cdef void *block
+    cdef int state
+    for _ in range(<int>BLOCKS_PER_STEP):
+        block = pool_alloc(&zone.pool, PLUG_BYTES)
+        state = zone.state_of(block)
+        push(&zone.held if state == IN_ZONE else &zone.spare, block)
+        if state != RELEASED:
+            zone.misses = 0
+            continue
+        # glibc also prefers the chunk that it split last. A larger request ends that.
+        push(&zone.spare, pool_alloc(&zone.pool, SORTING_BYTES))
+        zone.misses += 1
+        if zone.misses == MISSES_MAX:
+            return
+
+
+cdef bint release_some(Zone zone) noexcept:
+    cdef Pool detached = Pool(0, NULL, NULL)
+    cdef const HeldValue *held
+    if not zone.values.used:
+        return free_some(&zone.pool, &zone.spare) or free_some(&zone.pool, &zone.held)
+    zone.values.used -= sizeof(HeldValue)
+    held = <const HeldValue *>(zone.values.data + zone.values.used)
+    held.hooks.free(&detached, held.encoding, held.value)
+    return True

@@ -1,0 +1,97 @@
+"""Returns the memory of keys that have moved to another shard to the operating system.
+
+Those keys shared their pages with the keys that stay, so deleting them frees hardly a page. Each
+round of compaction empties one range of the heap into the gaps elsewhere (shards/keyspace/zone).
+The router asks for it between two batches of slots, and waits. In contrast, the Reclaimer
+(shards/process/reclaimer.py) works at its own pace, and is suspended meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Callable
+from typing import Final
+
+from actors.system.process_stats import resident_bytes
+from shards.execution.state.memory_limit import MemoryLimit
+from shards.keyspace.defrag import DefragPass
+from shards.keyspace.keyspace import Keyspace
+from shards.keyspace.zone import Zone
+from shards.memory.heap import HeapSweep
+
+CHUNK_HEADER_BYTES: Final = 8
+SLICE_SECONDS: Final = 0.002
+REST_SECONDS: Final = 0.001
+"""Compaction works in slices, and serves commands for this long after each."""
+ZONE_BYTES_MIN: Final = 4 << 20
+ZONE_SHARE_MAX: Final = 1 / 12
+"""The largest range of one round, relative to the data. At worst, it is resident twice."""
+ROUNDS_MAX: Final = 12
+REMAINDER_SHARE: Final = 1 / 4
+"""This much of the excess is not worth another round, which visits every key."""
+PROGRESS_MIN: Final = 1 / 8
+"""A round has failed if it returns less than this share of its range."""
+FAILURES_MAX: Final = 4
+"""Consecutive failed rounds. Each tries a lower range, as the top may hold what cannot move."""
+
+
+class Compactor:
+    """Measures and reduces a shard's *slack*: resident memory that holds no data."""
+
+    def __init__(self, keyspace: Keyspace, limit: MemoryLimit) -> None:
+        self._keyspace = keyspace
+        self._limit = limit
+        self.is_running = False
+
+    def slack(self) -> int:
+        headers = self._keyspace.total_size * CHUNK_HEADER_BYTES
+        used = self._keyspace.used_memory + self._limit.search_bytes
+        return resident_bytes(os.getpid()) - used - headers
+
+    async def compact(self, goal: int, spare: int) -> None:
+        """Try to bring the slack close to `goal` bytes. O(keys) per round
+
+        Use at most about `spare` bytes of additional memory meanwhile.
+        """
+        while self.is_running:  # noqa: ASYNC110 - left over from a cancelled move
+            await asyncio.sleep(REST_SECONDS)
+        self.is_running = True
+        try:
+            while self._keyspace.lazyfree_pending and self.slack() > goal:  # noqa: ASYNC110
+                await asyncio.sleep(REST_SECONDS)
+            await _run(HeapSweep().step)
+            end_page, failures = None, 0
+            enough = goal + (self.slack() - goal) * REMAINDER_SHARE
+            for _ in range(ROUNDS_MAX):
+                before = self.slack()
+                if before <= max(goal, enough) or failures == FAILURES_MAX or end_page == 0:
+                    return
+                size = min(before - goal, int(self._keyspace.used_memory * ZONE_SHARE_MAX), spare)
+                size = max(size + size // 4, ZONE_BYTES_MIN)
+                first_page = await self._empty(Zone(size, end_page))
+                has_failed = before - self.slack() < size * PROGRESS_MIN
+                failures = failures + 1 if has_failed else 0
+                end_page = first_page if has_failed else end_page
+        finally:
+            self.is_running = False
+
+    async def _empty(self, zone: Zone) -> int:
+        """Move the keys out of `zone` and release its pages. Return its first page."""
+        await _run(zone.prepare)
+        room = max(self._limit.room() // 2, 0) if self._limit.maximum else sys.maxsize // 2
+        await _run(DefragPass(self._keyspace, zone=zone, room=room).step)
+        await _run(zone.release)
+        await _run(HeapSweep().step)
+        return zone.first_page
+
+
+async def _run(step: Callable[[], bool]) -> None:
+    """Call `step` in time slices, until it returns False."""
+    until = time.perf_counter() + SLICE_SECONDS
+    while step():
+        if time.perf_counter() >= until:
+            await asyncio.sleep(REST_SECONDS)
+            until = time.perf_counter() + SLICE_SECONDS

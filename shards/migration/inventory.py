@@ -1,0 +1,92 @@
+"""Answers the router's questions about what a shard holds, from which it plans slot moves."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from array import array
+from collections.abc import Awaitable
+from typing import Final
+
+from actors.ipc.messages import MeasureSlots, ShardMemory
+from protocol.slots import SLOTS
+from shards.execution.call.runner import Runner
+from shards.migration.compaction import Compactor
+from shards.migration.sizing import add_key_counts, measure_slot
+
+STEP_SECONDS: Final = 0.001
+"""The longest time slice for migration work, before other work gets to run."""
+DATABASES_AT_ONCE: Final = 16
+"""The keys of this many databases are counted in one step."""
+PURGE_SECONDS_MAX: Final = 10.0
+"""How long to wait for the search indexes to drop the documents that have left."""
+
+
+async def measure_slots(runner: Runner, message: MeasureSlots) -> list[list[int]]:
+    """Return a SlotSize's fields for each leading slot, until the total exceeds "bytes".
+
+    A slot that exceeds "largest" is measured only that far. O(keys in those slots)
+    """
+    found: list[list[int]] = []
+    left, until = message["bytes"], time.perf_counter() + STEP_SECONDS
+    for slot in message["slots"]:
+        size = documents = element = whole = 0
+        for step in measure_slot(runner.keyspace, slot, message["streams"]):
+            size, documents = size + step[0], documents + step[1]
+            element, whole = max(element, step[2]), max(whole, step[3])
+            if size > message["largest"]:
+                break
+            if time.perf_counter() >= until:
+                await asyncio.sleep(0)
+                until = time.perf_counter() + STEP_SECONDS
+        found.append([size, documents, element, whole])
+        left -= size
+        if left < 0:
+            break
+    return found
+
+
+def count_keys(
+    runner: Runner, kept: bytes | None, database: int | None, slots: list[int] | None
+) -> bytes | Awaitable[bytes]:
+    """Return the key count of each of `slots`, as packed 32-bit integers. O(slots x databases)
+
+    None for `slots` means all slots, and None for `database` sums over all databases. Slots that
+    are 0 in the mask `kept` count as empty. With many databases, return an awaitable.
+    """
+    keyspace, counts = runner.keyspace, array("I", bytes(4 * SLOTS))
+    numbers = range(runner.context.databases) if database is None else (database,)
+    pending = [number for number in numbers if keyspace.size(number)]
+
+    def step() -> bool:
+        for number in pending[-DATABASES_AT_ONCE:]:
+            add_key_counts(keyspace, number, counts)
+        del pending[-DATABASES_AT_ONCE:]
+        return bool(pending)
+
+    def result() -> bytes:
+        wanted = range(SLOTS) if slots is None else slots
+        return array("I", [counts[s] if kept is None or kept[s] else 0 for s in wanted]).tobytes()
+
+    async def finish() -> bytes:
+        while step():  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        return result()
+
+    return finish() if step() else result()
+
+
+async def memory_of(runner: Runner, compactor: Compactor | None) -> ShardMemory:
+    """Report the shard's memory, once its search indexes have dropped the keys that have left."""
+    search, limit = runner.context.search, runner.memory_limit
+    until = time.monotonic() + PURGE_SECONDS_MAX
+    while search and any(index.foreign for index in search.indexes.values()):
+        if time.monotonic() > until:
+            break
+        await asyncio.sleep(STEP_SECONDS)
+    return {
+        "slack": compactor.slack() if compactor else 0,
+        "indexes": limit.search_bytes,
+        "maximum": limit.maximum,
+        "room": limit.room(),
+    }

@@ -1,0 +1,119 @@
+"""A resize keeps within the memory limits, and clients see no difference in their data."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+import pytest
+
+from actors.system.process_stats import resident_bytes
+from tests.integration.test_growing import resized, state
+from tests.integration.test_memory_limit import MIB, counted, info, limit
+from tests.integration.test_resident_memory import without_asan
+from tests.support.moving import PATIENCE_SECONDS, move
+from tests.support.patience import until
+from tests.support.slots import slot
+from tests.unit.shards.migration.test_large_module_values import VALUES
+
+OK = b"+OK\r\n"
+
+
+def resize(client, count):
+    assert client.call("CONFIG", "SET", "shards", count) == OK
+    until(lambda: not state(client)["changing"], PATIENCE_SECONDS)
+    return state(client)
+
+
+def found(client, query):
+    return int(client.call("FT.SEARCH", "i", query, "LIMIT", 0, 0).split(b"\r\n")[1][1:])
+
+
+@without_asan
+@pytest.mark.fresh_interpreter
+def test_the_source_returns_the_memory_of_the_keys_that_leave(own_server):
+    server = own_server(shards=1, workers=1)
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("DEBUG", "POPULATE", 250_000, "key", 400)
+        text = client.call("INFO", "everything").split(b"shard0:")[1]
+        pid = int(text.split(b"pid=")[1].split(b",")[0])
+        before, used = resident_bytes(pid), counted(client)
+        limit(client, "allkeys-lru", MIB // 4)
+        resized(server, 2)
+        assert before - resident_bytes(pid) > used * 0.35
+        assert info(client, "evicted_keys") == 0
+
+
+def test_a_text_index_is_not_split_beyond_maxmemory(own_server):
+    server, random = own_server(shards=1, workers=1), Random(1)
+    words = [random.randbytes(4).hex() for _ in range(10_000)]
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT")
+        client.pipeline(
+            ("HSET", f"d{number}", "t", " ".join(random.choices(words, k=30)))
+            for number in range(2000)
+        )
+        assert found(client, "*") == 2000
+        limit(client, "allkeys-lru", counted(client) // 20)
+        assert "raise maxmemory" in resize(client, 2)["error"]
+        assert b"shape_move_problem:the search indexes" in client.call("INFO", "everything")
+        limit(client, "allkeys-lru", counted(client) * 2)
+        assert resize(client, 3)["error"] == state(client)["problem"] == ""
+        assert (found(client, "*"), info(client, "evicted_keys")) == (2000, 0)
+
+
+def test_what_skipinitialscan_left_out_stays_out(own_server):
+    server = own_server(shards=1, workers=1)
+    with server.client(PATIENCE_SECONDS) as client:
+        client.pipeline(("HSET", f"old{n}", "t", "old", "u", "old") for n in range(300))
+        client.call("FT.CREATE", "i", "SKIPINITIALSCAN", "SCHEMA", "t", "TEXT")
+        client.pipeline(("HSET", f"mid{n}", "t", "mid", "u", "mid") for n in range(200))
+        client.call("FT.ALTER", "i", "SKIPINITIALSCAN", "SCHEMA", "ADD", "u", "TEXT")
+        client.pipeline(("HSET", f"new{n}", "t", "new", "u", "new") for n in range(100))
+        queries = "*", "@t:old", "@t:mid", "@u:mid", "@u:new"
+        for count in (1, 2, 3, 1, 2):
+            resized(server, count)
+            assert [found(client, query) for query in queries] == [300, 0, 200, 0, 100]
+        client.pipeline(("HSET", f"old{n}", "u", "again") for n in range(300))
+        assert found(client, "@t:old") == 300
+
+
+def test_a_slot_that_would_stall_stays_until_it_is_moved_by_itself(own_server):
+    server = own_server(shards=2, workers=1)
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("RPUSH", "a", "x" * (17 * MIB))  # on shard 1
+        advice = f"shardctl move {slot(b'a')} --to"
+        refused = resize(client, 1)
+        assert (refused["shards"], refused["moves"]) == (2, [])
+        assert advice in refused["error"]
+        assert move(server, str(slot(b"a")), 0)["state"] == "done"
+        assert resize(client, 1)["shards"] == 1
+        grown = resize(client, 2)
+        assert (grown["shards"], grown["error"]) == (2, "")
+        assert advice in grown["problem"]
+        assert client.call("LLEN", "a") == b":1\r\n"
+
+
+def test_module_values_that_moved_in_pieces_are_in_the_aof(own_server):
+    server = own_server(shards=2, workers=1, extra=("--appendonly", "yes"))
+    with server.client(PATIENCE_SECONDS) as client:
+        for name, commands in VALUES.items():
+            for command, _, *rest in commands:
+                client.call(command, "{a}" + name, *rest)
+        client.call("JSON.SET", "{a}scalar", "$", json.dumps('"\n' * MIB))
+        client.call("EXPIRE", "{a}json", 10_000)
+        digest = client.call("DEBUG", "DIGEST")
+        resized(server, 1)
+        assert client.call("DEBUG", "LOADAOF") == OK
+        assert client.call("DEBUG", "DIGEST") == digest
+
+
+def test_keys_of_many_databases_move(own_server):
+    server = own_server(shards=1, workers=1, extra=("--databases", "100"))
+    with server.client(PATIENCE_SECONDS) as client:
+        for database in range(100):
+            client.pipeline([("SELECT", database), ("MSET", *range(20))])
+        digest = client.call("DEBUG", "DIGEST")
+        resized(server, 2)
+        assert client.call("DEBUG", "DIGEST") == digest
+        assert sum(json.loads(client.call("SHARDIS", "SLOT-KEYS").split(b"\r\n")[1])) == 1000
