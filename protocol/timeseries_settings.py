@@ -13,6 +13,11 @@ AGGREGATORS: Final = (
 UNITS_MS: Final = {"m": 1, "s": 1000, "M": 60_000, "h": 3_600_000, "d": 86_400_000}
 DURATION: Final = re.compile(r"([0-9]{1,18})([msMhd])")
 MILLISECONDS_MAX: Final = (1 << 63) - 1
+COMPACTION: Final = b"SHARDIS.COMPACTION"
+"""The first option of a replicated write that creates a series. Other servers ignore it.
+
+Its value is the primary's ts-compaction-policy, followed by the destinations' options, as one word.
+"""
 
 
 class DefaultRule(NamedTuple):
@@ -20,6 +25,10 @@ class DefaultRule(NamedTuple):
     duration: int
     retention: int
     alignment: int = 0
+
+    def destination(self, key: bytes) -> bytes:
+        name = b"%b_%b_%d" % (key, AGGREGATORS[self.kind].upper(), self.duration)
+        return name + b"_%d" % self.alignment if self.alignment else name
 
 
 def _milliseconds(text: str) -> int:
@@ -45,3 +54,12 @@ def default_rules(policy: str) -> list[DefaultRule]:
         if rules[-1].duration == 0:
             raise ValueError(f"the bucket of '{text}' is empty")
     return rules
+
+
+def stated_compaction(args: list[bytes]) -> tuple[str, list[bytes]] | None:
+    """Return the policy and the destinations' options that a replicated write states, if any."""
+    for at in 4, 5:  # after the sample of TS.ADD, or of TS.INCRBY
+        if len(args) > at + 1 and args[at] == COMPACTION:
+            policy, *options = args[at + 1].split(b" ")
+            return policy.decode(errors="replace"), options
+    return None

@@ -1,11 +1,14 @@
 """Routes replicated commands to shards; see routing.pxd."""
 
+import contextlib
+
 from persistence.aof import search_commands
 from persistence.aof.unsupported import command_refusal
 from protocol.commands import F, Place
 from protocol.errors import CommandError
 from protocol.requests import encode
 from protocol.strategies import Selection
+from protocol.timeseries_settings import COMPACTION, default_rules, stated_compaction
 from replication.replica.cluster_commands import NAMES, translate
 from replication.replica.errors import BadData, printable
 from replication.replica.framing import FRAMING
@@ -20,7 +23,7 @@ from protocol.cross cimport (
     CROSS_ALL_OR_NONE, CROSS_COMPUTE, CROSS_MOVE, CROSS_PER_KEY, CROSS_RENAME,
     TRAIT_MAY_LEAVE_DATABASE,
 )
-from protocol.links cimport is_append, needs_links
+from protocol.links cimport is_append, mark_linked, needs_links
 from protocol.native cimport likely, unlikely
 from protocol.numbers cimport format_int64, parse_int64
 from protocol.reply cimport reply_bulk, reply_header
@@ -319,9 +322,21 @@ cdef int add_step(Routing self, const CommandSpec *spec) except -1:
     return 0
 
 
+cdef int mark_new_links(list args) except -1:
+    """Mark the keys that the primary's ts-compaction-policy links, as ours may differ."""
+    cdef bytes key
+    with contextlib.suppress(ValueError):   # a client's own words, which the shard ignores
+        for rule in default_rules(stated_compaction(args)[0]):
+            for key in args[1], rule.destination(args[1]):
+                mark_linked(key, len(key))
+    return 0
+
+
 cdef bint add_linked(Routing self, const CommandSpec *spec) except -1:
     """Add a step if the command needs one. Consecutive appends share theirs."""
     cdef Round round = self.round
+    if unlikely(self.scanned.argc > 6) and COMPACTION in (word(self, 4), word(self, 5)):
+        mark_new_links(words(self))
     step = round.steps.get(round.floor - 1) if round.waves == round.floor else None
     if is_append(spec) and step is not None and step[:2] == (round.database, APPENDS):
         step[2].append((spec.id, words(self)))

@@ -29,7 +29,7 @@ def create(ctx: Context, args: list[bytes], reply: Reply) -> None:
     if ctx.exists(args[1], write=True):
         raise error(b"key already exists")
     creation.create(ctx, args[1], options, labels or [])
-    peers.replicate(ctx, args)
+    peers.replicate(ctx, [*args[:2], *creation.spelled_out(options, labels or [])])
     ctx.changed(args[1], b"ts.create")
     reply.ok()
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from protocol.errors import CommandError
 from protocol.numbers import parse_double, parse_int64
 from protocol.slots import key_slot
-from protocol.timeseries_settings import default_rules
+from protocol.timeseries_settings import COMPACTION, default_rules, stated_compaction
 from shards.lane.effects import NO_EVENT
 from shards.modules.timeseries import peers
 from shards.modules.timeseries.model import (
@@ -116,8 +116,8 @@ def spelled_out(options: Options, labels: list[bytes]) -> list[bytes]:
 def create(ctx: Context, key: bytes, options: Options, labels: list[bytes]) -> SeriesView:
     """Create an empty series at `key`, and write a matching TS.CREATE to the AOF.
 
-    That TS.CREATE is not sent to replicas. They get the client's original command, such as TS.ADD,
-    and create the series themselves.
+    That TS.CREATE is not sent to replicas. They get the client's command, such as TS.ADD, with
+    every option stated, and create the series themselves.
     """
     from shards.modules.timeseries.view import SeriesView
 
@@ -132,23 +132,36 @@ def set_links(ctx: Context, key: bytes, series: SeriesView, links: bytes) -> Non
     peers.log_locally(ctx, [b"SHARDIS.TS.LINK", key, links, b""])
 
 
-def create_for_sample(ctx: Context, key: bytes, args: list[bytes]) -> None:
-    """Create the missing series that a command such as TS.ADD writes to, with options from `args`.
+def _compaction(ctx: Context, args: list[bytes]) -> tuple[str, Options]:
+    """Return the compaction policy for the series that `args` creates, and the default options."""
+    stated = stated_compaction(args) if ctx.replaying or ctx.keyspace.replica else None
+    if stated is not None:
+        return stated[0], parse_options(stated[1], default_options(ctx))[0]
+    # An unplanned command was sent before the policy was set, so its worker expects no links.
+    policy = "" if peers.is_unplanned(ctx) else ctx.settings.ts_compaction_policy
+    return policy, default_options(ctx)
 
-    Also create the compaction rules and destinations that ts-compaction-policy prescribes. Raises
-    CommandError.
+
+def create_for_sample(ctx: Context, args: list[bytes], first_option: int) -> list[bytes]:
+    """Create the missing series that the command `args`, such as TS.ADD, writes to.
+
+    Also create the compaction rules and destinations that ts-compaction-policy prescribes. Return
+    the options with which a replica does the same, whatever its settings. Raises CommandError.
     """
-    options, labels = parse_options(args, defaults := default_options(ctx))
+    key, (policy, defaults) = args[1], _compaction(ctx, args)
+    options, labels = parse_options(args[first_option:], defaults)
+    try:
+        prescribed = _rules_of(policy)
+    except ValueError:
+        raise error(b"Couldn't parse the compaction policy") from None
     rules: dict[bytes, Rule] = {}
     outputs = []
-    policy = _rules_of(ctx.settings.ts_compaction_policy)
-    # An unplanned command was sent before the policy was set, so its worker expects no links.
-    for kind, duration, retention, alignment in () if peers.is_unplanned(ctx) else policy:
-        name = AGGREGATORS[kind].upper()
-        destination = b"%b_%b_%d" % (key, name, duration) + (b"_%d" % alignment) * bool(alignment)
+    for one in prescribed:
+        destination, (kind, duration, retention, alignment) = one.destination(key), one
         if ctx.runner.gate is not None and key_slot(destination) != key_slot(key):
             continue  # in a cluster, another node may own the destination's slot
         rules.setdefault(destination, Rule.new(destination, kind, duration, alignment))
+        name = AGGREGATORS[kind].upper()
         its_labels = [*(labels or ()), b"aggregation", name, b"time_bucket", b"%d" % duration]
         words = spelled_out(defaults._replace(retention=retention), its_labels)
         outputs.append([b"SHARDIS.TS.DERIVE", destination, key, *words])
@@ -159,3 +172,7 @@ def create_for_sample(ctx: Context, key: bytes, args: list[bytes]) -> None:
     if rules:
         set_links(ctx, key, series, Links(None, tuple(rules.values())).pack())
         peers.deliver(ctx, outputs)
+    if not ctx.logs:
+        return []
+    stated = b" ".join([policy.encode(), *spelled_out(defaults, [])]) if rules else b""
+    return [COMPACTION, stated, *spelled_out(options, labels or [])]

@@ -212,20 +212,21 @@ def run_output(ctx: Context, args: Args) -> None:
     handler(ctx, args, Reply(2))
 
 
-def conclude(ctx: Context, args: Args, outputs: list[Args] | None) -> None:
+def conclude(ctx: Context, args: Args, outputs: list[Args] | None, options: Args | None) -> None:
     """Finish a TS.* write: send it to replicas and the AOF, and apply its compactions.
 
     `args` is the write command. `outputs` are the internal commands that update the destinations of
-    the series' compaction rules, or None if the write cannot affect them.
+    the series' compaction rules, or None if the write cannot affect them. If the write has created
+    the series, replicas get `options` after `args`. The AOF already has a TS.CREATE.
     """
-    if outputs is None:
+    if outputs is None and not options:
         ctx.propagate(args)
         return
     if ctx.logs:
-        replicate(ctx, args)
+        replicate(ctx, args + options if options else args)
         # The outputs log their own changes. The wrapper keeps an AOF replay from repeating them.
-        log_locally(ctx, [b"SHARDIS.LINKED", args[1], b"0", *args])
-    deliver(ctx, outputs)
+        log_locally(ctx, args if outputs is None else [b"SHARDIS.LINKED", args[1], b"0", *args])
+    deliver(ctx, outputs or [])
 
 
 def renaming_outputs(old: bytes, new: bytes, links: bytes) -> list[Args]:

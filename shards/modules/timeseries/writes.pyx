@@ -5,7 +5,9 @@ from time import time_ns
 from protocol.errors import CommandError
 from shards.lane.effects import NO_EVENT
 from shards.modules.timeseries import creation, peers
-from shards.modules.timeseries.model import NO_KEY, NOT_A_SERIES, WRONG_TYPE, Links, policy_in
+from shards.modules.timeseries.model import (
+    NO_KEY, NOT_A_SERIES, POLICIES, WRONG_TYPE, Links, policy_in,
+)
 
 from libc.math cimport NAN, fabs, isinf, isnan
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t
@@ -263,14 +265,33 @@ cdef inline list outputs_for(Context ctx, const Series *series, int64_t time):
     return []
 
 
+cdef inline uint32_t configured_policy(Context ctx, const Series *series, int64_t time) except? 0:
+    """ts-duplicate-policy if it decides about this sample, or else POLICY_DEFAULT.
+
+    Only a series from an older Redis has no policy of its own.
+    """
+    if unlikely(series.options.policy == POLICY_DEFAULT) and (
+            time <= last_time(series) or series.options.ignored_interval):
+        return creation.default_policy(ctx)
+    return POLICY_DEFAULT
+
+
+cdef int conclude_sample(Context ctx, bytes name, const Arg *args, int64_t time, uint32_t policy,
+                         list outputs, list options) except -1:
+    """Propagate the (key, time, value) at `args` so that no setting affects its replay."""
+    words = [name, arg_bytes(args), b"%d" % time, arg_bytes(args + 2)]
+    if policy != POLICY_DEFAULT:
+        words = [b"TS.ADD", *words[1:], b"ON_DUPLICATE", POLICIES[policy]]
+    peers.conclude(ctx, words, outputs, options)
+    return 0
+
+
 cdef Outcome insert(Context ctx, Pool *pool, Series *series, Sample sample, uint32_t policy,
                     list outputs, Buffer *out) except? REFUSED:
     """Add a sample, and write the reply."""
     cdef bint is_last = sample.time > last_time(series)
     if policy == POLICY_DEFAULT:
         policy = series.options.policy
-        if unlikely(policy == POLICY_DEFAULT) and (not is_last or series.options.ignored_interval):
-            policy = creation.default_policy(ctx)
     if unlikely(sample.time < retained_from(series)):
         fail(out, b"ERR TSDB: Timestamp is older than retention")
         return REFUSED
@@ -292,20 +313,17 @@ cdef Outcome insert(Context ctx, Pool *pool, Series *series, Sample sample, uint
     return ADDED
 
 
-cdef Series *create(Context ctx, Shard *shard, const Argv *argv, uint32_t options) except NULL:
-    creation.create_for_sample(ctx, arg_bytes(&argv.args[1]), arg_list(argv, options))
-    return series_in(store_find(shard.store, &argv.key))
-
-
 cdef int add(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1:
     cdef uint32_t i, policy = POLICY_DEFAULT
+    cdef list options = None
     cdef Sample sample
     if not read_sample(shard, &argv.args[2], &sample, out):
         return NATIVE_DONE
     cdef Entry *entry = open_to_add(shard, &argv.key)
     cdef Series *series = series_in(entry)
     if unlikely(entry == NULL):
-        series = create(ctx, shard, argv, 4)
+        options = creation.create_for_sample(ctx, arg_list(argv, 0), 4)
+        series = series_in(store_find(shard.store, &argv.key))
     elif unlikely(series == NULL):
         raise CommandError(NOT_A_SERIES)
     elif argv.argc > 4:
@@ -315,13 +333,14 @@ cdef int add(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except -1
     if is_now(&argv.args[2]):
         sample.time = time_for_now(ctx, shard, series)
     cdef list outputs = outputs_for(ctx, series, sample.time)
+    cdef uint32_t configured = configured_policy(ctx, series, sample.time)
+    if policy == POLICY_DEFAULT:
+        policy = configured
     if insert(ctx, store_pool(shard.store, argv.key.database), series, sample, policy, outputs,
               out) != ADDED:
         return NATIVE_DONE
-    if unlikely(outputs is not None):
-        args = arg_list(argv, 0)
-        args[2] = b"%d" % sample.time
-        peers.conclude(ctx, args, outputs)
+    if unlikely(outputs is not None or options is not None or configured != POLICY_DEFAULT):
+        conclude_sample(ctx, b"TS.ADD", &argv.args[1], sample.time, policy, outputs, options)
     elif shard_logs(shard) and not is_now(&argv.args[2]):
         log_raw(shard.store)
     elif shard_logs(shard):
@@ -366,13 +385,13 @@ cdef int add_one_of_many(Context ctx, Shard *shard, const Key *key, const Arg *a
             outputs = outputs_for(ctx, series, sample.time)
         except CommandError as error:
             return fail(out, <bytes>error.message)
-    if insert(ctx, store_pool(shard.store, key.database), series, sample, POLICY_DEFAULT, outputs,
+    cdef uint32_t policy = configured_policy(ctx, series, sample.time)
+    if insert(ctx, store_pool(shard.store, key.database), series, sample, policy, outputs,
               out) != ADDED:
         return 0
-    if unlikely(outputs is not None):
+    if unlikely(outputs is not None or policy != POLICY_DEFAULT):
         log_accepted(shard, accepted)
-        peers.conclude(
-            ctx, [b"TS.MADD", arg_bytes(args), b"%d" % sample.time, arg_bytes(args + 2)], outputs)
+        conclude_sample(ctx, b"TS.MADD", args, sample.time, policy, outputs, None)
     elif shard_logs(shard):
         one = Accepted(args, sample.time)
         buffer_append(accepted, &one, sizeof(one))
@@ -408,6 +427,7 @@ cdef int change_by(Context ctx, Shard *shard, const Argv *argv, Buffer *out, dou
     cdef Entry *entry = open_to_add(shard, &argv.key)
     cdef Series *series = series_in(entry)
     cdef Sample sample
+    cdef list options = None
     if entry != NULL and series == NULL:
         raise CommandError(WRONG_TYPE)
     if not parse_double(argv.args[2].data, argv.args[2].length, &sample.value):
@@ -422,7 +442,8 @@ cdef int change_by(Context ctx, Shard *shard, const Argv *argv, Buffer *out, dou
     elif sample.time < 0:
         return fail(out, NEGATIVE_TIME)
     if series == NULL:
-        series = create(ctx, shard, argv, 3)
+        options = creation.create_for_sample(ctx, arg_list(argv, 0), 3)
+        series = series_in(store_find(shard.store, &argv.key))
     elif sample.time < last_time(series):
         return fail(
             out, b"TSDB: timestamp must be equal to or higher than the maximum existing timestamp")
@@ -433,10 +454,9 @@ cdef int change_by(Context ctx, Shard *shard, const Argv *argv, Buffer *out, dou
     if insert(ctx, store_pool(shard.store, argv.key.database), series, sample, POLICY_LAST,
               outputs, out) != ADDED:
         return NATIVE_DONE
-    if outputs is not None or (shard_logs(shard) and not is_explicit):
-        args = arg_list(argv, 0)
-        args[at or 3:at + 2 if at else 3] = b"TIMESTAMP", b"%d" % sample.time
-        peers.conclude(ctx, args, outputs)
+    if outputs is not None or (shard_logs(shard) and (options is not None or not is_explicit)):
+        args = [*arg_list(argv, 0)[:3], b"TIMESTAMP", b"%d" % sample.time]
+        peers.conclude(ctx, args, outputs, options)
     elif shard_logs(shard):
         log_raw(shard.store)
     report_sample(ctx, shard, &argv.key, EVENT_INCREASE if sign > 0 else EVENT_DECREASE)
@@ -476,7 +496,7 @@ cdef int delete(Context ctx, Shard *shard, const Argv *argv, Buffer *out) except
     if outputs is not None:
         before_rules(pool, series)
         after_delete(series, start, end, outputs)
-    peers.conclude(ctx, arg_list(argv, 0), outputs)
+    peers.conclude(ctx, arg_list(argv, 0), outputs, None)
     shard_changed(shard, &argv.key, EVENT_DELETE, 1)
     return NATIVE_DONE
 
