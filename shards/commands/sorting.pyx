@@ -58,7 +58,8 @@ cdef class Sort:
 
     cdef Context ctx
     cdef bint alpha, descending
-    cdef bint may_have_missed   # an expired field that is only hidden, and which a replay would see
+    # A replay would see an expired field that is only hidden, or a set in another encoding.
+    cdef bint replay_may_differ
     cdef int64_t start, limit
     cdef bytes by, store
     cdef list gets
@@ -84,8 +85,8 @@ def sort_key(Context ctx not None, list args not None, bint may_store, Reply rep
     elif ctx.clear(sort.store):
         ctx.changed(sort.store, b"del")
     else:
-        sort.may_have_missed = False
-    if sort.may_have_missed and ctx.logs:
+        sort.replay_may_differ = False
+    if sort.replay_may_differ and ctx.logs:
         ctx.propagate(as_restore(ctx, sort.store))
     reply.integer(len(result))
 
@@ -174,8 +175,10 @@ cdef list select(Sort sort, bytes name):
             # A set's order is random, and must not affect what is stored or what a script does.
             if not sorts:
                 sorts, sort.alpha, sort.by = True, True, None
-            elif is_hashed and sort.alpha and sort.by is not None:
-                elements.sort()     # ties keep this order; other encodings keep Redis's
+            elif sort.alpha and sort.by is not None:
+                sort.replay_may_differ = True
+                if is_hashed:
+                    elements.sort()     # ties keep this order; other encodings keep Redis's
     elif store_read(ctx.keyspace.store, &key, True) == NULL:
         return []
     else:
@@ -232,7 +235,7 @@ cdef bytes look_up(Sort sort, Keyspace keyspace, bytes name, bytes field):
     if entry != NULL and entry_type(entry) == TYPE_HASH:
         value = HashView.open(sort.ctx, name).get(field)
         if value is None and has_due_fields(keyspace.store, keyspace.live_entry(&key)):
-            sort.may_have_missed = True
+            sort.replay_may_differ = True
         return value
     entry = store_read(keyspace.store, &key, True)
     if entry == NULL or field is not None or entry_type(entry) != TYPE_STRING:

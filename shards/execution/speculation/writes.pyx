@@ -261,6 +261,9 @@ cdef list replicated_keys(Writes writes, const Call *call, dict changed):
     cdef list keys = [args[at] for at in runner.table.keys(call.id, args)]
     if writes.referred is None:
         return keys
+    if b"ALPHA" in map(bytes.upper, args) and runner.keyspace.type(
+            call.database, args[1], False) == b"set":
+        return None     # the order of ties depends on the set's encoding
     for name in writes.referred:
         # A replica would still find expired fields, whether they were deleted here or skipped.
         key = runner.keyspace.key(name, call.database)

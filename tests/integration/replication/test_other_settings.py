@@ -22,6 +22,8 @@ OPERATIONAL = (
     *("maxclients", "maxmemory-clients", "client-", "timeout", "save", "auto-", "busy-"),
     *("worker-stuck", "shard-stuck", "health-", "appendfsync", "transit-", "locale-"),
 )
+# A HyperLogLog has the same registers in either encoding, but its digest covers the bytes.
+ENCODING = "hll-sparse-max-bytes"
 CHOSEN = {
     "maxmemory": 1 << 40,
     "bf-error-rate": "0.2",
@@ -73,7 +75,7 @@ def other_value(name):
 
 
 def other_settings():
-    names = sorted(name for name in scopes.SHARED if not name.startswith(OPERATIONAL))
+    names = sorted(name for name in scopes.SHARED - {ENCODING} if not name.startswith(OPERATIONAL))
     return [word for name in names for word in (f"--{name}", str(other_value(name)))]
 
 
@@ -102,7 +104,9 @@ def test_the_stream_and_the_aof_say_everything(tmp_path, shards, is_usual):
             client.pipeline(list(writes()))
         await_sync(primary, replica)
         assert full_syncs(primary) == 1
-        assert call(replica, "EXISTS", "added_MAX_10", "forged_MIN_1000") == b":%d\r\n" % (not is_usual)
+        assert call(replica, "EXISTS", "added_MAX_10", "forged_MIN_1000") == b":%d\r\n" % (
+            not is_usual
+        )
         digest = call(primary, "DEBUG", "DIGEST")
         primary.stop()
     with running(*aof, *theirs, shards=shards) as restarted:
