@@ -30,7 +30,7 @@ from router.config.module_options import MODULE_DIRECTIVES_WITHOUT_EFFECT, direc
 from router.config.newer import ALIASES, ALIASES_74, KINDS_74, SUBSTITUTES, WITHOUT_EFFECT
 from router.config.no_effect import NOT_ACTED_ON
 from router.config.reader import read_lines, suggestion
-from router.config.rewriter import rewrite_file
+from router.config.rewriter import CHECKSUM, rewrite_file
 
 WRONG_NUMBER = "wrong number of arguments"
 NO_SYNC_IN_CLUSTER = "min-sync-replicas is not allowed in cluster mode"
@@ -318,11 +318,13 @@ class Config:
 
     # CONFIG REWRITE
 
-    def rewrite(self, all_values: bool = False, users: Sequence[str] = ()) -> None:
+    def rewrite(
+        self, all_values: bool = False, users: Sequence[str] = (), checksum: str = ""
+    ) -> None:
         """Write the current values and the ACL lines in `users` to the config file. Raises OSError.
 
         A directive at its default value is normally not added to the file, unless `all_values` is
-        set.
+        set. A `checksum` is written as a comment.
         """
         skipped = LINK_DIRECTIVES if self.has_temporary_link else frozenset()
         new = [
@@ -340,6 +342,8 @@ class Config:
         if all_values:
             new = [(name, Rewritten(one.lines, (True,) * len(one.lines))) for name, one in new]
         new.append(("user", Rewritten(tuple(users), (True,) * len(users))))
+        if checksum:
+            new.append((CHECKSUM, Rewritten((CHECKSUM + checksum,), (True,))))
         rewrite_file(self.file, new)
         written = self.values.keys() - self.options - skipped
         self.loaded |= {name: self.requested(name) for name in written}

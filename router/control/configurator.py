@@ -114,7 +114,7 @@ class Configurator:
 
         With `all_values`, also write the directives that have their default values.
         """
-        config, acl = self.config, self.acl
+        config, acl, sharing = self.config, self.acl, self.users.sharing
         if not config.file:
             raise CommandError(b"ERR The server is running without a config file")
         try:
@@ -123,7 +123,8 @@ class Configurator:
                 lines = [] if config["aclfile"] else map(text_of, acl.lines())
                 # Use copies, as other clients may change the config and users during the write.
                 copied, definitions = copy.deepcopy(config), acl.definitions()
-                await CONFIG_DISK.run(copied.rewrite, all_values, list(lines))
+                checksum = "" if sharing is None else sharing.state.sign_rewrite()
+                await CONFIG_DISK.run(copied.rewrite, all_values, list(lines), checksum)
                 config.loaded = copied.loaded
                 if not config["aclfile"]:
                     acl.loaded = definitions

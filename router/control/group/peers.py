@@ -10,7 +10,8 @@ exchanging JSON objects in SHARDIS SHARE commands:
 
 Servers with equal ledgers can still differ, for example if one of them cannot apply a setting. So
 step 1 also compares the users and settings in effect, called the `view`. If only the views differ,
-the peer replies with its own, and we report the differences in INFO.
+the peer replies with its own, and we report the differences in INFO. It also carries the `claims`
+(claims.py).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final
 
+from router.control.group.claims import Claims, Known, parse_claims
 from router.control.group.ledger import USER, Entries, fingerprint, parse_entries
 from router.control.group.state import SharedState
 from router.control.sentinels.decision import Address, info_fields
@@ -63,6 +65,7 @@ class Peer:
     is_slow: bool = False
     error: str = ""
     differences: list[str] = field(default_factory=list)  # users and settings that differ from ours
+    claims: Known = field(default_factory=dict)  # as of round `answered`
     task: asyncio.Task[None] | None = None
 
     @property
@@ -79,6 +82,7 @@ class Peers:
     """
 
     _state: SharedState
+    _claims: Claims
     _queries: Queries
     _group: str  # the group's name
     _receive: Callable[[Entries], Awaitable[None]]  # merges the entries that a peer has sent
@@ -176,6 +180,7 @@ class Peers:
                 if peer.kind is Kind.UNKNOWN and await self._queries.is_announced(peer.address):
                     peer.kind = Kind.OWN
                 return
+            peer.claims = {}
             peer.kind, peer.error = Kind.DENYING, "it denies INFO or SHARDIS SHARE to masteruser"
         except (KeyError, TypeError, ValueError):
             peer.error = "unexpected reply"
@@ -206,7 +211,11 @@ class Peers:
         """
         state, ledger = self._state, self._state.ledger
         digest, view, was_changing = ledger.digest, state.view(), self._is_changing()
-        reply = await self._share(peer, {"digest": digest, "view": fingerprint(view)})
+        own = {self._claims.id: self._claims.own}
+        reply = await self._share(
+            peer, {"digest": digest, "view": fingerprint(view), "claims": own}
+        )
+        claims = parse_claims(reply.get("claims", {}))  # 0.4.0 has none
         peer.is_primary, peer.link = bool(reply["is_primary"]), str(reply["link"])
         if "index" in reply:
             entries, wants = ledger.compare(parse_entries(reply["index"]))
@@ -219,6 +228,7 @@ class Peers:
             keys = {key for key in view.keys() ^ theirs.keys() if key.startswith(USER)}
             keys.update(key for key in view.keys() & theirs.keys() if view[key] != theirs[key])
             peer.differences = sorted(keys)
+        peer.claims = claims  # only now do we have the changes of those that were released
         return bool(reply["is_stored"])
 
     async def _share(self, peer: Peer, request: dict[str, Any]) -> dict[str, Any]:

@@ -40,6 +40,8 @@ class Record:
     current: View = field(default_factory=dict)  # the files as last loaded or written
     writing: View | None = None  # what a CONFIG REWRITE or ACL SAVE in flight is writing
     as_of: int = 0  # the ledger's highest timestamp when `current` last changed
+    edited_at: int = 0  # the timestamp for the edits that are not shared yet; 0 without any
+    checksum: str = ""  # in the config file, as last loaded or written
 
     def encode(self) -> str:
         fields = {name: getattr(self, name) for name in self.__slots__}
@@ -63,7 +65,11 @@ class Record:
                 "as_of": int(as_of),
             } if all(map(_is_view, (at_start, current, writing or {}))):
                 names = list(map(str, monitors))
-                return cls(names, parse_entries(entries), at_start, current, writing, as_of)
+                record = cls(names, parse_entries(entries), at_start, current, writing, as_of)
+                match fields:  # 0.4.0 lacks these
+                    case {"edited_at": int(edited_at), "checksum": str(checksum)}:
+                        record.edited_at, record.checksum = edited_at, checksum
+                return record
         raise ValueError("unexpected contents")
 
 

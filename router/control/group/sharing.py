@@ -25,9 +25,10 @@ from router.acl.users import Acl
 from router.common.log import logger
 from router.config import Config, SetError, scopes
 from router.config.endpoints import endpoints_of
-from router.config.rewriter import MARK
+from router.config.rewriter import MARK, checksum_in
 from router.control.group import record, users
 from router.control.group.applier import Applier
+from router.control.group.claims import CLAIM_SECONDS, Claims, parse_claims
 from router.control.group.ledger import SETTING, USER, Entries, fingerprint, parse_entries
 from router.control.group.peers import FIELD, REJECTS, Kind, Peer, Peers
 from router.control.group.state import SharedState, labels, monitors_of
@@ -51,6 +52,10 @@ It is long because, after a partition, an earlier exchange with that member may 
 """
 APPLY_SECONDS_MAX: Final = 1.0
 FENCE_SLACK_SECONDS: Final = 1.5
+TURN_POLL_SECONDS: Final = 0.005
+TURN_SECONDS_MAX: Final = 2 * CLAIM_SECONDS
+EXEC_TURN_SECONDS_MAX: Final = 2.0
+"""How long a change waits for those on other members. In EXEC, it blocks all clients meanwhile."""
 NEED_CHECKS: Final = frozenset({"maxclients", "save"})
 """Shared settings that are applied only once the server is running.
 
@@ -69,6 +74,7 @@ REJECTED: Final = (
     b"NOREPLICAS This member may be out of date, because the others reject its masterauth"
 )
 REVOKED: Final = b"TRYAGAIN The group has just changed this connection's user"
+BUSY: Final = b"TRYAGAIN Another member of the group is changing the shared configuration"
 MALFORMED: Final = b"ERR Invalid request"
 
 
@@ -86,12 +92,16 @@ class Sharing:
         self._config = config
         stored = self._read()
         self._had_record = stored is not None
-        self.state = SharedState(config, acl, stored, time.time, is_rewritten=_has_mark(config))
+        text = _config_text(config)
+        self.state = SharedState(
+            config, acl, stored, time.time, is_rewritten=MARK in text, checksum=checksum_in(text)
+        )
         self._is_informed = False  # this member has fetched the changes made while it was down
         self._joined_in = 0  # the first exchange round after this member got a role, or 0
         self._changes = 0  # the number of changes in flight
         self._stored: tuple[Path, object] | None = None
         self._store_error = ""
+        self._claims = Claims(time.monotonic)
         self._tasks = Tasks()
         self._on_change: Callable[[], None] = lambda: None
         self.fields: list[tuple[str, str]] = [(FIELD, "syncing")]
@@ -134,7 +144,9 @@ class Sharing:
 
     def _connect(self, queries: Queries, receive: Callable[[Entries], Awaitable[None]]) -> None:
         group, self._queries = self._config["sentinel-group"], queries
-        self.peers = Peers(self.state, queries, group, receive, lambda: self._changes > 0)
+        self.peers = Peers(
+            self.state, self._claims, queries, group, receive, lambda: self._changes > 0
+        )
         self.peers.set_addresses(endpoints_of(self._config["sentinel-servers"]))
 
     def attach(
@@ -336,6 +348,41 @@ class Sharing:
         return (not self._store_error) + sum(one.stored >= round for one in self._members)
 
     @asynccontextmanager
+    async def _turn(
+        self, is_enough: Callable[[int], bool], seconds: float | None
+    ) -> AsyncIterator[int]:
+        """Fetch the other servers' changes, and keep them from making more. Yield the sync round.
+
+        Raises CommandError if others keep changing things for `seconds`. With None, only fetch.
+        """
+        claims, command, started = self._claims, object(), time.monotonic()
+        number, is_first = self.state.ledger.highest, seconds is not None
+        try:
+            while True:
+                if is_first:
+                    claims.claim(command, number)
+                with command_waits():
+                    round = await self.peers.run_round(is_enough)
+                rivals = claims.rivals(one.claims for one in self._members if one.answered >= round)
+                if (
+                    seconds is None
+                    or not is_enough(round)
+                    or (claims.holds(command) and not rivals)
+                ):
+                    break
+                if time.monotonic() > started + seconds:
+                    raise CommandError(BUSY)
+                if not (is_first := all((number, claims.id) < one for one in rivals)):
+                    claims.release(command)
+                with command_waits():
+                    await asyncio.sleep(TURN_POLL_SECONDS)
+            yield round
+        finally:
+            claims.release(command)
+            if seconds is not None:
+                self.peers.begin_round()
+
+    @asynccontextmanager
     async def change(
         self,
         client: Mapping[str, Any],  # the caller's "id" and, to check its login, its "user"
@@ -353,34 +400,38 @@ class Sharing:
         before, was_informed = state.facets(user), self._is_informed
         is_override = bool(settings) and scopes.OVERRIDES.issuperset(settings)
         needs_quorum = partial(self._needs_quorum, is_script)
-        with command_waits():
-            round = await peers.run_round(lambda at: not needs_quorum() or self._is_current(at))
-        after = state.facets(user)
-        if users.loses_access(before, after) or (before != after and not was_informed):
-            raise CommandError(REVOKED)
-        is_strict = needs_quorum()
-        if not is_override and (refusal := self._refusal(round, is_strict)):
-            raise CommandError(refusal)
-        is_cut_off = not self._is_current(round) if is_strict else not self._answers(round)
-        state.commit_edits()
-        login, was_valid, stamp = state.login, state.accepts(state.login), state.ledger.highest
-        self._changes += 1
-        try:
-            yield
-            if not (is_cut_off and is_override):
-                state.record_settings(settings)
-            with command_waits():
-                if was_valid and state.login == login and not state.accepts(login):
-                    await self._replace_login(passwords)
-                if state.login != login or not was_valid or set(settings) & set(scopes.LOGIN):
-                    state.record_login()
-                await self._applier.close_revoked_sessions(caller)
-                await self._apply(caller)
-                await self._store()
-                is_strict &= not is_cut_off
-                round = await peers.run_round(lambda at: not is_strict or self._copies(at) > 1)
-        finally:
-            self._changes -= 1
+        seconds = EXEC_TURN_SECONDS_MAX if client.get("exec") else TURN_SECONDS_MAX
+        # Scripts and overrides replace whole entries, so they cannot lose another change.
+        async with self._turn(
+            lambda at: not needs_quorum() or self._is_current(at),
+            None if is_script or is_override else seconds,
+        ) as round:
+            after = state.facets(user)
+            if users.loses_access(before, after) or (before != after and not was_informed):
+                raise CommandError(REVOKED)
+            is_strict = needs_quorum()
+            if not is_override and (refusal := self._refusal(round, is_strict)):
+                raise CommandError(refusal)
+            is_cut_off = not self._is_current(round) if is_strict else not self._answers(round)
+            state.commit_edits()
+            login, was_valid, stamp = state.login, state.accepts(state.login), state.ledger.highest
+            self._changes += 1
+            try:
+                yield
+                if not (is_cut_off and is_override):
+                    state.record_settings(settings)
+                with command_waits():
+                    if was_valid and state.login == login and not state.accepts(login):
+                        await self._replace_login(passwords)
+                    if state.login != login or not was_valid or set(settings) & set(scopes.LOGIN):
+                        state.record_login()
+                    await self._applier.close_revoked_sessions(caller)
+                    await self._apply(caller)
+                    await self._store()
+                    is_strict &= not is_cut_off
+                    round = await peers.run_round(lambda at: not is_strict or self._copies(at) > 1)
+            finally:
+                self._changes -= 1
         if self._copies(round) < 2:
             if is_strict and needs_quorum():
                 raise CommandError(UNCONFIRMED)
@@ -479,9 +530,12 @@ class Sharing:
         try:
             request = dict(json.loads(data))
             entries = parse_entries(request.get("entries", {}))
+            claims = parse_claims(request.get("claims", {}))
             reply["entries"] = state.ledger.select(request.get("wants", ()))
         except (RecursionError, TypeError, ValueError):
             raise CommandError(MALFORMED) from None
+        for server, number in claims.items():
+            self._claims.note(server, number)
         is_trusted = not (entries and self._is_unverified)
         if is_trusted:
             with command_waits():
@@ -497,6 +551,7 @@ class Sharing:
             reply["view"] = view
         reply["is_primary"] = self._replication.primary is None and self._is_informed
         reply["link"] = self._replication.replicator.status.link.local_address
+        reply["claims"] = self._claims.known()
         reply["is_changing"] = self._changes > 0
         reply["is_stored"] = is_trusted and not self._store_error
         return json.dumps(reply).encode()
@@ -543,7 +598,7 @@ class Sharing:
 
     async def _store(self) -> None:
         state, path, files = self.state, self._path, self.state.record
-        views = files.at_start, files.current, files.writing, files.as_of
+        views = files.at_start, files.current, files.writing, files.as_of, files.checksum
         version = path, (state.ledger.digest, views)
         if version == self._stored:
             return
@@ -558,11 +613,11 @@ class Sharing:
             self._stored, self._store_error = version, ""
 
 
-def _has_mark(config: Config) -> bool:
+def _config_text(config: Config) -> str:
     try:
-        return bool(config.file) and MARK.encode() in Path(config.file).read_bytes()
+        return text_of(Path(config.file).read_bytes()) if config.file else ""
     except OSError:
-        return False
+        return ""
 
 
 async def _resolve_blocking(deadline: float, host: str) -> str:

@@ -64,6 +64,10 @@ class SharedState:
     It also detects edits that an operator made to the config and ACL files while the server was
     down. They apply to this server at once, but reach the group only through `commit_edits`. So an
     edit that keeps this server from joining the group does not spread.
+
+    The files also differ from the stored record if either was restored from an older copy. So an
+    edit is dated to the record's last change, and loses to whatever the group has changed since.
+    And a config file that is just as some CONFIG REWRITE left it has no edits.
     """
 
     def __init__(
@@ -74,16 +78,19 @@ class SharedState:
         clock: Callable[[], float],
         *,
         is_rewritten: bool = False,  # CONFIG REWRITE produced the config file
+        checksum: str = "",  # and left this in it
     ) -> None:
         self._config = config
         self._acl = acl
         self.ledger = Ledger(clock, stored.entries if stored else {})
         self.due = Due()
-        self._files = self._file_view()
+        self._files, self._checksum = self._file_view(), checksum
         self._edits = self._find_edits(stored, is_rewritten) if stored else set()
         self._original = stored.at_start if stored and is_rewritten else self._files
         as_of = stored.as_of if stored else WEAK
         self.record = stored if stored and self._edits else self._new_record(as_of)
+        if self._edits:
+            self.record.edited_at = self.record.edited_at or self.ledger.highest + 1
         self._hinted: list[Login] = []
         self._definitions = acl.definitions()  # the ACL users as last recorded or applied
         self._adopted: Entries = {}
@@ -97,7 +104,8 @@ class SharedState:
     # The config and ACL files
 
     def _new_record(self, as_of: int) -> Record:
-        return Record(monitors_of(self._config), {}, self._original, self._files, None, as_of)
+        monitors = monitors_of(self._config)
+        return Record(monitors, {}, self._original, self._files, None, as_of, 0, self._checksum)
 
     def _users_in_files(self) -> set[str]:
         return set(users.by_user([*self._files.items(), *self.record.at_start.items()]))
@@ -105,9 +113,19 @@ class SharedState:
     def _file_view(self) -> View:
         return _view_of(self._config.loaded, self._acl.loaded)
 
+    def _is_in_acl_file(self, key: str) -> bool:
+        return key.startswith(USER) and bool(self._config["aclfile"])
+
+    def _checksum_of(self, view: View) -> str:
+        return fingerprint({key: x for key, x in view.items() if not self._is_in_acl_file(key)})
+
     def _find_edits(self, stored: Record, is_rewritten: bool) -> set[str]:
+        # With the checksum that the record knows, an earlier edit may have been reverted.
+        is_untouched = stored.checksum != self._checksum == self._checksum_of(self._files)
+
         def is_edited(key: str) -> bool:
-            is_kept = self._config["aclfile"] if key.startswith(USER) else False
+            if not (is_kept := self._is_in_acl_file(key)) and is_untouched:
+                return False
             # Unless CONFIG REWRITE produced the file, a deployment tool may have restored its
             # original contents. That does not count as an edit.
             at_start = None if is_kept or is_rewritten else stored.at_start
@@ -116,14 +134,19 @@ class SharedState:
 
         return set(filter(is_edited, self._files.keys() | stored.current.keys()))
 
-    def _write_edits(self, ledger: Ledger) -> list[str]:
-        """Copy an operator's edits of the config and ACL files to `ledger`, the group's shared map.
+    def _outdated_edits(self) -> set[str]:
+        entries, date = self.ledger.entries, self.record.edited_at
+        return {key for key in self._edits if key in entries and entries[key].stamp >= date}
+
+    def _write_edits(self, target: Ledger) -> list[str]:
+        """Copy an operator's edits of the config and ACL files to `target`, the group's shared map.
 
         A password edit is ignored if it would restore a revoked password or make a user
         passwordless. Return the names of those users.
         """
+        ledger, date = target.copy(), self.record.edited_at
         known, ignored, edits = users.users_in(ledger), [], []
-        for key in sorted(self._edits):
+        for key in sorted(self._edits - self._outdated_edits()):
             # If another member had the same edit first, repeating it would undo later changes.
             value = fingerprint(self._files.get(key))
             stamp, last = ledger.entries.get(EDIT + key, (WEAK, ""))
@@ -141,7 +164,12 @@ class SharedState:
                 ledger.put(key, self._files.get(key, DEFAULTS[name]))
             elif key.startswith(LOGIN) and key in self._files:
                 ledger.put(key, self._files[key])
-        ledger.trim()
+        target.merge(
+            {
+                key: one if key.startswith(EDIT) else Entry(min(one.stamp, date), one.value)
+                for key, one in ledger.entries.items() - target.entries.items()
+            }
+        )
         return ignored
 
     @property
@@ -161,7 +189,15 @@ class SharedState:
         """
         if not self.has_edits:
             return
-        logger.info("Sharing the edits to the config files with the group: %s", labels(self._edits))
+        outdated, entries = self._outdated_edits(), self.ledger.entries
+        if lost := [key for key in outdated if entries[key].value != self._files.get(key)]:
+            logger.warning(
+                "Ignoring the config files' values of %s: the group has changed them since this "
+                "server's data directory was last in use",
+                labels(lost),
+            )
+        if fresh := self._edits - outdated:
+            logger.info("Sharing the edits to the config files with the group: %s", labels(fresh))
         for name in self._write_edits(self.ledger):
             logger.warning(
                 "Ignoring the edited passwords of ACL user %r: a file cannot restore a revoked "
@@ -183,9 +219,16 @@ class SharedState:
         self.commit_edits()
         if self._edits:  # edits that cannot be shared stay local to this member
             self._end_edits()
-        config = self._config
-        values = {name: config.requested(name) for name in scopes.SHARED}
-        self.record.writing = _view_of(values, self._acl.definitions())
+        self.record.writing = self._running_view()
+
+    def _running_view(self) -> View:
+        values = {name: self._config.requested(name) for name in scopes.SHARED}
+        return _view_of(values, self._acl.definitions())
+
+    def sign_rewrite(self) -> str:
+        """Return the checksum for a config file that has the values now in effect."""
+        self._checksum = self.record.checksum = self._checksum_of(self._running_view())
+        return self._checksum
 
     def note_files(self) -> None:
         """Record the current contents of the config and ACL files, to detect later edits.
