@@ -5,6 +5,7 @@ from typing import final
 class Confirmations:
     clock: Callable[[], int] | None
     replicas: int
+    window: int
     def now_us(self) -> int: ...
     @property
     def written(self) -> int: ...

@@ -4,7 +4,10 @@ cimport cython
 from libc.stdint cimport int64_t
 from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 
-from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely
+from protocol.native cimport clock_ns, likely
+
+cdef extern from "<time.h>":
+    const int CLOCK_BOOTTIME    # unlike CLOCK_MONOTONIC, it runs while the machine is suspended
 
 
 @cython.final
@@ -24,7 +27,7 @@ cdef class Confirmations:
 
     cpdef int64_t now_us(self) except -1:
         if likely(self.clock is None):
-            return clock_ns(CLOCK_MONOTONIC) // 1000
+            return clock_ns(CLOCK_BOOTTIME) // 1000
         return self.clock()
 
     @property
@@ -46,6 +49,14 @@ cdef class Confirmations:
     @replicas.setter
     def replicas(self, int64_t count):
         word_swap(&self.words.replicas, count)
+
+    @property
+    def window(self):
+        return word_load(&self.words.window)
+
+    @window.setter
+    def window(self, int64_t size):
+        word_swap(&self.words.window, size)
 
     def start_counting(self):
         word_swap(&self.words.is_counting, True)

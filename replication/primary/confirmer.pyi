@@ -42,7 +42,10 @@ class Confirmer:
         """Stop the workers from serving data until a replica has acknowledged a new GETACK."""
 
     def history_changed(self) -> None: ...
-    def acknowledged(self) -> None:
+    def confirmed_offset(self) -> int | None:
+        """Return the offset up to which a replica has the stream, or None without a lease."""
+
+    def acknowledged(self, replica: Replica) -> None:
         """Handle a replica's REPLCONF ACK: release the replies and WAIT calls that it satisfies."""
 
     def advance(self) -> None:

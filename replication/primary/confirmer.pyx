@@ -1,11 +1,18 @@
 """The replicator's part in min-sync-replicas; see actors/ipc/confirmations.
 
 One confirmation is in flight at a time, and covers all writes that were made before it began. Every
-piece of the stream ends with GETACK, so a replica acknowledges as soon as it has applied it.
+piece of the stream ends with GETACK, so a replica acknowledges as soon as it has applied it. If
+that takes long, its *receipts* (replication/replica/acks) confirm what it has received.
 
 A confirmation also renews the *lease*, without which no data is served. It counts from when the
 acknowledged GETACK was sent, because an acknowledgement can be delayed for any time.
+
+A GETACK can be stuck behind a large write, and none is sent while the stream is frozen. Receipts
+then extend the lease. Each has the time of the replica's last input, from which an election counts.
+That is by the replica's clock, so only the time between two receipts is used.
 """
+
+from replication.replica.framing import HEARTBEAT
 
 cimport cython
 from libc.stdint cimport int64_t
@@ -14,12 +21,17 @@ from actors.ipc.confirmations cimport Confirmations, word_add, word_load
 from replication.primary.connection cimport Replica
 
 cdef int64_t RENEWALS = 4       # of the lease per sync-replicas-timeout, without writes
+cdef int64_t DRIFT = 1000       # two clocks' rates differ by less than one part in so many
+# The window adapts, so that a confirmation takes up to one part in so many of the timeout.
+cdef int64_t WINDOWS = 16
+cdef int64_t WINDOW_BYTES_MIN = 256 << 10, WINDOW_BYTES_MAX = 16 << 20
 
 
 cdef struct Mark:               # a replica that acknowledges `offset` has `written` writes
     int64_t written
     int64_t offset
     int64_t time_us             # that replica was still following after this time
+    int64_t begun_us
 
 
 @cython.final
@@ -30,6 +42,7 @@ cdef class Confirmer:
     cdef public object counts_all, is_member, poller
     cdef readonly bint is_on
     cdef int64_t on_until_us, timeout_us, leased_us
+    cdef int64_t leased_offset  # of the last confirmation; -1: none since `restart`
     cdef int64_t marked_us      # `asked_us` at the last mark
     cdef list members           # the replicas whose acknowledgements count
     cdef list stand_ins         # the others, while `counts_all`
@@ -45,9 +58,9 @@ cdef class Confirmer:
         self.is_changing, self.is_frozen = is_changing, is_frozen
         self.on_drained, self.take_waiting = self._drained, (<object>board).take_waiting
         self.counts_all, self.is_member = bool, lambda replica: True
-        self.marked_us = -1
+        self.marked_us = self.leased_offset = -1
         self.members, self.stand_ins = [], []
-        board.replicas = 0
+        board.replicas, board.window = 0, WINDOW_BYTES_MIN
         waits.clock, waits.on_nudge = (<object>board).now_us, self._nudged
 
     def refresh(self):
@@ -78,6 +91,9 @@ cdef class Confirmer:
             count += one.acked >= 0
             if self.is_on and one.acked >= 0 and self.poller is not None:
                 one.read_directly(self.poller)
+            is_idle = one.input_us and one.acked == self.history.offset
+            if self.is_on and is_idle and self.is_frozen():
+                one.send(HEARTBEAT)
         if not (self.is_on and count and self.replicas.fastest in voters):
             self.replicas.fastest = None
         if count != board.replicas:
@@ -87,6 +103,7 @@ cdef class Confirmer:
 
     def restart(self):
         self.has_mark, self.marked_us, self.has_asked = False, -1, False
+        self.leased_offset, self.leased_us = -1, 0
         self.board.revoke_lease()
         self.waits.wake_holders(None)
 
@@ -95,15 +112,48 @@ cdef class Confirmer:
             self.board.end_generation()
         self.restart()
 
-    def acknowledged(self):
+    def confirmed_offset(self):
+        return self.leased_offset if self.leased_offset >= 0 and self.board.has_lease else None
+
+    def acknowledged(self, Replica replica not None):
         if len(self.members) + len(self.stand_ins) != word_load(&self.board.words.replicas):
             self.refresh()      # it may be a replica's first
         if self.has_mark:
             self.advance()
-        elif self.is_frozen() and self._voter_with(self.waits.asked_offset) is not None:
-            self.waits.asked_us = self.board.now_us()   # no GETACK can be sent
-            self.advance()
+        if replica.input_us != replica.seen_input_us:
+            self._take_receipt(replica)
         self.waits.recount()
+
+    cdef _take_receipt(self, Replica one):
+        cdef int64_t now_us = self.board.now_us(), elapsed_us = one.input_us - one.seen_input_us
+        if one.heard_us:
+            one.heard_us = min(one.heard_us + elapsed_us - elapsed_us // DRIFT, now_us)
+        one.seen_input_us = one.input_us
+        if one.received >= self.waits.asked_offset:
+            one.probe_offset, one.probe_us = self.waits.asked_offset, self.waits.asked_us
+        if one.received >= one.probe_offset:
+            one.heard_us = max(one.heard_us, one.probe_us)
+            one.probe_offset, one.probe_us = self.history.offset + 1, now_us
+        is_voter = one in self.members or (one in self.stand_ins and self.counts_all())
+        is_needed = self.has_mark or (self.is_frozen() and not self.is_draining)
+        if is_voter and is_needed and self.leased_offset >= 0 and self._is_whole():
+            self._confirm(word_load(&self.board.words.confirmed), one.heard_us)
+
+    cdef _confirm(self, int64_t written, int64_t heard_us):
+        cdef bint had_lease = self.board.now_us() < word_load(&self.board.words.lease_us)
+        self.leased_us = max(self.leased_us, heard_us)
+        self.board.confirm(written, self.leased_us + self.timeout_us)
+        self.waits.wake_holders(self.take_waiting if had_lease else None)
+
+    cdef _adapt_window(self):
+        cdef int64_t window = word_load(&self.board.words.window)
+        if self.mark.written - word_load(&self.board.words.confirmed) < window // 2:
+            return
+        cdef int64_t taken_us = self.board.now_us() - self.mark.begun_us
+        if taken_us > self.timeout_us // WINDOWS:
+            self.board.window = max(window // 2, WINDOW_BYTES_MIN)
+        elif taken_us < self.timeout_us // WINDOWS // 2:
+            self.board.window = min(window + window // 2, WINDOW_BYTES_MAX)
 
     cdef bint _is_whole(self) except -1:
         """Whether this is a primary whose history covers its dataset."""
@@ -114,10 +164,10 @@ cdef class Confirmer:
     cdef Replica _voter_with(self, int64_t offset):
         cdef Replica one
         for one in self.members:
-            if one.acked >= offset:
+            if one.received >= offset:
                 return one
         for one in self.stand_ins:
-            if one.acked >= offset and self.counts_all():
+            if one.received >= offset and self.counts_all():
                 return one
         return None
 
@@ -138,11 +188,10 @@ cdef class Confirmer:
         cdef Replica voter = self._voter_with(self.mark.offset)
         if voter is None or not self._is_whole():
             return False
-        cdef bint had_lease = self.board.now_us() < word_load(&self.board.words.lease_us)
         self.replicas.fastest = voter
-        self.has_mark, self.leased_us = False, self.mark.time_us
-        self.board.confirm(self.mark.written, self.mark.time_us + self.timeout_us)
-        self.waits.wake_holders(self.take_waiting if had_lease else None)
+        self.has_mark, self.leased_offset = False, self.mark.offset
+        self._adapt_window()
+        self._confirm(self.mark.written, max(self.mark.time_us, voter.heard_us))
         return True
 
     cdef inline int64_t _written(self) noexcept:
@@ -168,6 +217,7 @@ cdef class Confirmer:
             if self._written() == confirmed:    # else that write may have missed the request
                 return False
         self.is_draining, self.mark.written, self.mark.time_us = True, self._written(), now_us
+        self.mark.begun_us = now_us
         collector.after_drain(self.on_drained)
         if self.is_draining:
             self._nudged()

@@ -17,6 +17,13 @@ cdef class Replica:
     cdef bint streams
     cdef public object cursor           # the offset sent so far; None: it needs no backlog
     cdef int64_t acked, fsynced
+    # For replication/primary/confirmer:
+    cdef readonly int64_t received      # at least `acked`; it will apply this much
+    cdef int64_t input_us               # by its clock, its last input; 0: it sends no receipts
+    cdef int64_t seen_input_us          # the same, as of `heard_us`
+    cdef int64_t heard_us               # by our clock, it has had input since; 0: unknown
+    cdef int64_t probe_offset, probe_us     # the stream reached this offset after this time
+    cdef readonly double receipt_at
     cdef readonly double connected_at
     cdef double acked_at
     cdef readonly object full_since     # when the socket took no more, or None

@@ -43,7 +43,7 @@ cdef class Replica:
         self._worker = worker
         self._scanner = Scanner(bulk_bytes_max=COMMAND_BYTES_MAX)
         self.state = "wait_bgsave"
-        self.acked = self.fsynced = -1
+        self.acked = self.fsynced = self.received = -1
         self.connected_at = self.acked_at = time.monotonic()
 
     @property
@@ -214,11 +214,15 @@ cdef class Replica:
                 self.acked = max(self.acked, parse_offset(args[2]))
                 if has_word(args, 3, b"fack") and len(args) > 4:
                     self.fsynced = max(self.fsynced, parse_offset(args[4]))
+                elif has_word(args, 3, b"received") and len(args) > 6:
+                    self.received = max(self.received, parse_offset(args[4]))
+                    self.input_us, self.receipt_at = max(parse_offset(args[6]), 0), self.acked_at
+                self.received = max(self.received, self.acked)
             elif has_word(args, 3, b"stored") and len(args) > 4:
                 self._owner.record_backup(self, parse_offset(args[2]), parse_offset(args[4]))
             if not self.streams and not self.closed and self.state == "online":
                 self.put_online(awaits_ack=False)
-            self._owner.on_ack()
+            self._owner.on_ack(self)
         elif not (is_replconf and has_word(args, 1, b"getack")):
             self._reject_command(args)
         return 0

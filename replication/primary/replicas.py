@@ -59,7 +59,9 @@ class Replicas:
         # Called while writes are paused. Waits until the offset covers every write so far.
         self._settle = settle
         self._on_change = on_change  # called when a replica comes or goes, or a full sync ends
-        self.on_ack: Callable[[], None] = on_change  # called for each REPLCONF ACK
+        self.on_ack: Callable[[Replica], None] = lambda _: on_change()  # for each REPLCONF ACK
+        # With min-sync-replicas, clients wait for the stream after this offset. Otherwise None.
+        self.confirmed_offset: Callable[[], int | None] = lambda: None
         self._untrimmed_bytes = 0
         self.stats = SyncStats()
         self.is_chained = False  # this server is itself a replica, and passes its stream on
@@ -100,6 +102,9 @@ class Replicas:
         lag_max: int = self._settings["min-replicas-max-lag"]
         if replica.acked_offset < 0:  # no ACK yet, so it is still loading; Redis counts it
             return replica.lag_seconds <= lag_max and not self._settings["sentinel-group"]
+        confirmed, is_receiving = self.confirmed_offset(), time.monotonic() - replica.receipt_at < 1
+        if confirmed is not None and is_receiving and replica.received >= confirmed:
+            return True  # it lacks no write that a client knows of
         return max(replica.lag_seconds, int(self._lag.seconds(replica.acked_offset))) <= lag_max
 
     @property
@@ -363,6 +368,8 @@ class Replicas:
     def _enforce_limit(self, replica: Replica) -> None:
         _, soft, seconds = self._settings["client-output-buffer-limit"][REPLICA_CLASS]
         pending, now = replica.pending_bytes, time.monotonic()
+        if (confirmed := self.confirmed_offset()) is not None:  # flow control limits the rest
+            pending -= self.history.offset - confirmed
         replica.over_soft_since = (replica.over_soft_since or now) if 0 < soft <= pending else None
         if 0 < self._hard_limit() <= pending or now - (replica.over_soft_since or now) > seconds:
             self._drop_over_limit(replica)

@@ -101,6 +101,7 @@ class Replicator(Worker):
             is_frozen=lambda: self.waits.is_frozen or self.clients.mode == EXCLUSIVE,
         )
         self.replicas.on_ack = self.confirmer.acknowledged
+        self.replicas.confirmed_offset = self.confirmer.confirmed_offset
         self._recognized: set[int] = set()  # replicas' client IDs; see orders.Recognize
         self.confirmer.is_member = self._is_member
         self.confirmer.counts_all = boot.health.has_old_members

@@ -1,11 +1,21 @@
-"""Tells the primary how much of its stream is applied (WAIT) and fsynced (WAITAOF)."""
+"""Tells the primary how much of its stream is applied (WAIT) and fsynced (WAITAOF).
+
+With min-sync-replicas, a replica also sends *receipts*, which other servers take for plain ACKs:
+
+    REPLCONF ACK applied RECEIVED offset AT microseconds
+
+A receipt promises to apply the commands up to that offset before the next election, and says when
+the last input arrived. So a slow command or a large write does not make the replica look dead.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from protocol.requests import encode
 from replication.replica.errors import LinkError
 from replication.replica.loading import ask_router
 
@@ -13,10 +23,13 @@ if TYPE_CHECKING:
     from actors.ipc.health import Health
     from replication.history import History
     from replication.replica.connection import Connection
+    from replication.status import LinkStatus
     from router.worker.host import Host
 
 ACK: Final = b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$%d\r\n%b\r\n"
 ACK_AND_FACK: Final = b"*5" + ACK[2:] + b"$4\r\nFACK\r\n$%d\r\n%b\r\n"
+LATE_CALLS: Final = 8
+"""Input is promised if it is still not applied after so many calls of `send_receipt`."""
 
 
 class Acks:
@@ -36,6 +49,9 @@ class Acks:
         # The offset to fsync up to. A full sync is fsynced under every appendfsync policy.
         self._wanted = history.offset
         self._sent_ahead = -1
+        self._read = deque([-1], LATE_CALLS)  # the offset received, at each `send_receipt`
+        self._receipt_io = 0.0  # `last_io` in the last receipt
+        self.promised = -1  # the highest offset in a receipt or an early ACK
         self._fsync: asyncio.Task[None] | None = None
 
     def send(self, *, periodic: bool = False) -> None:
@@ -64,15 +80,33 @@ class Acks:
         # in an election this server waits for them before it reports its offset.
         if self._host.settings.get("min-sync-replicas") and self._may_send:
             self._sent_ahead, digits = offset, b"%d" % offset
+            self._connection.acked_offset, self.promised = offset, max(self.promised, offset)
             self._connection.send(ACK % (len(digits), digits))
+
+    def send_receipt(self, status: LinkStatus) -> None:
+        """Send a receipt if there is anything new. Call it regularly, while input is applied."""
+        # Promise only if applying is slow, because a promise that is broken costs a full sync.
+        is_late = len(self._read) == LATE_CALLS and self._history.offset < self._read[0]
+        self._read.append(status.read_offset)
+        offset = status.read_offset if is_late else self._history.offset
+        is_new = status.last_io != self._receipt_io or offset > self.promised
+        if is_new and self._may_send and not self._connection.failure:
+            self._receipt_io, self.promised = status.last_io, max(self.promised, offset)
+            at_us = int(status.last_io * 1e6)
+            words = b"REPLCONF ACK %b RECEIVED %d AT %d" % (self._applied(), offset, at_us)
+            self._connection.send(encode(words.split()))
+
+    def _applied(self) -> bytes:
+        self._connection.acked_offset = max(self._history.offset, self._sent_ahead)
+        return b"%d" % self._history.offset
 
     @property
     def is_ahead(self) -> bool:
         """Whether this replica has acknowledged commands that it has not applied yet.
 
-        See `send_ahead` for when that happens.
+        See `send_ahead` and `send_receipt` for when that happens.
         """
-        return self._history.resumable and self._sent_ahead > self._history.offset
+        return self._history.resumable and self.promised > self._history.offset
 
     @property
     def _may_send(self) -> bool:
@@ -81,7 +115,7 @@ class Acks:
     def _send(self) -> None:
         if not self._may_send:
             return
-        offset = b"%d" % self._history.offset
+        offset = self._applied()
         if self._fsynced >= 0 and self._host.settings["appendonly"]:
             fsynced = b"%d" % self._fsynced
             self._connection.send(ACK_AND_FACK % (len(offset), offset, len(fsynced), fsynced))

@@ -10,7 +10,7 @@ from functools import partial
 from actors.system.redaction import redacted
 from protocol.knobs import knob
 from replication.replica.cluster_commands import NOTICES
-from replication.replica.errors import BadData, LinkError, PartlyApplied, printable
+from replication.replica.errors import BadData, LinkError, PartlyApplied, TooLarge, printable
 from replication.replica.loading import ask_router
 from replication.replica.parts import APPLIED
 from replication.replica.rounds import (
@@ -65,6 +65,7 @@ cdef class Applier:
     """
 
     cdef public object on_handover
+    cdef readonly bint is_drained   # it has applied every whole command of a closed connection
 
     cdef object _host, _history, _status, _connection, _acknowledge
     cdef object _dispatcher, _routing, _ranges, _splitter
@@ -110,6 +111,10 @@ cdef class Applier:
             self._session.closed_by_driver()
             if self._running is None:   # reference cycles keep the rest until the next collection
                 self._splitter.clear()
+
+    @property
+    def is_working(self):
+        return not self._stopped.done() and (self._running is not None or self._may_start())
 
     async def between_rounds(self):
         if self._running is not None:
@@ -173,6 +178,7 @@ cdef class Applier:
                     raise NotStarted
                 if (round := self._split()) is not None:
                     return round
+            self.is_drained = bool(connection.failure) and not connection.unread_bytes
             if not (data := connection.take()):
                 return None
             splitter.feed(data)
@@ -285,6 +291,8 @@ cdef class Applier:
 
     def _stop(self, error):
         self._is_torn |= isinstance(error, PartlyApplied)
+        if isinstance(error, TooLarge):
+            self._history.invalidate()
         if not self._stopped.done():
             self._stopped.set_exception(error)
 

@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 
 from protocol.knobs import knob
 from replication.replica.errors import LinkError
+from replication.replica.framing import HEARTBEAT
 from replication.status import LinkStatus
 from sessions.host.direct_input import DirectInput
 from sessions.net.poller import Poller
@@ -50,6 +51,7 @@ class Connection(asyncio.Protocol):
         self._direct_input: DirectInput | None = None
         self._waiting_since: float | None = None
         self.unread_bytes = 0
+        self.acked_offset = -1  # the highest that this connection has acknowledged
         self.failure = ""
 
     async def open(self, address: tuple[str, int], settings: Mapping[str, Any]) -> None:
@@ -99,7 +101,10 @@ class Connection(asyncio.Protocol):
             self._direct_input = None
 
     def data_received(self, data: bytes) -> None:
-        self._chunks.append(data)
+        if self._status.read_offset == self.acked_offset:
+            data = data.lstrip(HEARTBEAT)
+        if data:
+            self._chunks.append(data)
         self.unread_bytes += len(data)
         self._status.input_bytes += len(data)
         self._status.last_io = time.monotonic()

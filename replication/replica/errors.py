@@ -14,6 +14,10 @@ class LinkError(Exception):
     """A possibly temporary failure of the link to the primary. The replica reconnects."""
 
 
+class TooLarge(LinkError):
+    """A command or transaction is too large to buffer. A full sync gets past it."""
+
+
 class BadData(LinkError):
     """The primary sent something corrupt or unsupported. Reconnecting would only repeat it."""
 

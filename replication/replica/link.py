@@ -29,6 +29,10 @@ if TYPE_CHECKING:
 TICK_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 1.0
 RECONNECT_SECONDS: Final = 0.1
+RECEIPT_SECONDS: Final = 0.025
+POLL_SECONDS: Final = 0.005
+BLOCKED_SECONDS_MAX: Final = 1.0
+"""How long `stop` waits for promised input that cannot be applied, as during a pause."""
 FIRST_ACKS_SECONDS: Final = 0.01
 """The first interval between ACKs after a sync, which then doubles.
 
@@ -66,6 +70,7 @@ class PrimaryLink:
         self._address = address
         self._failover = failover
         self._was_primary = was_primary
+        self._is_stopping = False
         self._on_change = on_change
         self._relay_id = os.urandom(8).hex()
         self.status = LinkStatus(read_offset=history.offset)
@@ -82,9 +87,15 @@ class PrimaryLink:
     async def stop(self) -> None:
         """Stop replicating, once the current batch of commands or RDB load has finished.
 
-        Input that has not been applied is dropped.
+        Input that has not been applied is dropped, unless a receipt has promised it.
         """
         self._connection.close()
+        self._is_stopping, patience = True, BLOCKED_SECONDS_MAX
+        while self._applier and self._acks and self._acks.is_ahead and patience > 0:
+            offset = self._history.offset
+            await self._applier.between_rounds()
+            await asyncio.sleep(POLL_SECONDS)
+            patience -= POLL_SECONDS if self._history.offset == offset else 0
         if self._task is not None:
             if not self._task.cancelling():
                 self._task.cancel()
@@ -134,6 +145,8 @@ class PrimaryLink:
             except Exception:
                 status.error = "Internal error, check the server log"
                 logger.exception("The link to the master failed")
+            if self._is_stopping:
+                return
             was_up = status.state == "connected"
             if was_up:
                 status.down_since = time.monotonic()
@@ -175,7 +188,8 @@ class PrimaryLink:
             connection.close()
             # Commands that were acknowledged early may not have run, for example on a busy shard.
             # An election must not trust this replica's position then.
-            if self._acks is not None and self._acks.is_ahead:
+            is_drained = self._applier is None or self._applier.is_drained
+            if self._acks is not None and self._acks.is_ahead and not is_drained:
                 self._history.invalidate()
             self._applier = self._acks = None
             if self._timer is not None:
@@ -240,7 +254,17 @@ class PrimaryLink:
         status.error, status.down_since = "", None
         self._set_state("connected")
         self._tick(FIRST_ACKS_SECONDS)
+        self._send_receipts(self._applier, self._acks)
         await self._applier.run()
+
+    def _send_receipts(self, applier: Applier, acks: Acks) -> None:
+        if applier is not self._applier:
+            return
+        is_on = self._host.settings.get("min-sync-replicas")
+        if is_on and applier.is_working:
+            acks.send_receipt(self.status)
+        delay = RECEIPT_SECONDS if is_on else TICK_SECONDS
+        self._host.loop.call_later(delay, self._send_receipts, applier, acks)
 
     def _tick(self, delay: float) -> None:
         """Check repl-timeout, send the primary a keepalive, and run again in `delay` seconds.

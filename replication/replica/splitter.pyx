@@ -15,10 +15,10 @@ A large round is consumed as soon as it holds its locks, so that its input is fr
 shards make their copies.
 """
 
-from replication.replica.errors import BadData, printable
+from replication.replica.errors import BadData, TooLarge, printable
 
 cimport cython
-from libc.stdint cimport SIZE_MAX, int32_t, int64_t, uint16_t, uint32_t
+from libc.stdint cimport SIZE_MAX, UINT32_MAX, int32_t, int64_t, uint16_t, uint32_t
 from libc.string cimport memset
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
@@ -35,8 +35,9 @@ from sessions.stats.counts cimport CommandCounts
 from sessions.stats.feed cimport Feed
 from shards.memory.moves cimport MOVE_BYTES_MIN, buffer_discard, moved_to_bytes
 
+UNIT_BYTES_MAX = 1 << 30
+
 cdef enum:
-    UNIT_BYTES_MAX = 1 << 30
     LINE_BYTES_MAX = 64 << 10
     SHAPES = 32                 # per command
 
@@ -76,7 +77,7 @@ cdef class Splitter:
         self.round_bytes = round_bytes
         self.shapes = bytearray(self.table.count * SHAPES)
         scan_init(&self.scanned)
-        self.limits.bulk_bytes_max = UNIT_BYTES_MAX
+        self.limits.bulk_bytes_max = UINT32_MAX     # `split` raises TooLarge before that
         self.limits.inline_bytes_max = LINE_BYTES_MAX
         self.multi_id = self.table.table["MULTI"].id
         self.exec_id = self.table.table["EXEC"].id
@@ -107,7 +108,7 @@ cdef class Splitter:
         self.consumed = 0
 
     def split(self):
-        """The next round; None until a unit is complete. Raises BadData. O(its bytes)"""
+        """The next round; None until a unit is complete. Raises LinkError. O(its bytes)"""
         cdef size_t length = 0
         cdef Round round
         try:
@@ -118,7 +119,8 @@ cdef class Splitter:
             round = self._build(length, &length)
         if length == 0:
             if self.pending > UNIT_BYTES_MAX:
-                raise BadData(f"a command or transaction exceeds {UNIT_BYTES_MAX} bytes")
+                raise TooLarge(f"A command or transaction exceeds {UNIT_BYTES_MAX} bytes, a full "
+                               "sync is needed")
             return None
         observed(length >= self.round_bytes, ROUND_BYTES)
         round.length, round.is_large = length, length >= MOVE_BYTES_MIN

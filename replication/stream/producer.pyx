@@ -69,7 +69,7 @@ cdef inline void publish(Output *output, const Frame *frame, const char *data,
     elif ring.shared.state <= RING_BEHIND:
         spill(output, frame, data, may_move)
     if output.confirmations != NULL:
-        count_write(output.confirmations)
+        count_write(output.confirmations, sizeof(Frame) + frame.length)
     if unlikely(load_acquire(&ring.shared.sleeping)):
         wake(output)
 

@@ -103,7 +103,8 @@ class Holding:
             return
         if not is_primary:
             self._abandon(in_flight=replies.is_on and not replies.is_confirmed)
-        if count := replies.expire(self._timeout_us):
+        # The lease lasts while a replica is receiving, however long a large write takes.
+        if not self._board.has_lease and (count := replies.expire(self._timeout_us)):
             logger.warning("Disconnected %d clients whose replies no replica confirmed", count)
         if not (is_wanted and is_primary):
             replies.turn_off()

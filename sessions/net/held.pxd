@@ -3,6 +3,9 @@
 Replies stay in their sessions' buffers. Before each write, the driver asks how many bytes may go.
 Output is free if it cannot reveal the dataset (sessions/core/exposure) or no write is unconfirmed.
 Otherwise the new bytes become a *stretch* with the current ticket, and later output follows it.
+
+While the stream is congested, a session may send a little input per confirmation. So bulk writers
+are slowed down to the replicas' pace, and other clients, such as sentinels, are not.
 """
 
 from libc.stdint cimport int64_t, uint64_t
@@ -18,6 +21,9 @@ cdef class HeldReplies:
     cdef object dispatcher, on_held, nudge
     cdef dict backlogs                  # by session, while it has stretches or was just released
     cdef object stretches               # of all sessions, oldest first
+    cdef int64_t inputs_after           # the value of `confirmed` since which these two count:
+    cdef int64_t input_bytes            # from all sessions; the shards may not have run it yet
+    cdef dict inputs                    # bytes by session, while the stream is congested
     cdef readonly bint is_on            # if not, only what is already held keeps waiting
     cdef public bint is_watched         # `on_held` has been called
     cdef public size_t session_bytes_max, bytes_max
@@ -29,9 +35,13 @@ cdef class HeldReplies:
     cdef int note_sent(self, Session session, size_t n) except -1
     # Whether its next unsent byte is held.
     cdef bint blocks_output(self, Session session) except -1
+    # Returns `blocks_input` if the stream is congested, and otherwise false.
+    cdef bint note_read(self, Session session, size_t n) except -1
     # Whether to stop reading from it.
     cdef bint blocks_input(self, Session session) except -1
     cdef int forget(self, Session session) except -1
     cdef bint _is_confirmed(self, int64_t ticket) except -1
+    cdef bint _is_congested(self) except -1
+    cdef int _watch(self) except -1
     cdef int _hold(self, Session session, backlog, size_t n, int64_t ticket) except -1
     cdef int _close_until(self, int64_t time_us) except -1

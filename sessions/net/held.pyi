@@ -6,6 +6,7 @@ from sessions.core.dispatcher import Dispatcher
 
 SESSION_HELD_BYTES_MAX: Final[int]
 HELD_BYTES_MAX: Final[int]
+CONGESTED_INPUT_BYTES_MAX: Final[int]
 SENTINEL_CHANNEL: Final[bytes]
 
 @final
@@ -45,7 +46,7 @@ class HeldReplies:
     def turn_on(self) -> None: ...
     def turn_off(self) -> None: ...
     def release(self) -> None:
-        """Release the output whose writes are confirmed. The caller must flush the sessions.
+        """Release the output and input that may go on. The caller must flush the sessions.
 
         If the dataset may have lost writes (its generation has changed), abandon all held output.
         """

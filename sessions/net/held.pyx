@@ -21,6 +21,8 @@ SESSION_HELD_BYTES_MAX = 1 << 20
 """With more held for a client, its input is not read."""
 HELD_BYTES_MAX = 64 << 20
 """With more held in a worker, no input is read from any client that has held output."""
+CONGESTED_INPUT_BYTES_MAX = 8 << 10
+"""While the stream is congested, a client that has sent more waits for the next confirmation."""
 SENTINEL_CHANNEL = b"__sentinel__:hello"
 
 cdef uint8_t PLACE_ADMIN = Place.ADMIN.value
@@ -90,7 +92,7 @@ cdef class HeldReplies:
         self.board, self.words = board, board.words
         self.is_waiting = &board.words.is_waiting[worker]
         self.dispatcher, self.on_held, self.nudge = dispatcher, on_held, nudge
-        self.backlogs = {}
+        self.backlogs, self.inputs = {}, {}
         self.stretches = deque()
         self.session_bytes_max, self.bytes_max = SESSION_HELD_BYTES_MAX, HELD_BYTES_MAX
 
@@ -144,6 +146,9 @@ cdef class HeldReplies:
         own.last.size += n
         own.held += n
         self.bytes += n
+        return self._watch()
+
+    cdef int _watch(self) except -1:
         if word_load(&self.words.wants_nudge) and word_swap(&self.words.wants_nudge, False):
             self.nudge()
         if unlikely(not self.is_watched):
@@ -161,7 +166,27 @@ cdef class HeldReplies:
         cdef Backlog backlog = self.backlogs.get(session)
         return backlog is not None and backlog.released == 0
 
+    cdef bint _is_congested(self) except -1:
+        cdef Words *words = self.words
+        cdef int64_t unconfirmed = word_load(&words.written) - word_load(&words.confirmed)
+        return (0 < word_load(&words.window) < max(unconfirmed, self.input_bytes) and unconfirmed
+                and self.is_on and self.board.now_us() < word_load(&words.lease_us))
+
+    cdef bint note_read(self, Session session, size_t n) except -1:
+        if self.inputs_after != word_load(&self.words.confirmed) and not self.inputs:
+            self.inputs_after, self.input_bytes = word_load(&self.words.confirmed), 0
+        self.input_bytes += n
+        if likely(not self._is_congested()) or session.output_class == CLASS_REPLICA:
+            return False
+        if not self.inputs:
+            word_swap(self.is_waiting, True)
+            self._watch()
+        self.inputs[session] = self.inputs.get(session, 0) + n
+        return self.blocks_input(session)
+
     cdef bint blocks_input(self, Session session) except -1:
+        if self.inputs and self.inputs.get(session, 0) > CONGESTED_INPUT_BYTES_MAX:
+            return True
         cdef Backlog backlog = self.backlogs.get(session)
         return backlog is not None and backlog.held > 0 and (
             backlog.held > self.session_bytes_max or self.bytes > self.bytes_max)
@@ -182,7 +207,7 @@ cdef class HeldReplies:
 
     @property
     def is_empty(self):
-        return not self.stretches
+        return not (self.stretches or self.inputs)
 
     @property
     def is_confirmed(self):
@@ -209,6 +234,14 @@ cdef class HeldReplies:
         cdef int64_t generation = word_load(&self.words.generation), now_us = self.board.now_us()
         cdef Stretch stretch
         cdef Backlog backlog
+        cdef Session session
+        if self.inputs:
+            word_swap(self.is_waiting, True)
+            if self.inputs_after != word_load(&self.words.confirmed) or not self._is_congested():
+                for session in self.inputs:
+                    if not session.state & STATE_CLOSED:
+                        session.mark_dirty()
+                self.inputs.clear()
         if unlikely(generation != self.generation):
             self.abandon(in_flight=self.is_on)
             self.generation = generation

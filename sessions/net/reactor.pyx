@@ -504,7 +504,8 @@ cdef class Reactor(Poller):
             session.feed(NULL, 0)
         else:
             session.feed(data, n)
-        if unlikely(session.state) and not session.reads_on():
+        if (unlikely(self.held is not None) and self.held.note_read(session, n)) or (
+                unlikely(session.state) and not session.reads_on()):
             self._arm(session)
         return 0
 

@@ -11,6 +11,7 @@ from typing import Any
 from protocol.resp import Scanner
 from replication.primary.connection import Replica
 from replication.primary.request import SyncRequest
+from replication.replica.framing import HEARTBEAT
 from sessions.commands.replication import Handshake
 from tests.sim.replicated import Server
 from tests.sim.wires import connect
@@ -41,6 +42,7 @@ class ModelReplica(asyncio.Protocol):
         request = SyncRequest(1, "peer", handshake, self.replid, self.offset + 1)
         self.loop, self.is_online = server.loop, False
         self.input, self.scanner, self.unit = b"", Scanner(), []
+        self.input_us = self.unapplied = 0
         served = Replica(server.replicator.replicas, request, b"", None)
         connect(server.loop, self, server.replicator.loop, served)
         return b""
@@ -57,7 +59,10 @@ class ModelReplica(asyncio.Protocol):
         self.is_online = False
 
     def data_received(self, data: bytes) -> None:
-        for args in self.scanner.feed(data if self.is_online else self._sync(data)):
+        self.input_us = int(self.loop.time() * 1e6)
+        data = data.replace(HEARTBEAT, b"") if self.is_online else self._sync(data)
+        self.unapplied += len(data)
+        for args in self.scanner.feed(data):
             self.unit.append(args)
             if args[0] == b"REPLCONF":
                 self.getacks += 1
@@ -66,7 +71,8 @@ class ModelReplica(asyncio.Protocol):
             if self.unit[0] != [b"MULTI"] or args == [b"EXEC"]:
                 unit, self.unit = self.unit, []
                 self.data.update(one[1].decode() for one in unit if one[0] == b"INCR")
-                self.offset += sum(len(encode(*one)) for one in unit)
+                self.offset += (size := sum(len(encode(*one)) for one in unit))
+                self.unapplied -= size
                 if self.sync and args[0] == b"REPLCONF":  # unlike Redis, it counts the GETACK
                     self._acknowledge()
 
@@ -94,6 +100,12 @@ class ModelReplica(asyncio.Protocol):
         if self.is_online:
             self._acknowledge()
             self.loop.call_later(ACK_SECONDS, self.acknowledge_often)
+
+    def send_receipts(self) -> None:
+        if self.is_online:
+            received = "RECEIVED", self.offset + self.unapplied, "AT", self.input_us
+            self.transport.write(encode("REPLCONF", "ACK", self.offset, *received))
+            self.loop.call_later(ACK_SECONDS, self.send_receipts)
 
 
 class ModelPrimary(asyncio.Protocol):

@@ -249,7 +249,7 @@ def test_a_planned_failover_answers_the_writes_in_flight(server, replica):
 
 
 def test_reads_continue_during_a_long_pause_of_writes(server, replica):
-    replica.acknowledge_often()
+    replica.send_receipts()
     server.replication.writes.hold("test")
     offset = server.result_of(server.replication.writes.final_status()).offset
     server.sleep(2 * TIMEOUT_US)

@@ -37,7 +37,8 @@ OPERATIONS = [
     ),
     *files(
         "integration/replication",
-        "health hung_disk incomplete_aof memory roles serving stopped_link",
+        """health hung_disk incomplete_aof memory other_settings roles serving slow_links
+        stopped_link""",
     ),
     *files("bus", "failover process rebalance_databases replicated_migrations"),
     *files("node", "data_path"),
@@ -71,7 +72,7 @@ SAFETY = [
         moving_slots one_directory one_history power_loss renamed_directory replication_chain
         restarting saving shardctl_migrate_safety snapshot_point undo""",
     ),
-    *files("integration/replication", "after_faults hung_disk incomplete_aof"),
+    *files("integration/replication", "after_faults hung_disk incomplete_aof other_settings"),
     *files("group", "group"),
     *files("property", "journal"),
     *files(
