@@ -83,7 +83,8 @@ def test_a_write_may_take_any_time_while_the_replica_is_receiving_it(server, rep
     writer = server.client([("SET", "large", "x" * (3 * TIMEOUT_US // 100))])
     server.sleep(2 * TIMEOUT_US)
     assert server.health.confirmations.has_lease
-    assert not (writer.replies or writer.unknown)
+    assert not (writer.replies)
+    assert not (writer.unknown)
     if is_cut:
         replica.rate = 0
         outlast_lease(server, replica)

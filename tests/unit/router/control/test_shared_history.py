@@ -65,7 +65,8 @@ def check_revoked(*members):
     for one in members:
         assert one.config["maxmemory"] == 0
         assert not one.acl.permits(b"app", [b"FLUSHALL"])
-        assert not (one.accepts("app", "temporary") or one.accepts("guest", ""))
+        assert not (one.accepts("app", "temporary"))
+        assert not (one.accepts("guest", ""))
 
 
 @pytest.mark.parametrize("joins_first", [False, True])
