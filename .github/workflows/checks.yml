@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -13,16 +14,11 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  make:
+  run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        target: [check, test, test-safety]
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      - run: make ${{ matrix.target }} ORACLES="redis72 redis8 valkey9 seaweedfs"
-        env:
-          SHARDIS_PATIENCE: 2
+      # It fails if an oracle or a tool is missing. The tests with network namespaces need root.
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run

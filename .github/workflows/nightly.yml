@@ -17,3 +17,6 @@ jobs:
       - uses: ./.github/actions/setup
       # The tests with network namespaces need root.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/full
+
+  upgrade:
+    uses: ./.github/workflows/upgrade.yml

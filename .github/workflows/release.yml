@@ -8,6 +8,25 @@ permissions:
   contents: read
 
 jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: Compare the tag with the versions of the server and the chart
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          grep -Fx "SHARDIS_VERSION: Final = \"$version\"" protocol/version.py
+          grep -Fx "version: $version" deploy/helm/shardis/Chart.yaml
+          grep -Fx "appVersion: \"$version\"" deploy/helm/shardis/Chart.yaml
+
+  checks:
+    needs: version
+    uses: ./.github/workflows/checks.yml
+
+  upgrade:
+    needs: version
+    uses: ./.github/workflows/upgrade.yml
+
   wheels:
     strategy:
       matrix:
@@ -49,7 +68,7 @@ jobs:
           path: shardis-image-*.tar.gz
 
   publish:
-    needs: [wheels, sdist-and-chart, image]
+    needs: [checks, upgrade, wheels, sdist-and-chart, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

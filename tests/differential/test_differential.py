@@ -51,6 +51,7 @@ ACCOUNTED_COMMANDS = COMMANDS // scaled(10, 5)
 CONFIGURATIONS = [Configuration(shards, workers) for shards, workers in SHAPES]
 # XREADGROUP's dirty count can only be compared when we report the oracle's version.
 ACCOUNTED = [Configuration(shards=1), Configuration(shards=3), Configuration(3, extra=AS_72)]
+DEFAULT = Configuration(shards=0, workers=0, extra=("--auto-unite", "yes"))
 
 
 def run_case(
@@ -87,7 +88,7 @@ def run_case(
 
 
 @pytest.mark.parametrize("resp", [2, 3], ids=["resp2", "resp3"])
-@pytest.mark.parametrize("configuration", CONFIGURATIONS, ids=str)
+@pytest.mark.parametrize("configuration", [*CONFIGURATIONS, DEFAULT], ids=str)
 def test_replies_equal_those_of_redis(
     configuration: Configuration, resp: int, machine_for: Callable[..., Machine]
 ) -> None:

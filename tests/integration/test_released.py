@@ -85,7 +85,7 @@ def test_released_data_loads(archive: str, kind: str, name: str, tmp_path: Path)
         directory.mkdir()
         restored = shardctl(None, "restore", tmp_path / name, directory)
         assert restored.returncode == 0, restored.stderr
-    shards = int(options[options.index("--shards") + 1])
+    shards = int(options[options.index("--shards") + 1]) if "--shards" in options else 0
     for _ in range(scaled(1, 2)):  # the first start may rewrite files
         server = ours(directory, *options, shards=shards)
         with started(ClusterNode(server.configuration) if kind == "nodes" else server) as server:

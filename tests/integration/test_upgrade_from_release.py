@@ -1,6 +1,6 @@
-"""Live upgrades from the real 0.2.0, by the steps in docs/upgrading.md.
+"""Live upgrades from real releases, by the steps in docs/upgrading.md.
 
-That release is built from the git history, unless SHARDIS_UPGRADE_FROM names a built source tree.
+They are built from the git history, unless SHARDIS_UPGRADE_FROM names a built source tree.
 """
 
 import os
@@ -17,7 +17,7 @@ from tests.support.servers import ROOT, Configuration, Shardis, free_port
 from tests.support.shardctl import as_json
 
 pytestmark = pytest.mark.slow
-RELEASE = "ba646343"
+RELEASES = {"0.2.0": "ba646343", "0.4.0": "e6da64d3"}
 SERVER = """#!{python}
 import os, sys
 sys.path.insert(0, {tree!r})
@@ -53,10 +53,11 @@ def build(commit, tree):
     return tree
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
+@pytest.fixture(scope="module", params=RELEASES)
+def released(request, tmp_path_factory):
     built = os.environ.get("SHARDIS_UPGRADE_FROM")
-    return Path(built) if built else build(RELEASE, tmp_path_factory.mktemp("released"))
+    commit = RELEASES[request.param]
+    return Path(built) if built else build(commit, tmp_path_factory.mktemp("released"))
 
 
 def install(script, tree, patch=""):
@@ -108,6 +109,7 @@ def test_an_upgrade_into_a_new_environment_rolls_back_and_then_succeeds(server, 
     assert upgrade(server, 0)["state"] == "done"
 
 
+@pytest.mark.parametrize("released", ["0.2.0"], indirect=True, scope="module")
 @pytest.mark.parametrize("server", ["yes"], indirect=True)
 def test_the_release_reads_the_aof_until_the_upgrade_commits_and_then_refuses_it(
     server, released, tmp_path

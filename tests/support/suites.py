@@ -78,6 +78,10 @@ SAFETY = [
     *files(
         "sentinel", "coordinated empty_replicas ha_jobs handovers one_address stalls starts tools"
     ),
+    "sentinel/test_sync_group.py::test_only_an_election_*",
+    "sentinel/test_sync_group.py::test_the_only_replica_with_a_write_*",
+    "sentinel/test_shared_config.py::test_changes_reach_*",
+    "integration/replication/test_slow_links.py::test_one_write_*",
     *files("swarm", "swarm"),
 ]
 ORACLE_FIXTURES = frozenset({"oracle_server", "newer_oracle"})
