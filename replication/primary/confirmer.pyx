@@ -12,7 +12,7 @@ then extend the lease. Each has the time of the replica's last input, from which
 That is by the replica's clock, so only the time between two receipts is used.
 """
 
-from replication.replica.framing import HEARTBEAT
+from replication.history import HEARTBEAT
 
 cimport cython
 from libc.stdint cimport int64_t

@@ -14,8 +14,8 @@ from functools import partial
 from typing import Any, Final, cast
 
 from protocol.knobs import knob
+from replication.history import HEARTBEAT
 from replication.replica.errors import LinkError
-from replication.replica.framing import HEARTBEAT
 from replication.status import LinkStatus
 from sessions.host.direct_input import DirectInput
 from sessions.net.poller import Poller

@@ -11,8 +11,3 @@ FRAMING: Final[dict[str, Literal["ignored", "database", "options"]]] = {
     "SELECT": "database",
     "REPLCONF": "options",
 }
-HEARTBEAT: Final = b"\x06"
-"""Input for a replica that sends receipts (acks.py), while the offset must not move.
-
-It is sent only at an acknowledged offset, so never inside a command, and is no part of the stream.
-"""

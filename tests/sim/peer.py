@@ -9,9 +9,9 @@ from collections import Counter
 from typing import Any
 
 from protocol.resp import Scanner
+from replication.history import HEARTBEAT
 from replication.primary.connection import Replica
 from replication.primary.request import SyncRequest
-from replication.replica.framing import HEARTBEAT
 from sessions.commands.replication import Handshake
 from tests.sim.replicated import Server
 from tests.sim.wires import connect

@@ -8,10 +8,9 @@ from unittest.mock import patch
 import pytest
 
 from replication import orders
-from replication.history import Position
+from replication.history import HEARTBEAT, Position
 from replication.primary.waits import GETACK
 from replication.replica import splitter
-from replication.replica.framing import HEARTBEAT
 from tests.sim.peer import PORT, ModelReplica
 from tests.sim.test_held_replies import (
     BEAT_US,
