@@ -13,6 +13,7 @@ import contextlib
 import os
 import re
 import shutil
+import shlex
 import subprocess
 import sys
 from urllib.request import urlopen
@@ -102,12 +103,12 @@ def test_the_python_example_runs(shell):
 def test_the_readmes_make_serve_starts_a_server_and_its_dashboard(tmp_path):
     """The README's other command is `make test`, which runs this test."""
     (block,) = blocks("../README.md", "")
-    commands = [line.partition("#")[0].split() for line in block.splitlines()]
-    assert commands == [["make", "serve"], ["make", "test"]]
+    commands = [shlex.split(line, comments=True) for line in block.splitlines()]
+    assert commands == [["make", "serve", "ARGS=--shards 4"], ["make", "test"]]
     port, dashboard, log = free_port(), free_port(), tmp_path / "server.log"
     # Use this interpreter and the extensions that are already built.
     options = [f"PY={sys.executable}", "BUILT=", f"DASHBOARD={dashboard}"]
-    words = [*commands[0], *options, f"ARGS=--port {port} --dir {tmp_path}"]
+    words = ["make", "serve", *options, f"{commands[0][2]} --port {port} --dir {tmp_path}"]
     with (
         log.open("w") as file,
         subprocess.Popen(words, cwd=ROOT, stdout=file, stderr=file) as make,
