@@ -35,7 +35,7 @@ DEFAULT_CASES = [one for one in CASES if one.name not in NOT_SWEPT]
 CPU_COUNTS = (2, 4, 8, 16, 32, 64, 128)
 CLIENTS_MIN = 200
 CLIENTS_PER_CPU = 16
-ADAPTATION_SECONDS = 10.0
+ADAPTATION_SECONDS = 30.0
 THREADED = ("redis8", "valkey9")
 NO_SYNC_DELAY = ("--repl-diskless-sync-delay", "0")
 

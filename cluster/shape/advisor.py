@@ -105,13 +105,12 @@ class Advisor:
         self._basis = average(busy[-MERGE_TICKS:])
         if history.before is not None and history.is_on_trial(shards):
             return self._judge(history.before, self._basis) or stay
-        advice = policy.advise_several(self.machine, load)
-        counts = [self._advised_count(one) for one in self._loads]
+        advice = self._advice_for(load)
+        counts = [self._advice_for(one).shards for one in self._loads]
         if advice.shards < shards:
             is_steady = sum(count < shards for count in counts) >= MERGE_TICKS
-            is_needed = not policy.fits_one_shard(self._basis) and advice.shards == 1
-            is_kept = is_needed or history.vouches_for(self._basis)
-            return advice if is_steady and not is_kept else stay
+            agrees = self._advice_for(self._basis).shards < shards
+            return advice if is_steady and agrees else stay
         if advice.shards > shards:
             if history.wait_seconds(now):
                 return self._held(shards, now)
@@ -122,15 +121,24 @@ class Advisor:
     def _judge(self, before: Load, after: Load) -> Advice | None:
         """End the trial of a split. Return the advice to undo it, or None if it has passed."""
         if is_worse(before, after):
-            costs = f"{after.cost_us:.1f} us of CPU each instead of {before.cost_us:.1f}"
-            return Advice(before.shards, f"a split served no more commands and took {costs}", "")
+            return _undo(before, after)
         self.history = replace(self.history, after=after)
         return None
 
-    def _advised_count(self, load: Load) -> int:
-        is_light = policy.is_light(load)
-        return load.shards if is_light else policy.advise_several(self.machine, load).shards
+    def _advice_for(self, load: Load) -> Advice:
+        """Advise on one measurement. A trial with such a load overrides the policy."""
+        stay = Advice(load.shards, "", policy.MERGE_OUTLOOK)
+        if policy.is_light(load):
+            return stay
+        if policy.cross_shard_cost(load) and (before := self.history.baseline_for(load)):
+            return _undo(before, load) if is_worse(before, load) else stay
+        return policy.advise_several(self.machine, load)
 
     def _held(self, shards: int, now: float) -> Advice:
         minutes = math.ceil(self.history.wait_seconds(now) / 60)
         return Advice(shards, "", f"After that merge it will not split for {minutes} min")
+
+
+def _undo(before: Load, after: Load) -> Advice:
+    costs = f"{after.cost_us:.1f} us of CPU each instead of {before.cost_us:.1f}"
+    return Advice(before.shards, f"more shards served no more commands and took {costs}", "")

@@ -72,10 +72,6 @@ def is_light(load: Load) -> bool:
     return 100 * max(load.cpu_time, load.coordination) < LIGHT_PERCENT
 
 
-def fits_one_shard(load: Load) -> bool:
-    return min(load.work, load.shard_time) <= MERGE_WORK_MAX
-
-
 def usable_shards(machine: Machine, load: Load) -> int:
     """Return the most shards that `load` could keep busy: no more than it has, unless saturated."""
     is_saturated = 100 * load.shard_time >= SATURATED_PERCENT * load.shards
@@ -166,7 +162,7 @@ def advise_several(machine: Machine, load: Load) -> Advice:
     """Advise a server with several shards, and more than a light load, on their number."""
     shards = load.shards
     if cost := cross_shard_cost(load):
-        if fits_one_shard(load):
+        if load.work <= MERGE_WORK_MAX:
             return Advice(1, f"{cost}, and one shard can take the load", "")
         remedy = "'shardctl doctor' names the keys that need a hash tag or a key group"
         return Advice(shards, f"{cost}, but one shard could not take the load", remedy)

@@ -19,7 +19,10 @@ GAIN_PERCENT: Final = knob("shape-gain-percent", 105, lowest=0)
 COST_MAX: Final = 1.15
 """Without such a gain, a command may cost at most this multiple of its CPU time before."""
 OUTGROWN_WORK: Final = 1.5
-"""With this multiple of the work before, the load has changed and needs the new shards."""
+"""With this multiple of the work before, the load has changed and needs the new shards.
+
+That does not hold if commands span shards, because their parts add up to more than the whole.
+"""
 ALIKE: Final = 1.5
 """Two loads are alike if their mixes of commands differ by less than this factor."""
 SHARE_NOISE: Final = 0.01
@@ -29,14 +32,15 @@ FAILED_HOLD_SECONDS: Final = 3600
 """The least wait before the next split: after any merge, and after a failed trial."""
 BACKOFF: Final = 4
 HOLD_SECONDS_MAX: Final = 86_400
-RECENT_SECONDS: Final = 7 * 86_400
-"""A merge that follows another within this time multiplies the wait by BACKOFF."""
+RECENT_SECONDS: Final = 6 * 3600
+"""A merge within this time of the end of the last wait multiplies the next wait by BACKOFF."""
 
 
 def is_worse(before: Load, after: Load) -> bool:
     """Return whether the server did better with the shard count of `before`."""
     has_gained = 100 * after.commands >= GAIN_PERCENT * before.commands
     has_outgrown = after.work >= OUTGROWN_WORK * max(before.work, before.shards / 2)
+    has_outgrown &= after.share(after.spanning) <= SHARE_NOISE
     return not (has_gained or has_outgrown) and after.cost_us > COST_MAX * before.cost_us
 
 
@@ -64,11 +68,10 @@ class History:
     def is_on_trial(self, shards: int) -> bool:
         return self.before is not None and self.after is None and shards > self.before.shards
 
-    def vouches_for(self, load: Load) -> bool:
-        """Return whether the last split was tried with such a load, and still pays."""
-        if self.before is None or self.after is None or self.after.shards != load.shards:
-            return False
-        return _is_alike(self.after, load) and not is_worse(self.before, load)
+    def baseline_for(self, load: Load) -> Load | None:
+        """Return how such a load measured before the last split, or None if it was not tried."""
+        is_tried = self.after and self.after.shards == load.shards and _is_alike(self.after, load)
+        return self.before if is_tried else None
 
     def wait_seconds(self, now: float) -> float:
         """Return how long the next split must wait. Setting the clock back ends the wait."""
@@ -78,7 +81,8 @@ class History:
     def merging(self, shards: int, now: float) -> History:
         """Return the history once a merge from `shards` shards begins."""
         least = FAILED_HOLD_SECONDS if self.is_on_trial(shards) else HOLD_SECONDS
-        earlier = self.hold_seconds if now - self.merged_at < RECENT_SECONDS else 0
+        is_recent = now < self.merged_at + self.hold_seconds + RECENT_SECONDS
+        earlier = self.hold_seconds if is_recent else 0
         hold = min(max(BACKOFF * earlier, least), HOLD_SECONDS_MAX)
         return replace(self, merged_at=now, hold_seconds=hold)
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import shutil
 import shlex
+import shutil
 import subprocess
 import sys
 from urllib.request import urlopen

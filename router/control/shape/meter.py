@@ -59,7 +59,7 @@ class Meter:
         load = Load(
             len(shards),
             commands + own_commands,
-            (work_us + own_work_us) / 1e6,
+            min((work_us + own_work_us) / 1e6, shard_time),  # preemption inflates command times
             shard_time,
             *of_workers,
         )

@@ -101,6 +101,7 @@ def test_a_failed_growth_returns_to_the_count_before():
         ({"worker_time": 9, "commands": 1_050_000}, False),
         ({"commands": 1000, "work": 1.04}, True),
         ({"commands": 1000, "work": 1.06}, False),
+        ({"commands": 1000, "work": 1.06, "spanning": 1000}, True),
     ],
 )
 def test_a_split_is_worse_if_it_costs_more_and_gains_nothing(change, expected):
@@ -136,7 +137,7 @@ def test_a_lightly_loaded_server_never_resizes(shards):
 @pytest.mark.parametrize(("commands", "shards"), [(1_100_000, 11), (500_000, 1)])
 def test_cross_shard_commands_stay_split_only_while_they_pay(commands, shards):
     def mget(rate):
-        return Load(commands=rate, spanning=rate, work=rate * 6e-7, shard_time=2, worker_time=4)
+        return Load(commands=rate, spanning=rate, work=rate * 2e-6, shard_time=3, worker_time=4)
 
     server = Server()
     server.run(100, BUSY, mget(1_400_000))
@@ -155,13 +156,20 @@ def test_alternating_loads_stop_causing_changes():
     assert splits[3] - splits[2] > trial.HOLD_SECONDS * trial.BACKOFF**2
 
 
+def test_a_nightly_merge_does_not_delay_the_next_days_split():
+    history = History()
+    for day in range(10):
+        history = history.merging(2, 1e9 + day * 86_400)
+    assert history.hold_seconds == trial.HOLD_SECONDS
+
+
 def test_the_wait_is_bounded_and_old_merges_are_forgotten():
     history = History()
     for _ in range(20):
         history = history.merging(2, 1e9)
     assert history.wait_seconds(1e9) == trial.HOLD_SECONDS_MAX
     assert history.wait_seconds(1e9 - 1) == 0  # the clock was set back
-    later = 1e9 + trial.RECENT_SECONDS
+    later = 1e9 + trial.HOLD_SECONDS_MAX + trial.RECENT_SECONDS
     assert history.merging(2, later).wait_seconds(later) == trial.HOLD_SECONDS
 
 
