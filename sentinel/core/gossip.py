@@ -86,7 +86,7 @@ def _meet(state: State, group: Group, id: str, address: Address) -> Peer | None:
 
 def _adopt(state: State, group: Group, sender: Peer, hello: Hello) -> None:
     old, new = group.primary.address, state.address(hello.primary_host, hello.primary_port)
-    if new is None or not new.ip:
+    if new is None or not new.ip or not outsiders.may_adopt(state, group, new):
         return  # keep the old epoch too, so that the next hello retries this
     group.config_epoch = hello.config_epoch
     group.failover = None

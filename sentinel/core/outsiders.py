@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from replication.election.identity import SILENT, tag
+from sentinel.core.address import Address
 from sentinel.core.events import notify
 from sentinel.core.model import Group, Server
 from sentinel.core.state import State
@@ -37,6 +38,20 @@ def may_gossip(state: State, group: Group, server: Server) -> bool:
     """
     is_identified = server.reported_at >= server.link.dialed_at
     return not server.is_foreign and (is_identified or group.name not in state.group_ids)
+
+
+def may_adopt(state: State, group: Group, primary: Address) -> bool:
+    """Return whether another sentinel's hello may make `primary` the group's primary.
+
+    That sentinel may monitor another group by mistake. So while a member is up, the address must
+    be that of a known server, or of one that a member replicates.
+    """
+    servers = [one for one in group.servers if not one.is_foreign]
+    members = [one for one in servers if one.identity and not one.is_down]
+    links = (one.replication for one in members if one.role == "slave")
+    known = [one.address for one in servers]
+    upstreams = (state.address(*link.upstream) for link in links if link.link_up)
+    return not members or any(map(primary.matches, (*known, *upstreams)))
 
 
 def is_unlisted(group: Group, server: Server) -> bool:

@@ -8,8 +8,9 @@ import pytest
 
 from replication.election.ballot import FIELD, Mode
 from replication.election.identity import Identity, tag
-from sentinel.core import failover, fencing, membership
+from sentinel.core import failover, fencing, gossip, membership
 from sentinel.core.environment import ErrorReply
+from sentinel.core.messages import Hello
 from sentinel.core.model import Stage
 from tests.sentinel import electors
 from tests.sentinel.electors import Ledger, Node
@@ -353,6 +354,31 @@ def test_a_foreign_primary_at_the_primary_s_address_is_replaced():
     world.await_write(15_000)
     assert world.seen("+foreign")
     assert outsider.node.is_primary
+
+
+def test_a_sentinel_that_monitors_another_group_moves_no_primary():
+    world = Deployment()
+    outsider = Outsider(world, 4, "theirs")
+    hello = Hello(IP, 1003, world.sentinels[2].state.id, 99, "main", IP, outsider.port, 99)
+    gossip.receive(world.sentinels[0].state, str(hello))
+    world.run(10_000)
+    assert not world.seen("+switch-master")
+    assert world.primary() is world.servers[0]
+
+
+def test_a_sentinel_follows_a_failover_to_a_member_that_it_has_not_discovered():
+    world = Deployment()
+    a, b, c = world.servers
+    late = world.sentinels[2]
+    world.isolate(late)
+    late.group.replicas.remove(next(x for x in late.group.replicas if x.address.port == b.port))
+    world.cuts |= {(a, c), (c, a)}
+    world.await_write()
+    world.await_write()
+    a.crash()
+    world.until(lambda: b.node.is_primary)
+    world.cuts.clear()
+    world.until(lambda: late.group.primary.address.port == b.port, 20_000)
 
 
 def lose_a_vote_and_a_machine(world):
