@@ -5,7 +5,9 @@ The policy is the real one, except that its thresholds are lowered.
 
 from itertools import count
 
-from tests.support.patience import attempts
+from shardctl.common.client import Client, Target
+from shardctl.diagnosis.doctor import examine
+from tests.support.patience import attempts, until
 from tests.support.shapes import reshape, restart, shape_of
 
 KEYS = 3000
@@ -110,3 +112,22 @@ def test_scripts_without_keys_prevent_a_split_and_undo_one(own_server, monkeypat
         client.call("CONFIG", "SET", "shards", "auto")
         found = run_until(server, publish, lambda found: found["shards"] == 1)
         assert "depend on several shards" in found["reason"]
+
+
+def test_a_resize_that_keeps_failing_is_abandoned_and_reported(own_server):
+    server = own_server(shards=0, workers=1, extra=("--transit-memory-budget", "1mb"))
+    reshape(server, 2)
+    with server.client(60) as client:
+        for key in "abcdefgh":
+            client.call("SETRANGE", key, 4 << 20, "x")
+        client.call("CONFIG", "SET", "maxmemory", info(client, "memory")["used_memory"])
+        assert client.call("DEBUG", "RESHAPE", 1).startswith(b"-ERR")
+        until(lambda: shape_of(server)["failure"], what=server.log)
+        found = shape_of(server)
+        assert (found["shards"], found["resizing"], found["stuck"]) == (2, 0, 1)
+        with Client(Target("127.0.0.1", server.port)) as admin:
+            assert any("was abandoned" in finding.what for finding in examine(admin)[1])
+        client.call("CONFIG", "SET", "maxmemory", "1gb")
+        reshape(server, 1)
+        assert (shape_of(server)["failure"], shape_of(server)["stuck"]) == ("", 0)
+        assert client.call("DBSIZE") == b":8\r\n"

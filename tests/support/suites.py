@@ -70,7 +70,7 @@ SAFETY = [
         "integration",
         """aof_transitions backup_s3 backup_safety continuous_backup data_safety faults merged_copy
         moving_slots one_directory one_history power_loss renamed_directory replication_chain
-        restarting saving shardctl_migrate_safety snapshot_point undo""",
+        restarting saving shardctl_migrate_safety shards_auto_policy snapshot_point undo""",
     ),
     *files("integration/replication", "after_faults hung_disk incomplete_aof other_settings"),
     *files("group", "group"),
