@@ -7,7 +7,7 @@ TablePartReceiver.
 
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memcmp, memcpy, memset
 
 from persistence.rdb.encode cimport COMPRESS_NOT
 from persistence.rdb.module_format cimport MODULE_DOUBLE, MODULE_STRING, MODULE_UNSIGNED
@@ -186,7 +186,8 @@ cdef class TablePartReceiver(TableReceiver):
             table = <Buffer *>self.tables.data + self.filled
             if self.string_left != table.size - table.used:
                 raise AssertionError("another shard sent a table of the wrong size")
-            memcpy(table.data + table.used, reader.p, n)
+            if memcmp(table.data + table.used, reader.p, n):    # unused pages stay unmapped
+                memcpy(table.data + table.used, reader.p, n)
             table.used += n
             self.filled += table.used == table.size
         reader.p += n

@@ -41,6 +41,8 @@ cdef extern from "<unistd.h>":
 cdef enum:
     STEP_BUCKETS_MAX = 16
     ZONE_STEP_BUCKETS_MAX = 128     # with a Zone, most entries stay where they are
+    SAMPLING_AFTER_STEPS = 16
+    SAMPLED_BUCKETS = 4
     RUN_ENTRIES_MAX = 16            # adjacent ones, moved in one visit
     GUESS_BYTES = 256               # a longer key name ends such a run
     BLOCK_BYTES_MAX = 32 << 10      # larger blocks stay in place
@@ -71,6 +73,7 @@ cdef class DefragPass:
     cdef bint force
     cdef Zone zone                  # or None
     cdef int64_t room
+    cdef size_t steps_since_collection
     cdef size_t step_bytes          # moved out of the zone in this step
     cdef uintptr_t heap_start
     cdef uint32_t database          # physical; with the next two, where the pass continues
@@ -114,11 +117,19 @@ cdef class DefragPass:
             count = ZONE_STEP_BUCKETS_MAX
         cdef size_t i, end = min(self.bucket + count, <size_t>table.mask + 1)
         self.step_bytes = 0
+        # Reading an entry is a cache miss. Outside a Zone, only a collection is worth one, so the
+        # entries there are merely sampled until one is found.
+        cdef size_t read_end = end
+        if self.zone is not None and self.steps_since_collection > SAMPLING_AFTER_STEPS:
+            read_end = self.bucket + SAMPLED_BUCKETS
+        self.steps_since_collection += 1
         for i in range(self.bucket, end):
-            if buckets[i]:
+            if buckets[i] and (i < read_end or self.zone.contains(bucket_entry(buckets[i]))):
                 prefetch(<size_t *>bucket_entry(buckets[i]) - (self.zone is None))
         for i in range(self.bucket, end):
-            if buckets[i]:
+            if buckets[i] and (i < read_end or self.zone.contains(bucket_entry(buckets[i]))):
+                if entry_type(bucket_entry(buckets[i])) != TYPE_STRING:
+                    self.steps_since_collection = 0
                 self._visit_value(database, bucket_entry(buckets[i]))
                 self._visit_entry(database, bucket_entry(buckets[i]))
             if self.step_bytes > ZONE_BYTES_MAX:

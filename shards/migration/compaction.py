@@ -26,6 +26,8 @@ CHUNK_HEADER_BYTES: Final = 8
 SLICE_SECONDS: Final = 0.002
 REST_SECONDS: Final = 0.001
 """Compaction works in slices, and serves commands for this long after each."""
+LAZYFREE_SECONDS_MAX: Final = 5.0
+"""How long to wait for large values that are being freed in the background."""
 ZONE_BYTES_MIN: Final = 4 << 20
 ZONE_SHARE_MAX: Final = 1 / 12
 """The largest range of one round, relative to the data. At worst, it is resident twice."""
@@ -60,7 +62,8 @@ class Compactor:
             await asyncio.sleep(REST_SECONDS)
         self.is_running = True
         try:
-            while self._keyspace.lazyfree_pending and self.slack() > goal:  # noqa: ASYNC110
+            until = time.monotonic() + LAZYFREE_SECONDS_MAX
+            while self._keyspace.lazyfree_pending and time.monotonic() < until:  # noqa: ASYNC110
                 await asyncio.sleep(REST_SECONDS)
             await _run(HeapSweep().step)
             end_page, failures = None, 0

@@ -47,7 +47,7 @@ SMALL_SHARD_BYTES: Final = knob("move-small-shard-bytes", 64 << 20, lowest=0)
 BATCH_BYTES_MIN: Final = 4 << 20
 BATCH_SHARE: Final = 1 / 32
 """On a larger server, a batch has at most this share of the data, or a single slot."""
-SLACK_SHARE: Final = 1 / 32
+SLACK_SHARE: Final = 1 / 24
 SLACK_BYTES_MIN: Final = knob("move-slack-bytes", 8 << 20, lowest=0)
 """The source compacts once its slack has grown by both this and SLACK_SHARE of the data."""
 BASELINE_SECONDS: Final = 60.0
@@ -85,7 +85,10 @@ class SlotSize(NamedTuple):
 
 @dataclass(slots=True)
 class Baseline:
-    """A source shard's slack before slots moved, and what has changed since."""
+    """A shard's slack before slots moved, and what has changed since.
+
+    A target's slack shrinks if it fills its gaps, or receives a filter that is mostly untouched.
+    """
 
     slack: int
     moved: int = 0  # bytes of data that have left
@@ -230,11 +233,12 @@ class Limits:
             and all(max(size.element, size.whole) <= OPTIONAL_STEP_BYTES_MAX for size in sizes)
         )
 
-    async def fit(self, job: Job, giver: Child, slots: list[int]) -> tuple[int, int]:
+    async def fit(self, job: Job, giver: Child, taker: Child, slots: list[int]) -> tuple[int, int]:
         """Return how many leading `slots` of shard `giver` form the next batch, and their bytes.
 
         Raises Immovable for the first slot, Refused and Lost.
         """
+        await self._memory(taker)
         memory = await self._memory(giver)
         if self._is_over_allowance(giver):
             raise Refused(
@@ -269,13 +273,13 @@ class Limits:
         if baseline := self._baselines.get((giver.index, giver.epoch)):
             baseline.moved += size
 
-    async def _memory(self, giver: Child) -> ShardMemory:
-        """Ask shard `giver` for its memory, and update its baseline. Raises Lost."""
-        memory: ShardMemory = await ask(giver, {"op": "slots-memory"})
-        alive = {(shard.index, shard.epoch) for shard in self._supervisor.shards}
+    async def _memory(self, shard: Child) -> ShardMemory:
+        """Ask `shard` for its memory, and update its baseline. Raises Lost."""
+        memory: ShardMemory = await ask(shard, {"op": "slots-memory"})
+        alive = {(one.index, one.epoch) for one in self._supervisor.shards}
         self._baselines = {key: one for key, one in self._baselines.items() if key in alive}
-        baseline = self._baselines.setdefault((giver.index, giver.epoch), Baseline(memory["slack"]))
-        baseline.growth = max(min(memory["slack"] - baseline.slack, baseline.moved), 0)
+        baseline = self._baselines.setdefault((shard.index, shard.epoch), Baseline(memory["slack"]))
+        baseline.growth = min(memory["slack"] - baseline.slack, baseline.moved)
         return memory
 
     async def reclaim(self, job: Job, giver: Child) -> None:

@@ -325,7 +325,7 @@ class SlotMover:
             async with self._scheduler.run(Operation.MOVE_SLOTS):
                 if job.state != "moving":
                     return
-                count, size = await self.limits.fit(job, giver, slots)
+                count, size = await self.limits.fit(job, giver, taker, slots)
                 job.is_short_of_memory = False
                 await self._try(job, source, slots[:count])
             if self.owners[slots[0]] != source:

@@ -23,8 +23,11 @@ class Rig:
         self.memory = {"slack": 50 * MB, "indexes": 0, "maximum": 0, "room": 0}
         self.spare, self.can_compact, self.compactions = USED, True, 0
         self.shard = SimpleNamespace(index=0, epoch=0, name="shard 0", leaving=False)
-        page = SimpleNamespace(shard=lambda *_: USED, total=lambda _: USED)
-        supervisor = SimpleNamespace(shards=[self.shard], plan=SimpleNamespace(page=page))
+        self.target, self.target_slack = SimpleNamespace(index=1, epoch=0), 50 * MB
+        page = SimpleNamespace(shard=lambda index, _: 0 if index else USED, total=lambda _: USED)
+        supervisor = SimpleNamespace(
+            shards=[self.shard, self.target], plan=SimpleNamespace(page=page)
+        )
         supervisor.ask = lambda shards, _: asyncio.sleep(0, [self.memory for _ in shards])
         self.config = Config()
         self.limits = limits.Limits(self.config, supervisor, Scheduler())
@@ -33,7 +36,9 @@ class Rig:
         monkeypatch.setattr(limits, "spare_memory", lambda: self.spare)
         monkeypatch.setattr(limits, "WAIT_SECONDS_MAX", 0)
 
-    async def ask(self, _, message):
+    async def ask(self, shard, message):
+        if shard is self.target:
+            return {"slack": self.target_slack}
         if message["op"] == "slots-measure":
             return [self.sizes[slot] for slot in message["slots"]]
         if message["op"] == "slots-compact":
@@ -43,7 +48,8 @@ class Rig:
         return dict(self.memory)
 
     def fit(self, first=0):
-        return asyncio.run(self.limits.fit(self.job, self.shard, list(range(first, 512))))[0]
+        slots = list(range(first, 512))
+        return asyncio.run(self.limits.fit(self.job, self.shard, self.target, slots))[0]
 
     def move(self):
         size = self.fit() * MB
@@ -84,6 +90,14 @@ def test_a_source_that_cannot_compact_stops_the_move_unless_it_leaves(rig, is_le
     with pytest.raises(Refused, match="shardctl restart"):
         rig.fit()
     rig.config.values["transit-memory-budget"] = 200 * MB
+    assert rig.fit()
+
+
+def test_slack_that_only_changes_shards_does_not_stop_the_move(rig):
+    rig.can_compact = False
+    for _ in range(8):
+        rig.move()
+        rig.target_slack -= 32 * MB
     assert rig.fit()
 
 
