@@ -108,6 +108,7 @@ class Host(Barriers):
         self.transactions = TransactionContext(self, self.shard_client, table, self._copy_bytes_max)
         self.tracking = TrackingSync(self, self.shard_client)
         self.scripts = ScriptHost(self.shard_client, self.new_interpreter)
+        self.script_homes = self.scripts.homes
         self.confinement = Confinement(table, self.scripts.find)
         self.declarations = Declarations(self, self.scripts)
         self.sampler = Sampler(table, self.report_sample, loop.time)

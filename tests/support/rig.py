@@ -108,6 +108,7 @@ class Rig:
         self.dispatcher = WorkerDispatcher(TABLE, shards)
         self.dispatcher.batch_bytes_kept_max = 0  # send on every tick; never delay a batch
         self.dispatcher.host = self
+        self.script_homes: dict[int, Any] = {}
         self.confinement = Confinement(TABLE)
         self.reactor = Reactor(self.dispatcher, lambda connection, peer: (1, "", ""))
         self.barriers: list[tuple[Any, Command, list[bytes]]] = []

@@ -20,6 +20,7 @@ from protocol.strategies import PerKey, Stepwise
 from protocol.value_use import value_rules
 from router.worker.batching.hints import Hints
 from router.worker.batching.sampling import DENSE
+from router.worker.scripts.homes import learn_home
 from shards.arguments.timeouts import timeout_index
 
 cimport cython
@@ -54,6 +55,7 @@ cdef enum:
     COPIED_BYTES_MAX = 8 << 10  # per command; with more, pipelines join in shorter stretches
     SHARED_BYTES_MAX = 128 << 10    # allowed anyway for scripts, whose next calls may share them
     REVIEW_EVERY = 17           # batches with undeclared keys
+    HOMES_EVERY = 7             # likewise; see router/worker/scripts/homes.py
 
 cdef enum Handling:             # of a command that needs more than one shard
     IGNORED = 0
@@ -671,6 +673,11 @@ cdef class Batcher:
             self.sampler.prefixes.note_script(
                 list(member.keys), batch.undeclared,
                 1 if self.sampler.interval == DENSE else REVIEW_EVERY)
+        if self.with_undeclared % HOMES_EVERY == 1 and not any(
+                [(<Member>one).is_exec or (<Member>one).keys for one in batch.members]):
+            calls = [split_command((<Command>command).raw)
+                     for one in batch.members for command in (<Member>one).commands]
+            learn_home(self.host.script_homes, calls, batch.undeclared)
         for member in batch.members:
             # Skip the attempt on a single shard, except now and then.
             member.session.gathers_scripts = member.has_scripts and not (member.is_exec or reviews)

@@ -27,6 +27,7 @@ cdef enum:
     KEY_INDEXES_MAX = 1024  # the host routes commands with more keys
     EARLY_PUBLISH_RUNS_MAX = 128  # each PUBLISH scans the runs in flight
     NOTHING_IN_FLIGHT = -100
+    HOME_BYTES_MAX = 512  # a longer argument is not taken for part of a key
     CLIENT_STRIDE = 10125  # slots between consecutive client IDs: the golden ratio
 
 cdef uint32_t FLAG_READONLY = F.READONLY
@@ -124,9 +125,14 @@ cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpe
 
     It must follow the client's earlier commands, whose effects a subscriber may read at once. So it
     goes to their shard. If they are on several, it waits (-1) unless it `may_publish_early`.
+    A script also waits if its keys are probably on another shard.
     """
     cdef bint publishes = spec != NULL and spec.id == worker.publish_id
     cdef int32_t shard = shard_in_flight(worker, session)
+    cdef int32_t home = -1 if spec == NULL or publishes else script_home(worker, raw)
+    if home >= 0:
+        session.gathers_scripts = False     # a batch would have to discover its keys
+        return home if shard == home or shard == NOTHING_IN_FLIGHT else -1
     if shard == NOTHING_IN_FLIGHT:
         shard = idle_shard(worker, session, raw if publishes else NULL)
     else:
@@ -139,6 +145,28 @@ cdef int32_t route_keyless(WorkerState worker, Session session, const CommandSpe
     if publishes:
         session.publisher = shard
     return shard
+
+
+cdef int32_t script_home(WorkerState worker, const char *raw) noexcept:
+    """The probable shard of the scanned script's keys (router/worker/scripts/homes.py), or -1."""
+    cdef dict homes = worker.host.script_homes
+    cdef const Span *span = &worker.scan.spans[1]
+    cdef bytes key = b""
+    if not homes or worker.gate is not None or some_are_busy(worker):
+        return -1
+    template = homes.get(hash(raw[span.offset:span.offset + span.length]))
+    if template is None:
+        return -1
+    for part in <tuple>template:
+        if isinstance(part, bytes):
+            key += <bytes>part
+            continue
+        if part >= worker.scan.argc or worker.scan.spans[<uint32_t>part].length > HOME_BYTES_MAX:
+            return -1
+        span = &worker.scan.spans[<uint32_t>part]
+        key += raw[span.offset:span.offset + span.length]
+    cdef int32_t shard = worker.owner[key_slot(key, len(key))]
+    return shard if worker.shards[shard].up and not worker.shards[shard].stuck else -1
 
 
 cdef int32_t shard_in_flight(WorkerState worker, Session session) noexcept:

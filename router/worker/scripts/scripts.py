@@ -29,6 +29,7 @@ from router.worker.calls.guesses import Ungroup
 from router.worker.calls.log import CallLog
 from router.worker.scripts.attempt import Attempt, begin_script
 from router.worker.scripts.followers import peek_followers, skip_followers
+from router.worker.scripts.homes import Template, learn_home
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, bulk, items
 from router.worker.transactions.needs import LockConflict, Needs
@@ -96,6 +97,7 @@ class ScriptHost:
         self.idle: list[HostedScripts] = []
         self.places = asyncio.Semaphore(INTERPRETERS_MAX)
         self.profiles: OrderedDict[int, Profile] = OrderedDict()
+        self.homes: dict[int, Template] = {}  # of scripts without KEYS
         self.interpreters: list[HostedScripts] = []  # all of them, idle or not
         self.refused_writes: bytes | None = None  # the error for writes while they are refused
         self.refused_data: bytes | None = None
@@ -211,6 +213,8 @@ class ScriptHost:
             profile.group_size = int(1 / max(load, 1 / GROUP_SIZE_MAX))
             profile.needs_server = log.needs_server
             profile.round_trips = shards.transaction.round_trips
+            if not log.needs_server:
+                learn_home(self.homes, group, needs.keys)
             log.report()
             return replies
 
