@@ -21,6 +21,7 @@ from protocol.words import split_words
 from router.config import DIRECTIVES, Config
 from shardctl.main import main
 from tests.support.launcher import LAUNCHER
+from tests.support.patience import until
 from tests.support.resp_client import bulk
 from tests.support.servers import ROOT, Shardis, free_port
 
@@ -159,6 +160,26 @@ def test_systemd_understands_the_unit(tmp_path: Path) -> None:
     )
     done = run("systemd-analyze", "verify", unit)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_debians_init_script_can_stop_the_server(tmp_path: Path) -> None:
+    if shutil.which("start-stop-daemon") is None:
+        pytest.skip("no start-stop-daemon to ask")
+    (tmp_path / "shardis-server").write_text("from shardis.entry import server\nserver()\n")
+    port, pidfile = free_port(), tmp_path / "pid"
+    (tmp_path / "redis.conf").write_text(
+        f"port {port}\ndaemonize yes\npidfile {pidfile}\ndir {tmp_path}\nshards 1\n"
+    )
+    defaults = (DEPLOY / "systemd/redis-server.default").read_text()
+    defaults = defaults.replace("/opt/shardis/bin/python", sys.executable)
+    defaults = re.sub("/opt/shardis/bin|/etc/redis", str(tmp_path), defaults)
+    call = f"export PYTHONPATH={DEPLOY.parent}\n{defaults}start-stop-daemon -p {pidfile} -x $DAEMON"
+    assert run("sh", "-c", f"{call} --start -- $DAEMON_ARGS").returncode == 0
+    try:
+        until(lambda: answers(port) == 0)
+    finally:
+        assert run("sh", "-c", f"{call} --stop --retry TERM/30").returncode == 0
+    assert answers(port) != 0
 
 
 def test_the_sentinel_unit_is_valid_and_its_command_reports_ready(tmp_path):
