@@ -35,7 +35,7 @@ from shards.modules.vectorset.space cimport (
 cdef enum:
     COUNT_DEFAULT = 10
     WIDTH_DEFAULT = 100
-    FILTER_STEPS_PER_RESULT = 100
+    FILTER_STEPS_PER_RESULT = 200       # Redis has 100, with which our recall can be lower
 
 cdef struct Search:             # the options of VSIM
     int64_t count
