@@ -63,6 +63,18 @@ def workloads(length: int) -> Iterator[tuple[str, list[str]]]:
     yield "TS.ADD with a rule", [f"TS.ADD {sample}" for sample in samples("r", length)]
     later = range(length, length + 20_000)
     yield "TS.ADD with a rule, 1 series", [f"TS.ADD r0 {second * 1000} 20.5" for second in later]
+    yield from linked_workloads()
+
+
+def linked_workloads() -> Iterator[tuple[str, list[str]]]:
+    """Yield the workloads that need both keys of a rule, or all shards."""
+    names = range(10 * SERIES)
+    yield "", [f"TS.CREATE {prefix}{n} LABELS id {prefix}{n}" for prefix in "st" for n in names]
+    yield "TS.CREATERULE", [f"TS.CREATERULE s{n} t{n} AGGREGATION sum 1" for n in names]
+    pairs = ((f"TS.ADD s{n} {time} 1", f"EXPIRE s{n} 900") for time in range(10) for n in names)
+    yield "Closing TS.ADD and EXPIRE", [line for pair in pairs for line in pair]
+    yield "TS.GET LATEST", [f"TS.GET t{n} LATEST" for n in names] * 10
+    yield "TS.MGET, 1 series", [f"TS.MGET FILTER id=s{n}" for n in names] * 5
 
 
 def cost(server: Server, lines: list[str]) -> tuple[float, float]:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ast
+import re
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -150,6 +152,34 @@ def test_no_write_fails_while_its_key_gets_a_rule(server, client):
         assert ask(client, "TS.DELETERULE", key, far) == b"OK"
 
     write_concurrently(server, keys, relink)
+
+
+def test_pipelined_expires_and_reads_equal_those_of_one_shard(server_pool):
+    draw, keys = Random(0), [f"raw{n}" for n in range(4)]
+    commands = [["FLUSHALL"], ["CONFIG", "RESETSTAT"]]
+    for key in keys:
+        commands += [["TS.CREATE", key], ["TS.CREATE", f"{key}:sum"]]
+        commands.append(["TS.CREATERULE", key, f"{key}:sum", "AGGREGATION", "sum", 10])
+    for time in range(0, 2100, 7):
+        key = draw.choice([*keys, f"new{time // 70}"])
+        commands.append(["TS.ADD", key, time, draw.choice([1, 1, 1, 2, "invalid"])])
+        ttl = draw.choice(
+            [[5000], [5000], [6000, "NX"], ["9x"], [2**63], [0] if time > 1900 else [7000]]
+        )
+        commands += [["EXPIRE", key, *ttl]] * draw.randrange(3)
+        if draw.random() < 0.1:
+            commands += [["TS.GET", f"{key}:sum", "LATEST"] for key in (*keys, "missing")]
+            commands.append(["TS.GET", key])
+    commands += [["TS.RANGE", f"{key}:sum", "-", "+", "LATEST"] for key in keys]
+    results = []
+    for shards in (1, 2):
+        with server_pool.get(Configuration(shards=shards, workers=shards)).client() as client:
+            replies = client.pipeline(commands)
+            calls = re.findall(
+                rb"_(?:expire|ts.get):calls=\d+", ask(client, "INFO", "commandstats")
+            )
+            results.append((replies, sorted(calls)))
+    assert results[0] == results[1]
 
 
 def test_a_large_madd_in_the_open_bucket_is_applied(client):
@@ -344,7 +374,8 @@ def test_rules_survive_replication_the_aof_its_rewrite_and_a_resize(own_server, 
         follow(replica, primary)
         for turn in range(3):
             times = range(100 * turn, 100 * turn + 60, 7)
-            client.pipeline([["TS.ADD", key, at, at] for at in times for key in (SOURCE, "auto")])
+            adds = [["TS.ADD", key, at, at] for at in times for key in (SOURCE, "auto")]
+            client.pipeline([one for add in adds for one in (add, ["EXPIRE", add[1], 5000])])
             run(client, f"TS.DEL {SOURCE} {100 * turn + 5} {100 * turn + 25}; TS.ADD {SOURCE} 1 9")
             run(client, "TS.ADD now * 1 RETENTION 5000 ON_DUPLICATE SUM; TS.INCRBY n 1 LABELS a b")
             client.pipeline([["MULTI"], ["RENAME", FAR, "x"], ["RENAME", "x", FAR], ["EXEC"]])

@@ -1,7 +1,8 @@
 """Batches concurrent appends, such as TS.ADD, to time series that have compaction rules.
 
 Such an append may also write to the rule's destination key, which can be on another shard. It
-therefore needs a transaction. A batch lets many appends share the cost of one.
+therefore needs a transaction. A batch lets many appends share the cost of one, along with the
+EXPIRE that often follows each. Small reads of linked keys, such as TS.GET LATEST, form batches too.
 
 A rule's source and destination are called *linked* keys (protocol/links.pxd).
 """
@@ -11,14 +12,17 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
 from typing import Final
 
 from protocol.commands import Command
 from protocol.errors import OUT_OF_MEMORY
 from protocol.links import appends, moving_keys
 from router.worker.dispatch.appends import peek_appends, skip_appends
-from router.worker.transactions.links import Call, run_appends, single_key_calls
-from router.worker.transactions.needs import Needs
+from router.worker.transactions.links import Call, run_appends, run_reads, single_key_calls
+from router.worker.transactions.merge import is_error
+from router.worker.transactions.needs import Needs, NeedsMore
 from router.worker.transactions.scope import Services, Shards
 from router.worker.transactions.shard_client import ShardAbsent
 from sessions.core.session import Session
@@ -30,15 +34,19 @@ CALLS_MAX: Final = 512
 TURN_SECONDS_MAX: Final = 0.01
 """The longest that a group waits for the previous one, which may be stuck waiting for a lock."""
 HINT_BYTES_MAX: Final = 8 << 20
+PEERS_HINTED_MAX: Final = 8
 NAME_BYTES: Final = 64
 """The estimated memory overhead of each key name counted against HINT_BYTES_MAX."""
+READS: Final = frozenset({"TS.GET", "TS.INFO"})
+"""The reads that are batched. A range is not, because a batch holds all of its replies at once."""
+REFRESHES: Final = frozenset({"EXPIRE", "PEXPIRE"})
 
 
 @dataclass(slots=True)
 class Member:
     session: Session
     calls: list[Call]
-    """The command that the session waits for, followed by the appends pipelined behind it."""
+    """The command that the session waits for, followed by those pipelined behind it."""
     pipelined_bytes: int = 0
 
 
@@ -54,11 +62,12 @@ class LinkedAppends:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._host = services.host
-        # The groups that still accept members, by (database, RESP version, user, NO-TOUCH).
+        # The groups that still accept members, by (database, RESP version, user, NO-TOUCH,
+        # whether they read).
         self._open: dict[tuple[int, ...], Group] = {}
         self.count = 0  # samples appended, for `shards auto`
         self.elapsed_ns = 0  # the time that their batches took, likewise
-        # Each key's last known compaction destinations. Locking them up front saves a retry.
+        # Each key's last known destinations or source. Locking them up front saves a retry.
         self._destinations: dict[bytes, list[bytes]] = {}
         self._hint_bytes = 0
         self._latest: asyncio.Task[None] | None = None
@@ -70,9 +79,10 @@ class LinkedAppends:
         command.
         """
         table = self._services.native_table
-        if not appends(table, command.id) or session.tracks or session.pinned >= 0:
+        is_read = command.name in READS
+        if not (is_read or appends(table, command.id)) or session.tracks or session.pinned >= 0:
             return False
-        kind = session.database, session.resp, session.permissions.number, session.no_touch
+        kind = session.database, session.resp, session.permissions.number, session.no_touch, is_read
         group = self._open.get(kind)
         if group is None or len(group) == CALLS_MAX:
             group = self._open[kind] = []
@@ -98,13 +108,26 @@ class LinkedAppends:
                 self._host.resubmit(member.session, member.calls[0][1])
             return
         del previous
-        by_id = self._services.native_table.table.by_id
         for member in group:
-            followers, member.pipelined_bytes = peek_appends(
-                member.session, CALLS_MAX // len(group) - 1
-            )
-            member.calls += [(by_id[id], args) for id, args in followers]
+            self._add_followers(member, CALLS_MAX // len(group) - 1)
         await self._run(group)
+
+    def _add_followers(self, member: Member, count_max: int) -> None:
+        table, calls = self._services.native_table, member.calls
+        by_id, is_read = table.table.by_id, calls[0][0].name in READS
+        may_refresh = not (is_read or self._services.context.coordinator.orders_events)
+
+        def take(id: int, args: list[bytes]) -> bool:
+            command = by_id[id]
+            if command.name in REFRESHES:  # of the previous key, and with a TTL that keeps it
+                fits = may_refresh and args[1] == calls[-1][1][1] and b"1" <= args[2][:1] <= b"9"
+            else:
+                fits = command.name in READS if is_read else appends(table, id)
+            if fits:
+                calls.append((command, args))
+            return fits
+
+        member.pipelined_bytes = peek_appends(member.session, count_max, take)
 
     async def _run(self, members: list[Member]) -> None:
         calls = [call for member in members for call in member.calls]
@@ -133,24 +156,44 @@ class LinkedAppends:
 
     async def _transact(self, session: Session, calls: list[Call]) -> list[bytes]:
         shards, needs = Shards(self._services, session), Needs()
+        if calls[0][0].name in READS:
+            return await self._read(shards, calls)
         if shards.dispatcher.is_full:
             raise Rejected(OUT_OF_MEMORY)
-        needs.announced = moving_keys(self._services.native_table, calls)
-        keys = [args[1] for call in calls for args in single_key_calls(*call)]
-        needs.keys = dict.fromkeys(keys, True)
+        adds = [call for call in calls if not _is_refresh(call)]
+        needs.announced = moving_keys(self._services.native_table, adds)
+        keys = [args[1] for call in adds for args in single_key_calls(*call)]
         self.count += len(keys)
+        needs.keys = dict.fromkeys(
+            [*keys, *(args[1] for _, args in filter(_is_refresh, calls))], True
+        )
         for key in needs.announced:
             needs.keys.update(dict.fromkeys(self._destinations.get(key, ()), True))
+        # Appends do not change TTLs, so all refreshes can run after them, in one round trip.
+        order = sorted(range(len(calls)), key=lambda at: _is_refresh(calls[at]))
 
         async def attempt() -> list[bytes]:
             shards.transaction.begin_undo()
-            replies = await run_appends(shards, calls)
+            found = dict(zip(order, await _write(shards, [calls[at] for at in order]), strict=True))
+            replies = [found[at] for at in range(len(calls))]
+            if order != sorted(order) and _may_refresh_missing_key(calls, replies):
+                order.sort()
+                raise NeedsMore({})
             if shards.transaction.is_granted:
                 await shards.transaction.commit()
             return replies
 
         replies = await shards.transact(needs, attempt)
         self._remember(needs.destinations)
+        return replies
+
+    async def _read(self, shards: Shards, calls: list[Call]) -> list[bytes]:
+        # Reads only add to a hint, so a long one is dropped: it may be mostly stale.
+        hints = ((args[1], self._destinations.get(args[1], [])) for _, args in calls)
+        peers = {key: names if len(names) <= PEERS_HINTED_MAX else [] for key, names in hints}
+        needs = Needs({name: False for key, names in peers.items() for name in (key, *names)})
+        replies = await shards.transact(needs, partial(run_reads, shards, calls, peers))
+        self._remember(peers)
         return replies
 
     def _remember(self, destinations: dict[bytes, list[bytes]]) -> None:
@@ -160,3 +203,29 @@ class LinkedAppends:
                 self._hint_bytes += len(key) + sum(map(len, names)) + NAME_BYTES * (2 + len(names))
         if self._hint_bytes > HINT_BYTES_MAX:
             self._destinations, self._hint_bytes = {}, 0
+
+
+def _is_refresh(call: Call) -> bool:
+    return call[0].name in REFRESHES
+
+
+def _may_refresh_missing_key(calls: list[Call], replies: list[bytes]) -> bool:
+    """Whether a refresh follows a failed append. A later append may then have created its key."""
+    return any(
+        _is_refresh(call) and (is_error(before) or b"\n-" in before)
+        for call, before in zip(calls[1:], replies, strict=False)
+    )
+
+
+async def _write(shards: Shards, calls: list[Call]) -> list[bytes]:
+    replies: list[bytes] = []
+    for is_refresh, some in groupby(calls, _is_refresh):
+        if is_refresh:
+            commands = [args for _, args in some]
+            await shards.locate(args[1] for args in commands)
+            replies += await shards.transaction.write(
+                [(shards.of(one[1]), one) for one in commands]
+            )
+        else:
+            replies += await run_appends(shards, list(some))
+    return replies

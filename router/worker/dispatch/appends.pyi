@@ -1,9 +1,11 @@
+from collections.abc import Callable
+
 from sessions.core.session import Session
 
-def peek_appends(session: Session, count_max: int) -> tuple[list[tuple[int, list[bytes]]], int]:
-    """Find up to `count_max` time series appends at the start of a session's unparsed input.
+def peek_appends(session: Session, count_max: int, take: Callable[[int, list[bytes]], bool]) -> int:
+    """Pass up to `count_max` commands from a session's unparsed input to `take(command ID, args)`.
 
-    Return their (command ID, args) pairs, and their total size in bytes. They stay in the input.
+    Stop when it returns False. Return the bytes of those that it took. They stay in the input.
     """
 
 def skip_appends(session: Session, size: int) -> None:

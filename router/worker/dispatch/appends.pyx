@@ -1,11 +1,8 @@
-"""Finds the appends that a client has pipelined behind one on a linked key (protocol/links)."""
-
-from protocol.commands import F
+"""Finds the commands that may join one on a linked key (protocol/links) in its transaction."""
 
 from libc.stdint cimport int32_t, uint32_t
 
 from protocol.envelope cimport RUN_REPLY_OFF
-from protocol.links cimport is_append
 from protocol.table cimport CommandSpec, takes
 from router.worker.dispatch.move_guard cimport some_move_is_blocked
 from router.worker.dispatch.state cimport WorkerState
@@ -17,21 +14,19 @@ from sessions.core.session cimport ATTENTION_ACL, STATE_BARRIER, Session
 cdef enum:
     BYTES_MAX = 256 << 10
 
-cdef uint32_t FLAG_LINKED = F.LINKED
 
-
-def peek_appends(Session session not None, int count_max):
+def peek_appends(Session session not None, int count_max, take):
     cdef WorkerState worker = session.dispatcher
     cdef size_t at = 0, size = min(input_size(&session.input), <size_t>BYTES_MAX)
     cdef const CommandSpec *spec
     cdef const char *raw
-    cdef list found = []
+    cdef int count = 0
     cdef int32_t id
     if (session.attention & ~<uint32_t>ATTENTION_ACL or session.state != STATE_BARRIER
             or session.run_flags & RUN_REPLY_OFF
             or worker.renames is not None or some_move_is_blocked(worker)):
-        return found, 0
-    while at < size and len(found) < count_max:
+        return 0
+    while at < size and count < count_max:
         raw = input_data(&session.input) + at
         if not (raw[0] == c"*" and worker.scan_command(&worker.limits, raw, size - at)
                 and worker.scan.argc):
@@ -40,12 +35,12 @@ def peek_appends(Session session not None, int count_max):
         if id < 0:
             break
         spec = &worker.table.specs[id]
-        if not (spec.flags & FLAG_LINKED and is_append(spec) and takes(spec, worker.scan.argc)
-                and is_permitted(session, spec, raw)):
+        if not (takes(spec, worker.scan.argc) and is_permitted(session, spec, raw)
+                and take(id, split_command(raw))):
             break
-        found.append((id, split_command(raw)))
+        count += 1
         at += worker.scan.length
-    return found, at
+    return at
 
 
 def skip_appends(Session session not None, size_t size):

@@ -64,7 +64,7 @@ async def run_linked(
     `run_plain` is used only for RENAME and RENAMENX. It must do the rename as for an ordinary key.
     """
     if F.WRITE not in command.flags:
-        return await _run(shards, READ, args)
+        return (await run_reads(shards, [(command, args)], {}))[0]
     shards.transaction.begin_undo()
     if appends(shards.services.native_table, command.id):
         shards.needs.require_announced(moving_keys(shards.services.native_table, [(command, args)]))
@@ -72,7 +72,7 @@ async def run_linked(
     shards.needs.require_announced(set(shards.keys(command, args)))
     if isinstance(command.cross, Rename):
         return await _rename(shards, args, run_plain)
-    return await _run(shards, WRITE, args)
+    return await _run(shards, args)
 
 
 def single_key_calls(command: Command, args: Args) -> list[Args]:
@@ -101,7 +101,7 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
     needs_marks = shards.transaction.is_block and _is_replicated(shards)
     series = None if needs_marks else await _survey(shards, keys) if len(flat) > 1 else set()
     if series is None:
-        replies = [(await _run(shards, WRITE, args)).removeprefix(ONE) for args in flat]
+        replies = [(await _run(shards, args)).removeprefix(ONE) for args in flat]
     else:
         replies = await _run_together(shards, flat, series)
     # Check again under the locks: only here is it certain which series entered a new bucket.
@@ -115,6 +115,34 @@ async def run_appends(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
         else:
             merged.append(b"-%b\r\n" % wrong_count(command.name.lower().encode()).message)
     return merged
+
+
+async def run_reads(shards: Shards, calls: Sequence[Call], peers: dict[bytes, Args]) -> list[bytes]:
+    """Run reads of time series, such as TS.GET LATEST, in a few round trips. Return raw replies.
+
+    `peers` has the keys whose links each series is expected to need, and gets any that it lacks.
+    Raises NeedsMore if one of those keys is not locked.
+    """
+    links: dict[bytes, bytes] = {}
+    replies = [b""] * len(calls)
+    await shards.locate(args[1] for _, args in calls)
+    while pending := [(at, args) for at, (_, args) in enumerate(calls) if not replies[at]]:
+        wanted = {peer for _, args in pending for peer in peers.get(args[1], ())} - links.keys()
+        if wanted:
+            shards.needs.require(dict.fromkeys(wanted, False))
+            await shards.locate(wanted)
+            steps = [(shards.of(peer), [b"SHARDIS.LINKS", peer]) for peer in wanted]
+            links.update(zip(wanted, map(bulk, await shards.transaction.look(steps)), strict=True))
+        steps = []
+        for _, args in pending:
+            names = peers.get(args[1], ())
+            given = [word for name in names for word in (name, links[name])]
+            steps.append((shards.of(args[1]), [READ, args[1], b"%d" % len(names), *given, *args]))
+        for (at, args), answer in zip(pending, await shards.transaction.run(steps), strict=True):
+            replies[at], more = _parse(answer)
+            if more:
+                peers[args[1]] = list(dict.fromkeys([*peers.get(args[1], ()), *more]))
+    return replies
 
 
 async def _survey(shards: Shards, keys: set[bytes]) -> set[bytes] | None:
@@ -231,11 +259,8 @@ def _marks(homes: Iterable[int], sequence: int) -> list[Step]:
     return [(shard, [b"SHARDIS.PART", b"%d" % sequence, b""]) for shard in homes]
 
 
-async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
-    """Run a time series command, including its writes to other keys, and return its raw reply.
-
-    `wrapper` is the internal command that carries it to its shard: the constant WRITE or READ.
-    """
+async def _run(shards: Shards, args: Args) -> bytes:
+    """Run a time series write, including its writes to other keys, and return its raw reply."""
     transaction, key = shards.transaction, args[1]
     await shards.locate([key])
     home = shards.of(key)
@@ -244,24 +269,22 @@ async def _run(shards: Shards, wrapper: bytes, args: Args) -> bytes:
     # Replicas get only the original command, and derive its writes to other keys themselves. The
     # replication stream must still order it among the writes of every shard involved, so each of
     # those shards gets a placeholder for it (`_marks`).
-    is_marked = wrapper == WRITE and _is_replicated(shards)
+    is_marked = _is_replicated(shards)
     while True:
-        steps: list[Step] = [(home, [wrapper, key, b"%d" % (len(given) // 2), *given, *args])]
+        steps: list[Step] = [(home, [WRITE, key, b"%d" % (len(given) // 2), *given, *args])]
         if is_marked:
             shards.sequence += 3
             steps[:0] = _marks([home], shards.sequence - 1)
-        run = transaction.write if wrapper == WRITE else transaction.run
-        reply, more = _parse((await run(steps))[-1])
+        reply, more = _parse((await transaction.write(steps))[-1])
         if reply:
             break
         # The shard first needs the links of the keys in `more`. Fetch them, and try again.
         # A write locks the linked keys exclusively, because it is likely to change them next.
-        shards.needs.require(dict.fromkeys(more, wrapper == WRITE))
+        shards.needs.require(dict.fromkeys(more, True))
         await shards.locate(more)
         steps = [(shards.of(peer), [b"SHARDIS.LINKS", peer]) for peer in more]
         others.update(shard for shard, _ in steps)
-        if wrapper == WRITE:
-            shards.expire(more)  # a replica still sees an expired key until it gets the DEL
+        shards.expire(more)  # a replica still sees an expired key until it gets the DEL
         for peer, links in zip(more, await transaction.look(steps), strict=True):
             given += peer, bulk(links)
     steps = await _deliveries(shards, more)
@@ -290,5 +313,5 @@ async def _rename(shards: Shards, args: Args, run_plain: Callable[[], Awaitable[
         reply = b"-%b\r\n" % error.message
     if links:
         name = old if is_error(reply) or reply == b":0\r\n" else new
-        await _run(shards, WRITE, [b"SHARDIS.ATTACH", name, old, links])
+        await _run(shards, [b"SHARDIS.ATTACH", name, old, links])
     return reply

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import marshal
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
@@ -41,20 +41,26 @@ NO_ACCESS: Final = (
 AT_SHARD_PORT: Final = b"ERR TSDB: a filter needs all shards: use the server's main port"
 
 
+@cache
+def _reads() -> Any:
+    """Import the native code on first use. An import in each call would slow small queries."""
+    from shards.modules.timeseries import reads
+
+    return reads
+
+
 def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes]:
     """Return the keys of this shard's series that match a request's label filter.
 
     `name` is the running command. If ACLs forbid reading a matching series, TS.QUERYINDEX and
     TS.QUERYLABELS omit that series, and other commands raise CommandError.
     """
-    from shards.modules.timeseries.reads import matching_keys
-
     if is_at_shard_port(ctx):
         raise CommandError(AT_SHARD_PORT)
     gate = ctx.runner.gate
     if gate is not None and SEARCH.cluster_queries != "LOCAL" and gate.refresh().view.is_shared():
         raise CommandError(ON_ONE_NODE)
-    keys = matching_keys(ctx, request.matchers)
+    keys: list[bytes] = _reads().matching_keys(ctx, request.matchers)
     may_read = permitted_keys(ctx, READ, (name.upper().decode(),))
     if may_read is ALL_KEYS:
         return keys
@@ -78,19 +84,17 @@ def _labels_of(ctx: Context, keys: list[bytes], label: bytes | None) -> set[byte
 def _query(
     ctx: Context, name: bytes, args: list[bytes], resp: int, links_of: Callable[[bytes], bytes]
 ) -> Part:
-    from shards.modules.timeseries.reads import check_range, read_all
-
     request, count = selection.parse_request(name, args), 0
     if request.range is not None:
-        count, aggregators, _ = check_range(request.range)
+        count, aggregators, _ = _reads().check_range(request.range)
         if len(aggregators) > 1 and request.grouped_by is not None:
             raise error(b"GROUPBY is not allowed when multiple aggregators are specified")
     keys = _select(ctx, name, request)
-    if name == b"ts.queryindex":
+    if name == b"ts.queryindex" or not keys:
         return resp, count, keys
     if name == b"ts.querylabels":
         return resp, count, list(_labels_of(ctx, keys, request.listed_label))
-    found = read_all(ctx, keys, request, resp, links_of if request.wants_latest else None)
+    found = _reads().read_all(ctx, keys, request, resp, links_of if request.wants_latest else None)
     if request.excludes_empty:
         found = [one for one in found if (one[2] if len(one) == 3 else one[1][-4:] != b"*0\r\n")]
     found.sort()  # presorted lists make the worker's sort a cheap merge
