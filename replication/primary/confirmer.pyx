@@ -99,6 +99,9 @@ cdef class Confirmer:
         if count != board.replicas:
             board.replicas = count
             self.waits.wake_holders(None)
+        is_slow = self.is_draining and self.has_asked and self.stream.cursors is not None
+        if is_slow and self.is_on and self._is_whole():
+            self._ask_if_due(board.now_us())    # a large write takes long to leave its shard
         self.advance()
 
     def restart(self):
@@ -135,7 +138,7 @@ cdef class Confirmer:
             one.heard_us = max(one.heard_us, one.probe_us)
             one.probe_offset, one.probe_us = self.history.offset + 1, now_us
         is_voter = one in self.members or (one in self.stand_ins and self.counts_all())
-        is_needed = self.has_mark or (self.is_frozen() and not self.is_draining)
+        is_needed = self.has_mark or self.is_draining or self.is_frozen()
         if is_voter and is_needed and self.leased_offset >= 0 and self._is_whole():
             self._confirm(word_load(&self.board.words.confirmed), one.heard_us)
 
@@ -197,19 +200,23 @@ cdef class Confirmer:
     cdef inline int64_t _written(self) noexcept:
         return word_add(&self.board.words.written, 0)   # a fence, after a request for wake-ups
 
+    cdef int _ask_if_due(self, int64_t now_us) except -1:
+        cdef int64_t age_us = now_us - <int64_t>self.waits.asked_us
+        if (not self.has_asked or age_us > self.timeout_us // RENEWALS) and not self.is_frozen():
+            self.has_asked = True
+            self.waits.ask()
+        return 0
+
     cdef bint _begin(self) except -1:
         # Without cursors, a transaction has been deferred, and a drain would not cover it.
         if not (self.members or self.stand_ins) or not self._is_whole() or (
                 self.stream.cursors is None):
             return False
-        cdef int64_t now_us = self.board.now_us(), asked_us = self.waits.asked_us
+        cdef int64_t now_us = self.board.now_us()
         cdef int64_t confirmed = word_load(&self.board.words.confirmed)
-        cdef bint is_due = not self.has_asked or now_us - asked_us > self.timeout_us // RENEWALS
         collector = self.stream.collector
-        if is_due and not self.is_frozen():
-            self.has_asked = True
-            self.waits.ask()
-            asked_us = self.waits.asked_us
+        self._ask_if_due(now_us)
+        cdef int64_t asked_us = self.waits.asked_us
         if not self.has_asked:
             return False
         if asked_us == self.marked_us and self._written() == confirmed:

@@ -91,6 +91,18 @@ def test_a_write_may_take_any_time_while_the_replica_is_receiving_it(server, rep
     assert writer.replies == [OK] * (not is_cut)
 
 
+def test_a_write_may_take_long_to_leave_its_shard(server, replica):
+    collector = server.replicator.stream.collector
+    collector.is_suspended = True
+    writer = server.client([("INCR", A)])
+    server.sleep(2 * TIMEOUT_US)
+    assert (writer.replies, replica.data[A]) == ([], 0)
+    assert server.health.confirmations.has_lease
+    collector.resume()
+    server.run_until(lambda: writer.replies or writer.unknown)
+    assert (writer.replies, replica.data[A]) == ([b":1\r\n"], 1)
+
+
 @pytest.mark.parametrize("is_older", [False, True])
 def test_acknowledgements_alone_renew_no_lease_while_writes_are_paused(server, is_older):
     replica = Distant(sync=True).follow(server)
