@@ -29,6 +29,12 @@ groups:
           severity: warning
         annotations:
           summary: A process keeps restarting. Check the log.
+      - alert: ShardisScriptStopped
+        expr: increase(shardis_stopped_scripts_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A script was stopped and rolled back. The server log names it.
       - alert: ShardisDamaged
         expr: shardis_replication_damaged == 1
         labels:

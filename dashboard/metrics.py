@@ -151,7 +151,8 @@ COUNTERS: Final = {
     "acl_access_denied_channel": "acl_access_denied_channel_total",
     "acl_access_denied_tls_cert": "acl_access_denied_tls_cert_total",
 }
-OF_HELD_REPLIES: Final = {
+OWN_METRICS: Final = {
+    "stopped_scripts": "stopped_scripts_total",
     "held_clients": "held_clients",
     "held_bytes": "held_bytes",
     "total_held_replies": "held_replies_total",
@@ -160,7 +161,7 @@ OF_HELD_REPLIES: Final = {
     "sync_replicas": "sync_replicas",
     "sync_lease": "sync_lease",
 }
-"""Maps the INFO fields about min-sync-replicas to metric names, without the `shardis_` prefix."""
+"""Maps INFO fields that Redis lacks to metric names, without the `shardis_` prefix."""
 OF_SHARDS: Final = (
     ("slots", "slots", "Hash slots owned by the shard."),
     ("keys", "keys", "Keys in the shard."),
@@ -275,7 +276,7 @@ class Scrape(Collector):
             value = WORDS.get(text, look.number(name))
             if name in COUNTERS:
                 yield counter(f"redis_{COUNTERS[name]}", f"INFO {name}", value)
-            elif own := OF_HELD_REPLIES.get(name):
+            elif own := OWN_METRICS.get(name):
                 family = counter if own.endswith("_total") else gauge
                 yield family(f"shardis_{own}", f"INFO {name}", value)
             elif name in RENAMED or name in SAME_NAME:

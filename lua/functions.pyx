@@ -284,6 +284,6 @@ cdef class Functions(Registrar):
         )
         if unlikely(result == RUN_ENDED):
             self.discard_run(name)
-            if self.may_move:
+            if self.may_move and self.caller.stop_error is None:
                 function.elsewhere = CALLS_ELSEWHERE
         return result

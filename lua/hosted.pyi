@@ -15,6 +15,11 @@ class HostedScripts:
     """A Lua interpreter that runs one script at a time, suspending it while a command runs."""
 
     busy_ms: int  # busy-reply-threshold
+    limit_ms: int  # script-time-limit
+    owner: object  # rolls back a script that is stopped
+    @property
+    def stop_error(self) -> bytes | None: ...
+    def report_stop(self) -> bytes: ...
     calls_all: bool  # also allow commands flagged noscript
     refused_data: bytes | None  # the error for scripts without allow-stale while data is stale
     refused_writes: bytes | None  # the error for writes while they are refused, such as MISCONF

@@ -6,8 +6,13 @@ The `calls` object of `evaluate` has:
     tick()                                      from the instruction hook; False ends the run
     is_exact                                    whether all replies so far are known to be real
 
-An exception from these ends the run, and `evaluate` raises it. What a run would add to the server
-log, ACL LOG and the stats is held back. Call `finish` after the last run.
+The `owner`, if there is one, can roll a script back. It has:
+
+    obstacle                                    why it cannot any more, or None
+    elapsed_ns()                                the time that counts towards script-time-limit
+
+An exception from `calls` ends the run, and `evaluate` raises it. What a run would add to the
+server log, ACL LOG and the stats is held back. Call `finish` after the last run.
 """
 
 from functools import partial
@@ -29,6 +34,7 @@ from lua.machine cimport SCRIPT_BUSY, SCRIPT_CROSS_SLOT, SCRIPT_WROTE, Machine
 from lua.run_state cimport RunState, change_since, save_state, undo_change
 from lua.scripts cimport EVALUATE_FUNCTION, EVALUATE_READ_ONLY, Scripts
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns
 from protocol.table cimport NativeTable
 from sessions.core.session cimport Session
 from sessions.stats.counts cimport CommandCounts
@@ -72,6 +78,7 @@ cdef class HostedScripts(Caller):
     cdef list refusals                  # (command id or -1, error) of the running script
     cdef readonly bint is_busy          # it has passed busy-reply-threshold
     cdef readonly list denials          # of the last run, for ACL LOG
+    cdef public object owner            # until `finish`; or None
     cdef object calls
     cdef object failure                 # what `calls` has raised
     cdef object held                    # a HeldLog, or None
@@ -96,6 +103,7 @@ cdef class HostedScripts(Caller):
         """Discard the last run. The next one consists of any number of `evaluate` calls."""
         self.refusals, self.denials, self.held = [], [], None
         self.line_count = 0
+        self.stop_error = None
         if self.interpreter is not None:
             undo_change(self.interpreter, change_since(self.interpreter, &self.state))
             save_state(self.interpreter, &self.state)
@@ -116,6 +124,8 @@ cdef class HostedScripts(Caller):
             self.interpreter = (
                 self.functions.interpreter if how & EVALUATE_FUNCTION else self.scripts.interpreter)
             save_state(self.interpreter, &self.state)
+            if self.limit_ms:
+                self.deadline_ns = clock_ns(CLOCK_MONOTONIC) + self.limit_ms * 1_000_000
         self.interpreter.log = self._hold_line
         self.command = self.scripts.table.lookup_list(arguments)
         self.act_for(session.permissions.number, session.id, session)
@@ -153,7 +163,8 @@ cdef class HostedScripts(Caller):
         if self.is_busy:
             Caller.end_busy(self)
         self.is_busy = False
-        self.started_ns = self.lines_written = 0
+        self.started_ns = self.lines_written = self.deadline_ns = 0
+        self.owner = None
         interpreter, self.interpreter = self.interpreter, None
         change = None if interpreter is None else change_since(interpreter, &self.state)
         return None if change is None else partial(_undo, interpreter, change)
@@ -167,17 +178,23 @@ cdef class HostedScripts(Caller):
     cdef bint _is_killed(self, Machine *m) except -1:
         """Only an exact run can be killed, or become unkillable by a write."""
         if not self.calls.is_exact:
-            return False
+            return self.is_overdue(m)
         m.started_ns = self.started_ns
         if self.is_busy:
             m.flags |= SCRIPT_BUSY
         cdef bint is_killed = self.is_killed(m)
         self.started_ns = m.started_ns
         self.is_busy = m.flags & SCRIPT_BUSY != 0
-        if self.held is not None and (self.is_busy or self.held.is_due()):
+        if self.held is not None and (self.is_busy or is_killed or self.held.is_due()):
             self.held.write()
             self.held, self.lines_written = None, self.line_count
         return is_killed
+
+    cdef int64_t grace_ns(self) noexcept:
+        return 0 if self.owner is None else self.limit_ms * 1_000_000 - self.owner.elapsed_ns()
+
+    cdef str obstacle(self):
+        return Caller.obstacle(self) if self.owner is None else self.owner.obstacle
 
     cdef void end_busy(self) noexcept:
         pass        # see `finish`

@@ -12,7 +12,9 @@ Contract of callers
    CALL_ENDS: the script ends there, whatever it tries, and `run` says so. No exception leaves it.
 2. What concerns every script is looked at before: that the command exists, may be called by
    scripts, and by this one.
-3. `interrupt` is called now and then while a script runs; True ends the script.
+3. `interrupt` is called now and then while a script runs, and soon after `deadline_ns`; True ends
+   the script.
+4. If `stop_error` is set when a script has ended, the caller rolls it back, and replies with that.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -61,6 +63,14 @@ cdef class Caller:
     cdef public bytes refused_writes    # the error that writes get when nothing can be saved; None
     cdef public bytes refused_data      # the error for commands that need current data; or None
     cdef bint is_killed(self, Machine *machine) noexcept
+    cdef public int64_t limit_ms        # script-time-limit; 0: none
+    cdef int64_t deadline_ns            # CLOCK_MONOTONIC, for the running script; 0: none
+    cdef readonly bytes stop_error      # or None
+    cdef bint is_overdue(self, Machine *machine) noexcept
+    # At the deadline: how much longer the script may run, because it has waited for others.
+    cdef int64_t grace_ns(self) noexcept
+    # Why the running script cannot be rolled back; None if it can.
+    cdef str obstacle(self)
     cdef void end_busy(self) noexcept
     cdef void write_note(self, Machine *machine) noexcept
     cdef SharedLua *shared              # in `rounds` after `share_state`, else `unshared`
@@ -83,6 +93,8 @@ cdef class Interpreter:
     cdef Caller caller
     cdef JsonCopy json
     cdef object log                     # (level, text)
+    cdef int hook_step                  # instructions between two calls of the hook
+    cdef int instructions               # since the last `interrupt`
 
     # What Lua calls now and then, or with LUA_MASKLINE at each line; NULL: the interpreter's own.
     cdef void set_hook(self, lua_Hook other, int mask) noexcept

@@ -81,6 +81,9 @@ cdef enum:
     SPARE_CLASSES = 41              # 1 + SPARE_BYTES_MAX / SPARE_STEP
     SPARE_BYTES_KEPT = 2 << 20      # of all that are kept: garbage is freed all at once
     HOOK_INSTRUCTIONS = 100000      # between two calls of Caller.interrupt
+    DEADLINE_INSTRUCTIONS = 200     # between two checks of a deadline, as each may be a slow call
+    SCRIPT_CAN_ROLL_BACK = 8        # beside page.ScriptState
+    KILL_ROLLBACK = 2               # in PROCESS_KILL, which is 1 for a plain kill
     BUFFER_KEEP_BYTES = 64 << 10
     SPANS_KEEP = 4096
     NUMBER_BYTES_MAX = 128
@@ -234,10 +237,24 @@ cdef void hook(lua_State *L, lua_Debug *record) noexcept:
         return
     if not m.running:
         return
-    if m.ended or interrupted(m):
+    if m.ended or (is_interrupt_due(<Interpreter>m.owner) and interrupted(m)):
         m.ended = True
         lua_sethook(L, hook, LUA_MASKCOUNT, 1)      # until nothing of it is left
         end_script(L)
+
+
+cdef bint is_interrupt_due(Interpreter interpreter) noexcept:
+    interpreter.instructions += interpreter.hook_step
+    if interpreter.instructions >= HOOK_INSTRUCTIONS:
+        interpreter.instructions = 0
+        return True
+    return interpreter.caller.deadline_ns and (
+        clock_ns(CLOCK_MONOTONIC) >= interpreter.caller.deadline_ns)
+
+
+cdef void reset_hook(Interpreter interpreter, int step) noexcept:
+    interpreter.hook_step = step
+    lua_sethook(interpreter.machine.state, hook, LUA_MASKCOUNT, step)
 
 
 cdef bint interrupted(Machine *m) noexcept:
@@ -1030,6 +1047,16 @@ cdef void restore_interpreter(lua_State *L) noexcept:
     m.thrifty = True
 
 
+cdef bytes script_title(Machine *m):
+    return (b"Script " if m.flags & SCRIPT_EVAL else b"Function ") + <bytes>m.name
+
+
+cdef bint stop(Caller caller, Machine *m, bytes cause) noexcept:
+    caller.stop_error = b"ERR %b %b and was rolled back. Nothing was changed." % (
+        script_title(m), cause)
+    return True
+
+
 cdef class Caller:
     def __cinit__(self, *args, **kwargs):
         self.shared = &self.unshared
@@ -1099,7 +1126,9 @@ cdef class Caller:
     cdef bint is_killed(self, Machine *machine) noexcept:
         """Look at how long a script has run, and whether somebody wants it to end."""
         cdef int64_t now = clock_ns(CLOCK_MONOTONIC)
-        cdef int64_t state
+        cdef int64_t state, request
+        if self.is_overdue(machine):
+            return True
         if machine.started_ns == 0:
             machine.started_ns = now
         if self.page is None or self.busy_ms <= 0 \
@@ -1118,12 +1147,49 @@ cdef class Caller:
         state = SCRIPT_RUNS if machine.flags & SCRIPT_EVAL else FUNCTION_RUNS
         if machine.flags & SCRIPT_WROTE:
             state |= SCRIPT_HAS_WRITTEN
+        if self.obstacle() is None:
+            state |= SCRIPT_CAN_ROLL_BACK
         atomic_store(self.figures + <int>PROCESS_SCRIPT, state)
-        if atomic_load(self.figures + <int>PROCESS_KILL) == 0 or state & SCRIPT_HAS_WRITTEN:
+        request = atomic_load(self.figures + <int>PROCESS_KILL)
+        if request == KILL_ROLLBACK and state & SCRIPT_CAN_ROLL_BACK:
+            return stop(self, machine, b"was killed by user")
+        if request == 0 or state & SCRIPT_HAS_WRITTEN:
             return False
         logger.info("Lua script killed by user with SCRIPT KILL.")
         machine.flags |= SCRIPT_KILLED
         return True
+
+    cdef bint is_overdue(self, Machine *machine) noexcept:
+        """Stop a script that has exceeded script-time-limit, if it can be rolled back."""
+        cdef int64_t grace_ns
+        if self.deadline_ns == 0 or clock_ns(CLOCK_MONOTONIC) < self.deadline_ns:
+            return False
+        grace_ns = self.grace_ns()
+        if grace_ns > 0:
+            self.deadline_ns = clock_ns(CLOCK_MONOTONIC) + grace_ns
+            return False
+        self.deadline_ns = 0
+        cause = b"exceeded script-time-limit (%d ms)" % self.limit_ms
+        obstacle = self.obstacle()
+        if obstacle is None:
+            return stop(self, machine, cause)
+        logger.warning("%s %s, but cannot be rolled back: %s.", script_title(machine).decode(),
+                       cause.decode(), obstacle)
+        return False
+
+    cdef int64_t grace_ns(self) noexcept:
+        return 0
+
+    cdef str obstacle(self):
+        return "it has no undo log"
+
+    def report_stop(self):
+        """Log and count the script that was stopped, and take its `stop_error`."""
+        error, self.stop_error = self.stop_error, None
+        logger.warning("%s", error.removeprefix(b"ERR ").decode())
+        if self.page is not None:
+            self.page.count_stopped_script()
+        return error
 
     cdef void write_note(self, Machine *machine) noexcept:
         """Write down what runs, as nobody can ask this process: [started_ns, name, command]."""
@@ -1211,7 +1277,7 @@ cdef class Interpreter:
         memcpy(self.json.defaults, self.json.settings, size)
         memcpy(self.json.known, self.json.settings, size)
         read_shared(self)
-        lua_sethook(m.state, hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS)
+        reset_hook(self, HOOK_INSTRUCTIONS)
 
     def __dealloc__(self):
         if self.machine.state != NULL:
@@ -1230,7 +1296,7 @@ cdef class Interpreter:
 
     cdef void set_hook(self, lua_Hook other, int mask) noexcept:
         if other == NULL:
-            lua_sethook(self.machine.state, hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS)
+            reset_hook(self, HOOK_INSTRUCTIONS)
         else:
             lua_sethook(self.machine.state, other, mask, HOOK_INSTRUCTIONS)
 
@@ -1267,10 +1333,11 @@ cdef class Interpreter:
         source.name = b"@user_function"
         m.registrar = <void *>registrar
         m.started_ns = clock_ns(CLOCK_THREAD_CPUTIME_ID) if limited else <int64_t>1 << 62
+        reset_hook(self, HOOK_INSTRUCTIONS)
         failed = lua_cpcall(L, load_protected, &source)
         m.registrar = NULL
         lua_settop(L, 0)
-        lua_sethook(L, hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS)
+        reset_hook(self, HOOK_INSTRUCTIONS)
         if unlikely(m.exhausted):
             free_garbage(m)
         lua_cpcall(L, unload_protected, NULL)
@@ -1286,6 +1353,9 @@ cdef class Interpreter:
         cdef Machine *m = &self.machine
         cdef lua_State *L = m.state
         cdef size_t start = out.used
+        cdef int step = DEADLINE_INSTRUCTIONS if self.caller.deadline_ns else HOOK_INSTRUCTIONS
+        if unlikely(step != self.hook_step):
+            reset_hook(self, step)
         m.running = True
         m.started_ns = 0
         m.ended = False
@@ -1337,7 +1407,7 @@ cdef class Interpreter:
         if unlikely(m.flags & SCRIPT_BUSY):
             self.caller.end_busy()
         if unlikely(m.ended):
-            lua_sethook(L, hook, LUA_MASKCOUNT, HOOK_INSTRUCTIONS)
+            reset_hook(self, step)
             if m.flags & SCRIPT_KILLED:
                 return RUN_DONE
             out.used = start

@@ -235,6 +235,23 @@ cdef int call_unless_ended(lua_State *L) noexcept:
     return results
 
 
+cdef int handle_unless_ended(lua_State *L) noexcept:
+    """An error handler of xpcall. After an error in a hook, nothing could interrupt it."""
+    if not machine(L).ended:
+        lua_pushvalue(L, upvalue(1))
+        lua_insert(L, 1)
+        lua_call(L, lua_gettop(L) - 1, 1)
+    return 1
+
+
+cdef int call_with_handler(lua_State *L) noexcept:
+    if lua_type(L, 2) == LUA_TFUNCTION:
+        lua_pushvalue(L, 2)
+        lua_pushcclosure(L, handle_unless_ended, 1)
+        lua_replace(L, 2)
+    return call_unless_ended(L)
+
+
 cdef int set_environment(lua_State *L) noexcept:
     if lua_type(L, 1) != LUA_TFUNCTION:     # a stack level, which may be given as a string
         machine(L).moved_globals = True
@@ -438,7 +455,7 @@ cdef void open_libraries(lua_State *L) noexcept:
     lua_setfield(L, LUA_GLOBALSINDEX, b"newproxy")
 
     lua_pushvalue(L, LUA_GLOBALSINDEX)
-    wrap(L, b"xpcall", call_unless_ended)
+    wrap(L, b"xpcall", call_with_handler)
     wrap(L, b"unpack", unpack)
     wrap(L, b"setfenv", set_environment)
     wrap(L, b"collectgarbage", collect_garbage)

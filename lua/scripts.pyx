@@ -217,6 +217,6 @@ cdef class Scripts:
             script.function, PyBytes_AS_STRING(script.digest), flags, args + 3, <uint32_t>keys,
             args + 3 + keys, argc - 3 - <uint32_t>keys, resp, out,
         )
-        if unlikely(result == RUN_ENDED) and self.may_move:
+        if unlikely(result == RUN_ENDED) and self.may_move and self.caller.stop_error is None:
             script.elsewhere = CALLS_ELSEWHERE
         return result

@@ -45,6 +45,7 @@ def command(
     verbatim: bool = False,
     group: str = "",
     cross: Strategy | None = None,
+    extended: bool = False,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as the handler of the command `name`.
 
@@ -90,6 +91,7 @@ def command(
             route_at=route_at,
             verbatim=verbatim,
             cross=cross,
+            extended=extended,
         )
         check_strategy(declared)
         declarations = getattr(handler, "commands", ())
@@ -97,6 +99,16 @@ def command(
         return handler
 
     return declare
+
+
+def is_reversible(command: Command) -> bool:
+    """Whether a rollback undoes all of a command's effects.
+
+    If so, an EXEC or script that contains the command can safely be retried.
+    """
+    if command.place is Place.FANOUT:  # DEBUG and SCRIPT FLUSH have neither flag
+        return F.READONLY in command.flags or F.WRITE in command.flags
+    return command.name == "INFO" or (command.place is Place.SHARD and command.name != "MIGRATE")
 
 
 class CommandTable:

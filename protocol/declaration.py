@@ -109,6 +109,8 @@ class Command:
     # propagate after a write, because randomness, clock reads and blocking cannot be replayed.
     verbatim: bool = False
     cross: Strategy | None = None  # how it runs when its keys are on different shards
+    # Whether it takes options beyond Redis's fixed arity, which COMMAND still reports.
+    extended: bool = False
     id: int = -1  # index in the table
     subcommands: tuple[Command, ...] = field(default=())
 

@@ -176,7 +176,7 @@ cdef class NativeTable:
         declared = self.table.by_id[id]
         assert declared.id == id
         spec.id = <uint16_t>id
-        spec.arity = declared.arity
+        spec.arity = -declared.arity if declared.extended else declared.arity
         spec.flags = declared.flags.value
         spec.place = declared.place.value
         spec.route_at = declared.route_at

@@ -63,6 +63,11 @@ cdef inline int64_t *build_mask(SharedPage page, int shard) noexcept:
     return index_builds(page) + <int>SHARDS_MAX + shard * <int>BUILD_MASK_WORDS
 
 
+cdef inline int64_t *stopped_scripts(SharedPage page) noexcept:
+    """Rarely written, so it shares a cache line."""
+    return page_shared(page, SHARED_BUSY) + 1
+
+
 cdef class SharedPage:
     """Counters that every process forked after its making sees."""
 
@@ -118,6 +123,18 @@ cdef class SharedPage:
     def next_slow_id(self):
         """An id for the slow log that no other call in any process returns. O(1)."""
         return page_next_slow_id(self)
+
+    @property
+    def stopped_scripts(self):
+        """How many scripts were stopped and rolled back."""
+        return atomic_load(stopped_scripts(self))
+
+    @stopped_scripts.setter
+    def stopped_scripts(self, int64_t count):
+        atomic_store(stopped_scripts(self), count)
+
+    def count_stopped_script(self):
+        atomic_add(stopped_scripts(self), 1)
 
     def skip_serials(self, int64_t used):
         """Give out only transaction serial numbers above `used` from now on. O(1)."""

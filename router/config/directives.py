@@ -425,6 +425,7 @@ DIRECTIVES: Final[tuple[Directive, ...]] = (
     Directive("dynamic-hz", Bool(), "yes"),
     Directive("active-expire-effort", Integer(1, 10), "1"),
     Directive("busy-reply-threshold", COUNT, "5000", alias="lua-time-limit"),
+    Directive("script-time-limit", Integer(), "0"),
     Directive("lua-enable-deprecated-api", Bool(), "yes", IMMUTABLE | HIDDEN),
     # Encodings
     Directive(

@@ -15,7 +15,7 @@ _SHARED: Final = """
     timeout tcp-keepalive maxclients maxmemory-clients client-query-buffer-limit
     client-output-buffer-limit proto-max-bulk-len tracking-table-max-keys notify-keyspace-events
     max-new-connections-per-cycle max-new-tls-connections-per-cycle pipeline-order
-    primary-port-timeout busy-reply-threshold locale-collate sanitize-dump-payload
+    primary-port-timeout busy-reply-threshold script-time-limit locale-collate sanitize-dump-payload
 
     save stop-writes-on-bgsave-error rdbcompression rdb-del-sync-files rdb-save-incremental-fsync
     rdb-merged-copy appendfsync no-appendfsync-on-rewrite auto-aof-rewrite-percentage

@@ -190,7 +190,8 @@ def is_renamed(config: Config, name: str) -> bool:
 
 
 def _fits(command: Command, count: int) -> bool:
-    return count == command.arity if command.arity > 0 else count >= -command.arity
+    is_fixed = command.arity > 0 and not command.extended
+    return count == command.arity if is_fixed else count >= abs(command.arity)
 
 
 def _without_secrets(args: list[bytes]) -> list[bytes]:

@@ -14,6 +14,7 @@ ALWAYS = {
         "mem_transit_budget": "The limit on `mem_in_transit`.",
         "mem_pubsub": "An estimate for all subscriptions, which `used_memory` does not include.",
     },
+    "stats": {"stopped_scripts": "Scripts that were [stopped](../scripts.md#slow-scripts)."},
     "persistence": {"rdb_saved_since_start": "0 until a snapshot succeeds."},
     "shards": {
         "shards": "The number of shards.",

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from prometheus_client.core import Metric
 
 from dashboard.alerts import RULES
-from dashboard.metrics import CLUSTER_COUNTERS, OF_HELD_REPLIES, Extras, Scrape
+from dashboard.metrics import CLUSTER_COUNTERS, OWN_METRICS, Extras, Scrape
 from dashboard.stats import InfoSample
 from scripts.reference.markdown import names, table, title
 
@@ -17,7 +17,7 @@ OPTIONAL_FIELDS = (
     "slave0:ip=replica,port=1,state=online,offset=0,lag=0",
     *("backup_followers:1", "backup_age_seconds:1", "sync_guarantee:active"),
     "search_index_0:name=index,docs=0,memory=0,failures=0,percent_indexed=100",
-    *(f"{name}:0" for name in OF_HELD_REPLIES),
+    *(f"{name}:0" for name in OWN_METRICS),
 )
 """INFO lines that a new server lacks. They are added so that the optional metrics appear too."""
 CONNECTED = ("master_link_status:up", "master_sync_in_progress:0")

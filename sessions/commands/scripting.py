@@ -1,4 +1,4 @@
-"""Handles SCRIPT DEBUG, which applies to the client's next script.
+"""Handles SCRIPT DEBUG and SCRIPT NO-LIMIT, which apply to the client's own scripts.
 
 The debugger is in router/worker/scripts/debugging.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from protocol.commands import F, Place, command
-from protocol.errors import CommandError
+from protocol.errors import SYNTAX, CommandError
 
 if TYPE_CHECKING:
     from protocol.reply import Reply
@@ -28,4 +28,15 @@ def script_debug(session: Session, args: list[bytes], reply: Reply) -> None:
     if mode and not session.can_debug:
         raise CommandError(b"ERR SCRIPT DEBUG is not supported on a shard port. Use the main port")
     session.debug_scripts(mode)
+    reply.ok()
+
+
+@command(
+    "SCRIPT|NO-LIMIT", arity=3, flags=F.ADMIN | F.NOSCRIPT, place=Place.SESSION, acl=("SCRIPTING",)
+)
+def script_no_limit(session: Session, args: list[bytes], reply: Reply) -> None:
+    """Set whether this connection's scripts are exempt from script-time-limit. O(1)"""
+    if args[2].upper() not in (b"ON", b"OFF"):
+        raise CommandError(SYNTAX)
+    session.no_script_limit = args[2].upper() == b"ON"
     reply.ok()

@@ -168,6 +168,7 @@ class Session:
     def cluster_flags(self) -> int: ...
     no_evict: bool
     follows_redirects: bool
+    no_script_limit: bool
     @property
     def no_touch(self) -> bool: ...
     @no_touch.setter

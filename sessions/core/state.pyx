@@ -10,6 +10,7 @@ from libc.stdint cimport int32_t, uint32_t, uint8_t
 
 from protocol.counters cimport COUNTER_START
 from protocol.envelope cimport RUN_NO_TOUCH, RUN_REPLY_OFF
+from protocol.unlimited cimport RUN_UNLIMITED
 from sessions.acl.permissions cimport Permissions
 from sessions.buffers.input cimport input_free, input_size
 from sessions.buffers.output cimport output_bytes, output_free, output_is_whole
@@ -113,6 +114,15 @@ cdef class ClientState:
     @no_touch.setter
     def no_touch(self, bint value):
         self.run_flags = self.run_flags & ~RUN_NO_TOUCH | (RUN_NO_TOUCH if value else 0)
+
+    @property
+    def no_script_limit(self):
+        """SCRIPT NO-LIMIT: script-time-limit does not apply to its scripts."""
+        return bool(self.run_flags & RUN_UNLIMITED)
+
+    @no_script_limit.setter
+    def no_script_limit(self, bint value):
+        self.run_flags = self.run_flags & ~RUN_UNLIMITED | (RUN_UNLIMITED if value else 0)
 
     def set_replies(self, bint wanted):
         """CLIENT REPLY ON or OFF, from this command's own reply on."""

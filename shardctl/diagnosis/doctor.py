@@ -455,6 +455,16 @@ def commands(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def scripts(facts: Facts) -> Iterator[Finding]:
+    has_scripts = any(name.startswith(("cmdstat_eval", "cmdstat_fcall")) for name in facts.info)
+    if has_scripts and facts.settings.get("script-time-limit") == "0":
+        yield risk(
+            "Clients run scripts, and a runaway script would block the server indefinitely.",
+            "Set script-time-limit above your slowest script, and below busy-reply-threshold and "
+            "any failover timeout.",
+        )
+
+
 def connection_spread(facts: Facts) -> Iterator[Finding]:
     if skew := worker_skew.find(facts.status):
         yield risk(f"{skew.describe()}.", worker_skew.ADVICE)
@@ -605,6 +615,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterator[Finding]], ...]] = (
     shape,
     access,
     commands,
+    scripts,
     machine,
 )
 

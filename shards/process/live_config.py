@@ -70,6 +70,7 @@ class LiveConfig:
             server_del=self.values["lazyfree-lazy-server-del"],
         )
         self.scripts.busy_ms = int(self.values["busy-reply-threshold"])
+        self.scripts.limit_ms = int(self.values["script-time-limit"])
         self.scripts.calls_all = bool(self.values.get("disable-deny-scripts", False))
         self.runner.set_limits(self.settings.proto_max_bulk_len)
         self.monitor.apply(self.values)

@@ -36,6 +36,7 @@ CASES = [
     ({"shardis_process_up": "0+0x10"}, "ProcessDown"),
     ({"shardis_process_restarts_total": "1+0x10"}, None),
     ({"shardis_process_restarts_total": "1+1x10"}, "ProcessRestarting"),
+    ({"shardis_stopped_scripts_total": "1+0x10"}, "ScriptStopped"),
     ({"shardis_replication_damaged": "1+0x10"}, "Damaged"),
     ({"shardis_replication_stuck": "1+0x10"}, "Stuck"),
     ({"redis_memory_used_bytes": "91+0x10"}, "MemoryNearlyFull"),

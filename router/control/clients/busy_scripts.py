@@ -10,6 +10,8 @@ from actors.ipc.page import ROOM_FOR_WORKERS, SharedPage
 from protocol.errors import BUSY, CommandError
 
 SCRIPT, FUNCTION, HAS_WRITTEN = 1, 2, 4  # the ScriptState flags of actors/ipc/page.pxd
+CAN_ROLL_BACK = 8  # one more, set by lua/interpreter.pyx
+KILL, KILL_ROLLBACK = 1, 2
 
 
 class Running(NamedTuple):
@@ -17,7 +19,7 @@ class Running(NamedTuple):
 
     state: int
     process: int  # numbered as in actors/ipc/notes: workers first, then shards
-    kill: Callable[[], None]
+    kill: Callable[[int], None]  # takes KILL or KILL_ROLLBACK
 
 
 def running(page: SharedPage) -> list[Running]:
@@ -25,12 +27,10 @@ def running(page: SharedPage) -> list[Running]:
     found = []
     for n in range(page.workers):
         if state := page.worker(n, "script"):
-            found.append(Running(state, n, partial(page.set_worker, n, "kill", 1)))
+            found.append(Running(state, n, partial(page.set_worker, n, "kill")))
     for n in range(page.shards):
         if state := page.shard(n, "script"):
-            found.append(
-                Running(state, ROOM_FOR_WORKERS + n, partial(page.set_shard, n, "kill", 1))
-            )
+            found.append(Running(state, ROOM_FOR_WORKERS + n, partial(page.set_shard, n, "kill")))
     return found
 
 

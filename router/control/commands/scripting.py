@@ -11,9 +11,18 @@ from typing import Any, Final
 
 from actors.ipc.page import ROOM_FOR_WORKERS
 from protocol.commands import F, Request, Response
-from protocol.errors import BUSY, CommandError
+from protocol.errors import BUSY, CommandError, wrong_count
 from router.control.admin import GATHERED, Call, admin_command
-from router.control.clients.busy_scripts import FUNCTION, HAS_WRITTEN, SCRIPT, running
+from router.control.clients.busy_scripts import (
+    CAN_ROLL_BACK,
+    FUNCTION,
+    HAS_WRITTEN,
+    KILL,
+    KILL_ROLLBACK,
+    SCRIPT,
+    Running,
+    running,
+)
 from router.control.commands.replies import write_value
 from router.control.stats.server_stats import ServerStats
 from router.control.supervisor.supervisor import Supervisor
@@ -23,7 +32,7 @@ WHILE_BUSY: dict[str, Any] = {
     "flags": F.NOSCRIPT | F.ALLOW_BUSY,
     "acl": ("SCRIPTING",),
 }
-KILL: dict[str, Any] = {"request": Request.ALL_SHARDS, "response": Response.ONE_SUCCEEDED}
+TO_ALL: dict[str, Any] = {"request": Request.ALL_SHARDS, "response": Response.ONE_SUCCEEDED}
 ASK_SECONDS_MAX: Final = 1.0
 """The timeout for a shard's reply, in case the shard has just started a long script."""
 UNKILLABLE = (
@@ -31,16 +40,29 @@ UNKILLABLE = (
     b"either wait the script termination or kill the server in a hard way using the SHUTDOWN "
     b"NOSAVE command."
 )
+ROLLBACK_HINT = b" SCRIPT KILL ROLLBACK stops it and undoes its writes."
+NO_ROLLBACK = (
+    b"UNKILLABLE The script cannot be rolled back: script-time-limit was off when it started, or "
+    b"it has done something that cannot be undone. Wait for it to end, or use SHUTDOWN NOSAVE."
+)
 
 
-@admin_command("SCRIPT|KILL", arity=2, **WHILE_BUSY, **KILL)
+@admin_command("SCRIPT|KILL", arity=2, extended=True, **WHILE_BUSY, **TO_ALL)
 async def script_kill(call: Call, supervisor: Supervisor) -> None:
-    """Kill the busy scripts that have not written anything. O(processes)"""
-    kill_scripts(supervisor, SCRIPT)
+    """Kill the busy scripts that have not written anything. O(processes)
+
+    ROLLBACK also kills functions, and those whose writes can be undone.
+    """
+    if len(call.args) == 2:
+        kill_scripts(supervisor, SCRIPT)
+    elif len(call.args) == 3 and call.args[2].upper() == b"ROLLBACK":
+        roll_back_scripts(supervisor)
+    else:
+        raise wrong_count(b"SCRIPT|KILL")
     call.reply.ok()
 
 
-@admin_command("FUNCTION|KILL", arity=2, **WHILE_BUSY, **KILL)
+@admin_command("FUNCTION|KILL", arity=2, **WHILE_BUSY, **TO_ALL)
 async def function_kill(call: Call, supervisor: Supervisor) -> None:
     """Kill the busy functions that have not written anything. O(processes)"""
     kill_scripts(supervisor, FUNCTION)
@@ -80,14 +102,29 @@ def kill_scripts(supervisor: Supervisor, kind: int) -> None:
 
     Raises CommandError if none can be killed.
     """
-    busy = running(supervisor.plan.page)
-    if not busy:
-        raise CommandError(b"NOTBUSY No scripts in execution right now.")
+    busy = require_busy(supervisor)
     free = [one for one in busy if not one.state & HAS_WRITTEN]
     if not free:
-        raise CommandError(UNKILLABLE)
+        can_roll_back = any(one.state & CAN_ROLL_BACK for one in busy)
+        raise CommandError(UNKILLABLE + ROLLBACK_HINT if can_roll_back else UNKILLABLE)
     wanted = [one for one in free if one.state & kind]
     if not wanted:
         raise CommandError(BUSY % (b"FUNCTION" if kind == SCRIPT else b"SCRIPT"))
     for one in wanted:
-        one.kill()
+        one.kill(KILL)
+
+
+def roll_back_scripts(supervisor: Supervisor) -> None:
+    """Ask all busy scripts and functions to stop if that leaves no writes. Raises CommandError."""
+    busy = require_busy(supervisor)
+    wanted = [one for one in busy if one.state & CAN_ROLL_BACK or not one.state & HAS_WRITTEN]
+    if not wanted:
+        raise CommandError(NO_ROLLBACK)
+    for one in wanted:
+        one.kill(KILL_ROLLBACK)
+
+
+def require_busy(supervisor: Supervisor) -> list[Running]:
+    if not (busy := running(supervisor.plan.page)):
+        raise CommandError(b"NOTBUSY No scripts in execution right now.")
+    return busy

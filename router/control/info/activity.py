@@ -67,6 +67,7 @@ def general(figures: Figures, stats: ServerStats, saver: Saver, rewriter: Rewrit
         ("evicted_keys", total(shards, "evicted")),
         ("evicted_clients", total(clients, "evicted_clients")),
         ("evicted_scripts", total(shards, "evicted_scripts")),
+        ("stopped_scripts", stats.supervisor.plan.page.stopped_scripts),
         ("client_query_buffer_limit_disconnections", total(clients, "query_limit_disconnections")),
         (
             "client_output_buffer_limit_disconnections",

@@ -143,6 +143,7 @@ class ServerStats:
         self.errors.clear()
         self.denials.reset()
         self.histograms.clear()
+        self.supervisor.plan.page.stopped_scripts = 0
         for ledgers in self.worker_ledgers, self.shard_ledgers, self.replicator_ledgers:
             ledgers.reset()
         self._begin_rates()

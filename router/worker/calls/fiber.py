@@ -14,6 +14,8 @@ from sessions.host.barriers import Barriers
 
 DIRECT_RESUMES_MAX: Final = 64
 """Consecutive round trips after which a fiber yields to the event loop."""
+WAIT_NS_MAX: Final = 5_000_000
+"""A longer wait is put down to other clients, so only this much of it counts in `active_ns`."""
 
 T = TypeVar("T")
 
@@ -21,20 +23,28 @@ T = TypeVar("T")
 class Fiber(greenlet):  # type: ignore[misc]
     """A greenlet that measures how long it has been running."""
 
-    resumed_ns = spent_ns = 0
+    resumed_ns = suspended_ns = spent_ns = waited_ns = 0
 
     def run_until_it_waits(self, *args: object, error: BaseException | None = None) -> Any:
         self.resumed_ns = time.perf_counter_ns()
+        self.waited_ns += min(self.resumed_ns - self.suspended_ns, WAIT_NS_MAX)
         try:
             return self.switch(*args) if error is None else self.throw(error)
         finally:
-            self.spent_ns += time.perf_counter_ns() - self.resumed_ns
+            self.suspended_ns = time.perf_counter_ns()
+            self.spent_ns += self.suspended_ns - self.resumed_ns
 
 
 def running_ns() -> int:
     """Return how many nanoseconds the current fiber has run, excluding its waits."""
     fiber: Fiber = getcurrent()
     return fiber.spent_ns + time.perf_counter_ns() - fiber.resumed_ns
+
+
+def active_ns() -> int:
+    """Return a clock that runs while the current fiber does, and during its short waits."""
+    fiber: Fiber = getcurrent()
+    return running_ns() + fiber.waited_ns
 
 
 def wait(awaitable: Awaitable[T]) -> T:

@@ -9,6 +9,7 @@ class Ungroup(Exception): ...
 
 @final
 class Guesser:
+    is_timed: bool
     def __init__(
         self, log: CallLog, script: object, habits: dict[int, bytes | None], group_size: int
     ) -> None: ...

@@ -6,9 +6,8 @@ it makes the same calls. Where it diverges, the log is truncated, and the replie
 become guesses. Only a run that has seen nothing but real replies is accepted.
 """
 
-from protocol.commands import Place
+from protocol.commands import Place, is_reversible
 from protocol.knobs import knob
-from router.worker.transactions.needs import is_reversible
 
 cimport cython
 from libc.stdint cimport int32_t, uint8_t
@@ -36,6 +35,7 @@ cdef enum:
     GROUP_BYTES_MAX = 2 << 20
     REPEATS_FACTOR = 8          # of the log's length, that rollbacks may execute again,
     REPEATS_MIN = 4096          # plus so many calls
+    TIMED_WINDOW_NS = 20_000_000    # with a time limit: calls in flight cannot be stopped
 
 cdef uint8_t PLACE_SESSION = Place.SESSION.value, PLACE_SHARD = Place.SHARD.value
 cdef bytes OK = b"+OK\r\n", ZERO = b":0\r\n", ONE = b":1\r\n"
@@ -67,6 +67,8 @@ cdef class Guesser:
     cdef int database
     cdef int strikes
     cdef Py_ssize_t trips
+    cdef Py_ssize_t window      # the limit on unverified calls
+    cdef public bint is_timed   # script-time-limit applies
     cdef int32_t culprit        # the command of this run's first wrong guess
     cdef int32_t surprise       # that of the last replayed call that had a wrong one; or -1
     # Indexes into the log
@@ -81,6 +83,7 @@ cdef class Guesser:
         self.last = dict(habits)
         self.earlier = {}
         self.banned = set()
+        self.window = WINDOW_MAX
         self.is_gated = log.pipeline.dispatcher.gate is not None
         self.start = len(log.calls)
 
@@ -180,7 +183,7 @@ cdef class Guesser:
                 self.verified = self.confirmed = self.position
             return call.reply
         guess = self._guess(call)
-        if guess is None or self.position - self.verified >= WINDOW_MAX:
+        if guess is None or self.position - self.verified >= self.window:
             self.trips += 1
             self._verify()
             return call.reply
@@ -220,6 +223,9 @@ cdef class Guesser:
         cdef Call call
         self.log.pipeline.transport.has_guesses |= self.is_wrong
         self.log.flush()
+        if self.is_timed and self.verified < self.position:
+            self.window = min(WINDOW_MAX, (self.position - self.verified) * TIMED_WINDOW_NS
+                              // max(self.log.nanoseconds(self.verified), 1))
         while self.verified < self.position:
             call = <Call>self.log.calls[self.verified]
             self.verified += 1

@@ -2,7 +2,7 @@
 
 from functools import cache
 
-from protocol.commands import F, Place, Response
+from protocol.commands import F, Place, Response, is_reversible
 from protocol.errors import NO_SUCH_KEY, OVERSIZE_REPLY, WRONG_TYPE, CommandError
 from protocol.knobs import knob
 from protocol.numbers import parse_int64
@@ -12,7 +12,7 @@ from router.worker.calls.fiber import wait
 from router.worker.transactions.async_transaction import ABSENT
 from router.worker.transactions.links import run_appends
 from router.worker.transactions.merge import bulk, is_null, items
-from router.worker.transactions.needs import NeedsMore, is_reversible
+from router.worker.transactions.needs import NeedsMore
 
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from protocol.commands import Command, F, Place
+from protocol.commands import Command, F, Place, is_reversible
 from protocol.errors import LOADING, OUT_OF_MEMORY, OVERSIZE_REPLY, CommandError
 from protocol.instants import time_reply
 from protocol.strategies import Local
@@ -23,7 +23,7 @@ from router.worker.dispatch.multi import ALSO
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.links import follows_links
 from router.worker.transactions.merge import array, integer, null
-from router.worker.transactions.needs import Needs, is_reversible, is_script, names_all_keys
+from router.worker.transactions.needs import Needs, ScriptStopped, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
@@ -47,8 +47,7 @@ async def execute(shards: Shards, exec_args: list[bytes], run_script: RunScript)
         homes = [(key, at) for (db, key), at in watched.items() if db != ALSO and db > COPY]
         if any(shards.of(key) != shard for key, shard in homes):
             return null(session.resp)
-        block = Block(shards, queued, watched, run_script)
-        return await shards.transact(block.needs, block.run)
+        return await Block(shards, queued, watched, run_script).execute()
     except ShardAbsent as error:
         raise CommandError(ABORTED + error.message) from error
     finally:
@@ -69,6 +68,8 @@ class Block:
         self._queued = queued
         self._watching = set(watched.values())
         self._run_script = run_script
+        self._position = 0  # in `queued`, of the running command
+        self._stopped: dict[int, ScriptStopped] = {}  # by position
         by_id = shards.session.table.by_id
         self._commands = commands = [by_id[id] for id in {id for id, _ in queued}]
         keys, keyless = declared_keys(shards.services.native_table, queued)
@@ -91,7 +92,17 @@ class Block:
                 # It may need more keys as it runs, but cannot be rolled back and retried.
                 self.needs.add_server(exclusive=True)
 
-    async def run(self) -> bytes:
+    async def execute(self) -> bytes:
+        """Run the block. If a script is stopped, roll all of it back and rerun the others."""
+        shards, database = self._shards, self._shards.database
+        while True:
+            try:
+                return await shards.transact(self.needs, self._attempt)
+            except ScriptStopped as stopped:
+                self._stopped[self._position] = stopped
+                shards.database = shards.session.database = database
+
+    async def _attempt(self) -> bytes:
         shards, session, transaction = self._shards, self._shards.session, self._shards.transaction
         transaction.begin_block()
         transaction.locks_late = self._has_scripts and self.needs.mode != EXCLUSIVE
@@ -137,6 +148,7 @@ class Block:
         pipelined = {one.id for one in self._commands if is_pipelined(one)}
         results: list[bytes | Call] = []
         for id, args in self._queued:
+            self._position = len(results)
             if (denial := session.denial_in_exec(id, args)) is not None:
                 results.append(b"-%b\r\n" % denial)
             elif id in pipelined:
@@ -150,6 +162,9 @@ class Block:
         shards, session = self._shards, self._shards.session
         if is_script(command):
             log.show(command.id, args)
+            if (stopped := self._stopped.get(self._position)) is not None:
+                log.count(command.id, args, stopped.reply, stopped.elapsed_ns)
+                return stopped.reply
             started, first = running_ns(), log.length
             try:
                 reply = self._run_script(shards, log, command, args)

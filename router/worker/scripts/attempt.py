@@ -17,13 +17,13 @@ from lua.session import ScriptSession
 from protocol.commands import Command
 from protocol.errors import CommandError
 from protocol.reply import Reply
-from router.worker.calls.fiber import wait
+from router.worker.calls.fiber import active_ns, wait
 from router.worker.calls.guesses import Guesser, Ungroup
 from router.worker.calls.log import CallLog
 from router.worker.commands.multi_shard import run_nested
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import first_error
-from router.worker.transactions.needs import NeedsMore
+from router.worker.transactions.needs import NeedsMore, ScriptStopped
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardAbsent
@@ -63,6 +63,8 @@ class Attempt:
         self.session = ScriptSession(self.table, shards.databases, shards.settings)
         self.route: LockedRoute | None = None
         self.is_group = False
+        self.began_ns = time.perf_counter_ns()
+        self.active_before_ns = self._active_ns()
 
     def run(
         self, command: Command, group: list[list[bytes]], habits: dict[int, bytes | None]
@@ -73,7 +75,7 @@ class Attempt:
         guessing replies.
 
         Raises Ungroup if the runs cannot share one transaction, and NeedsMore if more locks are
-        needed. Also raises CommandError and ShardLost.
+        needed. Also raises CommandError, ScriptStopped and ShardLost.
         """
         shards, scripts = self.shards, self.scripts
         self.is_group = len(group) > 1
@@ -82,6 +84,8 @@ class Attempt:
         how = READ_ONLY if command.name.endswith("_RO") else 0
         how |= FUNCTION if command.name.startswith("FCALL") else 0
         guesser = Guesser(self.log, self, habits, len(group))
+        guesser.is_timed = scripts.limit_ms > 0
+        scripts.owner = self
         scripts.is_full = shards.dispatcher.is_full
         if not (shards.transaction.is_granted or scripts.is_full):
             shards.transaction.on_granted = self._check_memory
@@ -126,6 +130,10 @@ class Attempt:
         for args in group:
             guesser.begin_script()
             replies.append(self.scripts.evaluate(args, how, session, accounts, guesser) or b"")
+            if self.scripts.stop_error is not None:
+                if self.is_group:  # each of them may be within the limit
+                    raise Ungroup
+                raise ScriptStopped(self.scripts.report_stop(), self.elapsed_ns())
             if not replies[-1]:
                 break
         return replies
@@ -152,6 +160,25 @@ class Attempt:
     def _check_memory(self) -> None:
         if self.shards.dispatcher.is_full:  # other writes have committed since it started
             raise NeedsMore({})
+
+    def _active_ns(self) -> int:
+        return active_ns() + self.shards.transaction.core.executed_ns()
+
+    # For the interpreter
+
+    @property
+    def obstacle(self) -> str | None:
+        """Why the script cannot be rolled back, or None if it can."""
+        command = self.shards.irreversible
+        return None if command is None else f"{command.name.replace('|', ' ')} cannot be undone"
+
+    def elapsed_ns(self) -> int:
+        """Return the script's running time, without its waits for locks and for busy shards.
+
+        Otherwise a runaway script would get the scripts behind it stopped too.
+        """
+        wall_ns = time.perf_counter_ns() - self.began_ns
+        return min(wall_ns, self._active_ns() - self.active_before_ns)
 
     # For the Guesser
 

@@ -20,6 +20,7 @@ from lua.debugger import Debugger
 from protocol.commands import Command
 from protocol.errors import CommandError
 from router.worker.calls.fiber import run_in_fiber, wait
+from router.worker.calls.log import CallLog
 from router.worker.scripts.attempt import Attempt, begin_script
 from router.worker.scripts.scripts import NO_SCRIPT
 from router.worker.transactions.needs import Needs
@@ -141,11 +142,12 @@ async def debug(
             interruptions.append(error)
             raise ScriptEnds from error
 
+    def run(log: CallLog) -> list[bytes]:
+        return Attempt(shards, log, scripts).run(command, [args], {})
+
     async def attempt() -> bytes:
         log = begin_script(shards, 0)
-        (reply,) = await run_in_fiber(
-            shards.host, Attempt(shards, log, scripts).run, command, [args], {}
-        )
+        (reply,) = await run_in_fiber(shards.host, run, log)
         if interruptions:
             raise interruptions[0]
         if shards.session.debugs == KEEPS:

@@ -32,7 +32,7 @@ from router.worker.scripts.followers import peek_followers, skip_followers
 from router.worker.scripts.homes import Template, learn_home
 from router.worker.transactions.async_transaction import EXCLUSIVE
 from router.worker.transactions.merge import array, bulk, items
-from router.worker.transactions.needs import LockConflict, Needs
+from router.worker.transactions.needs import LockConflict, Needs, ScriptStopped
 from router.worker.transactions.scope import Shards
 from router.worker.transactions.shard_client import ShardClient, ShardLost
 
@@ -143,7 +143,11 @@ class ScriptHost:
                     for one, reply in zip(followers, replies[1:], strict=True):
                         shards.dispatcher.count_call(shards.session, command.id, share, one, reply)
                     return b"".join(replies)
-            return (await self._run(shards, command, [args], name, profile))[0]
+            try:
+                return (await self._run(shards, command, [args], name, profile))[0]
+            except ScriptStopped as stopped:
+                shards.executed_ns = stopped.elapsed_ns
+                return stopped.reply
 
     def _followers(
         self, shards: Shards, command: Command, args: list[bytes], profile: Profile
@@ -261,6 +265,8 @@ class ScriptHost:
             self.interpreters.append(self.idle[-1])
         scripts, began_ns = self.idle.pop(), running_ns()
         scripts.busy_ms = int(shards.settings.get("busy-reply-threshold", 0))
+        limit_ms = int(shards.settings.get("script-time-limit", 0))
+        scripts.limit_ms = 0 if shards.session.no_script_limit else limit_ms
         scripts.calls_all = bool(shards.settings.get("disable-deny-scripts", False))
         scripts.refused_writes = self.refused_writes
         scripts.refused_data = self.refused_data

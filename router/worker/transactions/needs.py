@@ -32,18 +32,16 @@ class LockConflict(NeedsMore):
         super().__init__({})
 
 
+class ScriptStopped(Exception):
+    """A script was stopped after `elapsed_ns`. Its transaction must be rolled back."""
+
+    def __init__(self, error: bytes, elapsed_ns: int) -> None:
+        self.reply = b"-%b\r\n" % error
+        self.elapsed_ns = elapsed_ns
+
+
 def is_script(command: Command) -> bool:
     return F.NO_MANDATORY_KEYS in command.flags
-
-
-def is_reversible(command: Command) -> bool:
-    """Whether a rollback undoes all of a command's effects.
-
-    If so, an EXEC or script that contains the command can safely be retried.
-    """
-    if command.place is Place.FANOUT:  # DEBUG and SCRIPT FLUSH have neither flag
-        return F.READONLY in command.flags or F.WRITE in command.flags
-    return command.name == "INFO" or (command.place is Place.SHARD and command.name != "MIGRATE")
 
 
 def names_all_keys(command: Command, args: list[bytes]) -> bool:

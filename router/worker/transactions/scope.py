@@ -8,11 +8,12 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Final, TypeVar
 
-from protocol.commands import Command, F, Response
+from protocol.commands import Command, F, Response, is_reversible
 from protocol.instants import LOCK_WAIT_MS_MAX, instant_us
 from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS, key_slot
+from protocol.strategies import Local
 from protocol.table import NativeTable
 from protocol.timestamps import wall_time
 from router.worker.transactions.announcements import announce, needs_announcement
@@ -20,7 +21,7 @@ from router.worker.transactions.async_transaction import EXCLUSIVE, Step, Transa
 from router.worker.transactions.context import TransactionContext
 from router.worker.transactions.long_merges import LongMerges
 from router.worker.transactions.merge import integer
-from router.worker.transactions.needs import LockConflict, Needs, NeedsMore, is_reversible
+from router.worker.transactions.needs import LockConflict, Needs, NeedsMore
 from router.worker.transactions.shard_client import Caller
 from router.worker.transactions.tracking import TrackingSync
 from sessions.acl.denials import Denial
@@ -86,6 +87,7 @@ class Shards(Caller):
         self.needs = needs
         self.denied: list[Denial] = []  # ACL denials, logged unless the attempt is retried
         self.on_abort: list[Callable[[], None]] = []  # undo effects outside the shards
+        self.irreversible: Command | None = None  # the last one run that rules out a restart
         self.time_us = 0  # see `read_time`
         self._homes: dict[tuple[int, bytes], int] = {}  # (database, key) -> shard; see `locate`
         locks = needs.by_shard(self.shard_client)
@@ -193,6 +195,9 @@ class Shards(Caller):
                 self.needs.require(None)
             self.transaction.oom_error = None
             self.may_guess = False
+            is_stateless = isinstance(command.cross, Local) and command.cross.stateless
+            if not is_stateless and command.name != "SELECT":
+                self.irreversible = command
             while self.denied:  # the command may be ACL LOG
                 self.session.accounts.denials.log(self.denied.pop(0))
 

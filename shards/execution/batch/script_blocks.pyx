@@ -32,6 +32,22 @@ cdef int run_tentatively(Runner runner, Call *call, const RunHeader *run, uint32
                          const char **raw, Buffer *out) except -1:
     if count == 1:                  # a script rolls itself back
         return run_commands(runner, call, run, count, raw, out)
+    cdef dict stopped = runner.context.scripts.stopped
+    cdef const char *first = raw[0]
+    cdef Py_ssize_t known = -1
+    cdef int ran = 0
+    try:
+        while known < len(stopped):     # rerun it without each script that was stopped
+            known = len(stopped)
+            raw[0] = first
+            ran = run_with_undo(runner, call, run, count, raw, out)
+        return ran
+    finally:
+        stopped.clear()
+
+
+cdef int run_with_undo(Runner runner, Call *call, const RunHeader *run, uint32_t count,
+                       const char **raw, Buffer *out) except -1:
     cdef Undo undo = runner.context.scripts.undo
     cdef Channels channels = runner.context.channels
     cdef list published = channels.mark()

@@ -14,6 +14,8 @@ class ShardScripts:
     """Runs a shard's Lua scripts and functions."""
 
     busy_ms: int  # busy-reply-threshold
+    limit_ms: int  # script-time-limit
+    undo_bytes_max: int  # a script with a larger undo log cannot be stopped
     accounts: Accounts | None  # the ACL users that scripts run as
     @property
     def functions(self) -> Any: ...  # lua.functions.Functions

@@ -7,6 +7,8 @@ blocked on a key that it creates are served after it ends.
 With several shards, a script may need a remote key, or one that a transaction has locked. It is
 then rolled back (shards/execution/undo), and its worker runs it (router/worker/scripts/scripts).
 
+The undo log also runs while script-time-limit is set, so that a script can be stopped.
+
 In a batch (shards/execution/speculation), the running attempt decides which calls may run.
 """
 
@@ -14,7 +16,7 @@ import logging
 
 from lua.held_log import HeldLog
 from lua.session import ScriptSession
-from protocol.commands import F, Place
+from protocol.commands import F, Place, is_reversible
 from protocol.errors import CROSS_SLOT, INTERNAL_ERROR, CommandError
 from protocol.probes import UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
@@ -40,10 +42,11 @@ from lua.scripts cimport (
 from protocol.buffer cimport Buffer, buffer_append, buffer_free
 from protocol.confined cimport is_confined
 from protocol.envelope cimport RUN_ATOMIC, RUN_MULTI, RUN_NO_TOUCH, CommandHeader
-from protocol.native cimport likely, ticks, unlikely
+from protocol.native cimport CLOCK_MONOTONIC, clock_ns, likely, ticks, unlikely
 from protocol.reply cimport Reply, reply_error
 from protocol.slots cimport key_slot
 from protocol.table cimport EXTRACT_MIGRATE, CommandSpec
+from protocol.unlimited cimport RUN_UNLIMITED
 from shards.execution.batch.executor cimport Executor
 from shards.execution.state.locks cimport Locks, Ticket
 from shards.execution.batch.parked cimport ParkedRuns, is_untouched
@@ -57,7 +60,7 @@ from shards.execution.speculation.speculator cimport Speculator, new_speculator,
 from shards.execution.undo.undo cimport Undo, deferred_for, is_tentative
 from sessions.buffers.queue cimport split_command
 from sessions.cluster.gate cimport NO_SLOT, Gate, gate_serves
-from shards.keyspace.keyspace cimport Key
+from shards.keyspace.keyspace cimport Key, Store
 from sessions.stats.feed cimport Feed
 from sessions.core.session cimport Session
 from shards.lane cimport wall_clock
@@ -71,6 +74,9 @@ from shards.lane.handler cimport (
 cdef enum:
     ARGS_KEEP = 4096
     SPECULATED_MAX = 16     # batches whose changes to the Lua state can still be undone
+
+# Of an undo log that is only kept for script-time-limit. It includes deleted values.
+UNDO_BYTES_MAX = 2 << 30
 
 cdef dict HOW = {
     "EVAL": 0, "EVALSHA": EVALUATE_DIGEST, "FCALL": EVALUATE_FUNCTION,
@@ -138,6 +144,13 @@ cdef class ShardScripts(Caller):
     cdef readonly Functions functions
     cdef Machine *machine               # of the script that runs, once it has called something
     cdef bint may_move                  # it may be run elsewhere
+    cdef bint is_undoable               # the undo log covers its calls; always if `may_move`
+    cdef str why_not_undoable
+    cdef public uint64_t undo_bytes_max
+    cdef uint64_t kept_before           # in other undo logs
+    cdef bytes reversible               # by command id
+    # For a rerun of their EXEC: {address of the command: (error, ticks)} of stopped scripts.
+    cdef readonly dict stopped
     cdef public bint is_hosted          # a script in a worker called the running command
     cdef bint is_full                   # memory was above maxmemory when it began
     cdef Call inner                     # what the script calls
@@ -153,7 +166,7 @@ cdef class ShardScripts(Caller):
     cdef ParkedRuns parked              # whose locks hold for scripts, too
     cdef list published                 # what was to be sent to subscribers before it began
     cdef Feed feed                      # None: nobody monitors
-    cdef readonly Undo undo             # of the running script or its EXEC, if `may_move`
+    cdef readonly Undo undo             # of the running script or its EXEC, if `is_undoable`
     cdef Attempt attempt                # the speculative execution that it is part of; or None
     cdef bytes how                      # by command id: lua.scripts.Evaluation
     cdef ScriptStats stats
@@ -174,6 +187,9 @@ cdef class ShardScripts(Caller):
         self.hold_line = self._hold_line
         self.speculated = {}
         self.how = bytes([HOW.get(command.name, 0) for command in runner.table.table.by_id])
+        self.reversible = bytes([is_reversible(command) for command in runner.table.table.by_id])
+        self.stopped = {}
+        self.undo_bytes_max = UNDO_BYTES_MAX
         runner.shard.scripts = <void *>self
         runner.context.scripts = self
 
@@ -204,9 +220,14 @@ cdef class ShardScripts(Caller):
             outer.flags & CALL_PORT and outer.flags & RUN_MULTI)
         cdef size_t start = out.used
         cdef uint64_t hits = shard.store.hits, misses = shard.store.misses
-        cdef bint ended = False, holds
+        cdef bint ended = False, is_stopped, holds
         cdef Interpreter interpreter = None     # only if the run may be discarded
         cdef RunState state
+        if unlikely(in_block) and <size_t>outer.argv.raw in self.stopped:
+            message, elapsed = self.stopped[<size_t>outer.argv.raw]
+            reply_error(out, message, len(message))
+            runner.begun -= <uint64_t>elapsed      # for the slow log
+            return NATIVE_DONE
         memset(&self.inner, 0, sizeof(Call))
         self.inner.flags = outer.flags & (RUN_NO_TOUCH | CALL_PORT)
         self.inner.database = outer.database
@@ -247,11 +268,13 @@ cdef class ShardScripts(Caller):
         self.scripts.cluster = self.functions.cluster = outer.flags & CALL_PORT or outer.cluster
         # What cannot run speculatively may well run here.
         self.scripts.may_move = self.functions.may_move = self.may_move and self.attempt is None
-        if self.may_move:
+        start_clock(self, outer)
+        if self.is_undoable:
             interpreter = interpreter_of(self, how)
         if interpreter is not None:
             save_state(interpreter, &state)
-            interpreter.log = self.hold_line
+            if self.may_move:
+                interpreter.log = self.hold_line
         try:
             if how & EVALUATE_FUNCTION:
                 if is_tentative(shard.store):
@@ -275,11 +298,16 @@ cdef class ShardScripts(Caller):
             out.used = start
             reply_error(out, PyBytes_AS_STRING(<bytes>INTERNAL_ERROR),
                         PyBytes_GET_SIZE(<bytes>INTERNAL_ERROR))
+        self.deadline_ns = 0
+        is_stopped = self.stop_error is not None
+        if unlikely(is_stopped):
+            ended = settle_stop(self, outer, in_block, ticks() - begun, out)
         if unlikely(holds):
             settle_denials(self, ended)
         if self.undo.begun and not in_block:
             if ended:
                 shard.store.hits, shard.store.misses = hits, misses
+            if ended or is_stopped:
                 self.undo.put_back()
                 self.parked.answers.channels.take_since(self.published)
             else:
@@ -288,7 +316,7 @@ cdef class ShardScripts(Caller):
             interpreter.log = None
             change = change_since(interpreter, &state)
             if unlikely(change is not None or self.held is not None):
-                settle_trace(self, how, change, ended)
+                settle_trace(self, how, change, ended or is_stopped)
         if unlikely(self.feed is not None):
             if ended:
                 self.feed.retract()     # its worker will note what it calls
@@ -333,6 +361,12 @@ cdef class ShardScripts(Caller):
             logger.exception("Internal error in a command called by a script")
             m.refusal = b"internal error"
             return CALL_REFUSED
+        if unlikely(self.is_undoable and not self.may_move) and (
+                self.runner.shard.store.kept.bytes > self.kept_before + self.undo_bytes_max):
+            end_undo(self, f"its undo log has exceeded {self.undo_bytes_max} bytes")
+        if (unlikely(self.deadline_ns) and result != CALL_ENDS
+                and clock_ns(CLOCK_MONOTONIC) >= self.deadline_ns and self.interrupt(m)):
+            return CALL_ENDS
         return result
 
     cdef int _call(self, int32_t id) except -1:
@@ -347,6 +381,7 @@ cdef class ShardScripts(Caller):
                 return CALL_ENDS
             if spec.place != PLACE_FANOUT:
                 if spec.place == PLACE_ADMIN and self.ask_router is not None:
+                    check_reversible(self, id)
                     return self._call_router(id)
                 m.refusal = NOT_HERE
                 return CALL_REFUSED
@@ -379,9 +414,9 @@ cdef class ShardScripts(Caller):
         elif unlikely(self.may_move):
             if self._is_locked(spec, call) or (runner.script_position and is_overtaken(self, call)):
                 return CALL_ENDS
-            if not self.undo.begun:
-                self.undo.begin()
-                self.published = self.parked.answers.channels.mark()
+            begin_undo(self)
+        elif unlikely(self.is_undoable) and check_reversible(self, id):
+            begin_undo(self)
         if unlikely(self.is_full) and self.lacks_memory(m, spec.flags):
             return CALL_REFUSED
         if spec.flags & FLAG_WRITE:
@@ -399,12 +434,15 @@ cdef class ShardScripts(Caller):
     cdef bint interrupt(self, Machine *m) noexcept:
         if m.flags & SCRIPT_BUSY:       # as in Redis, TIME advances only here
             self.session.now_us = self.runner.read_time(True)
-        if self.attempt is not None and self.attempt.is_slow(self.busy_ms):
-            return True
+        if self.attempt is not None:    # never busy: it would escape a kill by moving to its worker
+            return is_too_slow_for_batch(self)
         if self.held is not None and (m.flags & SCRIPT_BUSY or self.held.is_due()):
             self.held.write()
             self.held = None
         return self.is_killed(m)
+
+    cdef str obstacle(self):
+        return None if self.is_undoable else self.why_not_undoable
 
     def _hold_line(self, *line):
         self.held = self.held or HeldLog()
@@ -571,6 +609,65 @@ cdef class ShardScripts(Caller):
         if page is not None:
             self.process = <int>WORKERS_MAX + index
             self.figures = page_shard(page, index)
+
+
+cdef void start_clock(ShardScripts scripts, const Call *outer) noexcept:
+    """Apply script-time-limit. An exempt script keeps its undo log, for SCRIPT KILL ROLLBACK."""
+    cdef Store *store = scripts.runner.shard.store
+    scripts.is_undoable = scripts.may_move
+    scripts.why_not_undoable = "it has no undo log"
+    if likely(scripts.limit_ms == 0) or store.replaying:
+        return
+    scripts.is_undoable |= not is_tentative(store)
+    scripts.kept_before = store.kept.bytes
+    if not outer.flags & RUN_UNLIMITED:
+        scripts.deadline_ns = clock_ns(CLOCK_MONOTONIC) + scripts.limit_ms * 1_000_000
+
+
+cdef inline int begin_undo(ShardScripts scripts) except -1:
+    if not scripts.undo.begun:
+        scripts.undo.begin()
+        scripts.published = scripts.runner.context.channels.mark()
+    return 0
+
+
+cdef void end_undo(ShardScripts scripts, str reason) noexcept:
+    """Commit what a script that cannot move has written so far. It cannot be stopped any more."""
+    scripts.is_undoable = False
+    scripts.why_not_undoable = reason
+    scripts.undo.forget()
+
+
+cdef inline bint check_reversible(ShardScripts scripts, int32_t id) except -1:
+    """Call this before a command runs. Returns whether the script can still be rolled back."""
+    if scripts.is_undoable and unlikely(not (<const char *>scripts.reversible)[id]):
+        name = scripts.runner.table.table.by_id[id].name.replace("|", " ")
+        end_undo(scripts, f"{name} cannot be undone")
+    return scripts.is_undoable
+
+
+cdef bint is_too_slow_for_batch(ShardScripts scripts) noexcept:
+    """Whether its worker should run it instead. Only that knows whether the time limit applies."""
+    cdef int64_t patience_ms = scripts.busy_ms
+    if scripts.deadline_ns:
+        if clock_ns(CLOCK_MONOTONIC) >= scripts.deadline_ns:
+            return True
+        patience_ms = min(patience_ms or scripts.limit_ms, scripts.limit_ms)
+    return scripts.attempt.is_slow(patience_ms)
+
+
+cdef bint settle_stop(ShardScripts scripts, const Call *outer, bint in_block, uint64_t elapsed,
+                      Buffer *out) except -1:
+    """Answer a script that was stopped. True: its EXEC has to be rolled back and rerun instead."""
+    if scripts.held is not None:
+        scripts.held.write()
+        scripts.held = None
+    cdef bytes message = scripts.report_stop()
+    if in_block:
+        scripts.stopped[<size_t>outer.argv.raw] = message, elapsed
+    else:
+        reply_error(out, message, len(message))
+    return in_block
 
 
 cdef bint speculate(Caller caller, const Call *call, Buffer *out) except -1:

@@ -75,6 +75,7 @@ def test_a_process_that_does_not_serve_is_wrong(state: str) -> None:
         ),
         ("connected_clients:95 maxclients:100", {}, True, "95 clients"),
         ("rejected_connections:7 maxclients:100", {}, False, "7 connections"),
+        ("cmdstat_evalsha:calls=1", {"script_time_limit": "0"}, False, "runaway script"),
         ("", {"protected_mode": "no"}, True, "no password is required"),
     ],
 )
@@ -93,6 +94,7 @@ def test_one_thing_is_found_alone(
     [
         {"save": "", "maxmemory_policy": "allkeys-lru"},  # a cache
         {"save": "", "appendonly": "yes"},
+        {"script_time_limit": "0"},  # no script has run
         {"protected_mode": "no", "bind": "127.0.0.1 -::1"},
         {"protected_mode": "no", "port": "0"},
     ],
