@@ -27,6 +27,7 @@ from router.worker.batching.sampling import Sampler
 from router.worker.blocking.handover import Handover
 from router.worker.blocking.waits import BlockedClients
 from router.worker.commands.exec import execute
+from router.worker.commands.flushes import is_synchronous_flush, until_freed
 from router.worker.commands.linked_appends import LinkedAppends
 from router.worker.commands.multi_shard import run_multi_shard
 from router.worker.dispatch.confinement import Confinement
@@ -379,16 +380,22 @@ class Host(Barriers):
             self.index_builds.fail_if_overdue(session)
             await self.clients.admit()
             shards = Shards(self.services, session)
+            frees = (
+                is_synchronous_flush(shards, command, args) and self.dispatcher.has_large_dataset
+            )
             reply = await self._ask_shards(shards, command, args)
         finally:
             has_flushed = session.id in self.services.flushed
             self.services.flushed.discard(session.id)
-        if has_flushed and self.control is not None:
+        if has_flushed or frees:
             # The router waits for all commands in flight before it saves, so stop counting this
             # one.
             self.barriers.discard(cast("asyncio.Task[None]", asyncio.current_task()))
+        if has_flushed and self.control is not None:
             with contextlib.suppress(ControlClosed, ControlFailure):
                 await self.control.request({"op": "save-flushed"})
+        if frees and reply.startswith(b"+"):
+            await until_freed(shards)
         is_awaited = not (session.closed or session.run_flags & REPLY_OFF)
         if is_awaited and reply == OVERSIZE_REPLY and F.NO_MANDATORY_KEYS not in command.flags:
             # See protocol/oversize.pxd. Scripts are exempt, as they may return any error text.

@@ -445,7 +445,8 @@ def dbsize(ctx: Context, args: list[bytes], reply: Reply) -> None:
 def is_lazy_flush(ctx: Context, args: list[bytes]) -> bool:
     """Return whether a FLUSHDB or FLUSHALL should free memory in the background.
 
-    An ASYNC or SYNC argument decides. Without one, `lazyfree-lazy-user-flush` does.
+    An ASYNC or SYNC argument decides. Without one, `lazyfree-lazy-user-flush` does. A large
+    database is freed in the background anyway: see `Context.flush`.
     """
     if len(args) == 1:
         return bool(ctx.settings.lazyfree_lazy_user_flush)
@@ -490,6 +491,14 @@ def flushall(ctx: Context, args: list[bytes], reply: Reply) -> None:
         ctx.flush(database, lazily)
     ctx.flushed(everything=True)
     reply.ok()
+
+
+@command("SHARDIS.FREED", arity=1, flags=F.READONLY | F.INTERNAL)
+def freed(ctx: Context, args: list[bytes], reply: Reply) -> None:
+    """Reply with how many objects the background thread has freed, and how many wait. O(1)."""
+    reply.array(2)
+    reply.integer(ctx.keyspace.lazyfreed)
+    reply.integer(ctx.keyspace.lazyfree_pending)
 
 
 @command(

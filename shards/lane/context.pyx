@@ -14,7 +14,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t
 
 from shards.keyspace.keyspace cimport Key, Keyspace, Store
-from shards.keyspace.store cimport store_has_passed
+from shards.keyspace.store cimport Database, store_has_passed
 from shards.lane.channels cimport Channels
 from shards.lane.effects cimport (
     Effects, effects_changed, effects_logs, event_named, log_argument, log_command, log_done,
@@ -23,11 +23,14 @@ from shards.lane.effects cimport (
 
 from shards.lane.keyspace_events cimport KeyspaceEvents
 
+from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.slots cimport key_slot
 
 from time import monotonic, sleep as _sleep
 
 SLEEP_STEP_SECONDS = 0.05
+
+cdef Knob FOREGROUND_FLUSH_BYTES_MAX = knob("foreground-flush-bytes", 2 << 20, lowest=0)
 
 
 class Settings:
@@ -97,6 +100,13 @@ class NeedKeys(Exception):
     def __init__(self, keys):
         super().__init__(keys)
         self.keys = keys
+
+
+class DeferredFlush:
+    """The FLUSHALL of a script that may be rolled back. Its `commit` saves the empty snapshot."""
+
+    def rollback(self):
+        pass
 
 
 @cython.final
@@ -212,7 +222,12 @@ cdef class Context:
         return [key for key in keys if not self.slots[key_slot(key, len(key))] and key not in lent]
 
     def flush(self, int database, bint lazily=False):
-        self.keyspace.store.changes += self.keyspace.flush(database, lazily)
+        cdef Store *store = self.keyspace.store
+        cdef const Database *found = store.databases[self.keyspace.number(database)]
+        # While an AOF is loaded, nobody waits, and refilling would add to the peak memory.
+        if found != NULL and found.size and (store.replica or not store.replaying):
+            lazily |= exceeds(found.pool.bytes, FOREGROUND_FLUSH_BYTES_MAX)
+        store.changes += self.keyspace.flush(database, lazily)
         if self.search is not None and database == 0:
             self.search.flushed()
 
@@ -220,7 +235,13 @@ cdef class Context:
         if self.tracking is not None:
             self.tracking.flushed(0 if self.transaction is None else self.transaction.id)
         if everything and self.on_flushall is not None and not self.keyspace.store.replaying:
-            self.on_flushall()
+            deferred = None
+            if self.transaction is None and self.scripts is not None:
+                deferred = self.scripts.deferred(DeferredFlush)
+            if deferred is None:
+                self.on_flushall()
+            else:
+                deferred.commit = self.on_flushall
 
     def swap(self, int first, int second):
         self.keyspace.swap(first, second)

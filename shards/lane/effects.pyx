@@ -119,10 +119,9 @@ cdef void on_before_change(void *effects, Store *store, const Key *key,
                            Entry *entry) noexcept nogil:
     cdef EffectsState *state = <EffectsState *>effects
     cdef Consumer *consumer = state.consumers
-    if is_foreign(state, key):
-        return
+    cdef uint32_t wanted = LISTEN_LENT if is_foreign(state, key) else LISTEN_BEFORE
     while consumer != NULL:
-        if consumer.wants & LISTEN_BEFORE and consumer.before_change != NULL:
+        if consumer.wants & wanted and consumer.before_change != NULL:
             consumer.before_change(consumer.owner, store, key, entry)
         consumer = consumer.next
 

@@ -14,6 +14,7 @@ import contextlib
 import os
 import random
 import signal
+import threading
 import time
 from collections.abc import Callable
 
@@ -59,9 +60,30 @@ QUIET_SECONDS_MAX = 0.5
 KILL_CHANCE = 0.15
 
 
+class ManyOrNothing(AllOrNothing):
+    keys_count = 60
+
+
 def name_of(case: tuple[Kind, bool]) -> str:
     kind, multi = case
     return f"{getattr(kind, '__name__', kind)}-{'multi' if multi else 'single'}"
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_keys_in_slices_sees_one_instant_also_during_a_resize(
+    shards: int, own_server: Callable[..., Shardis], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    knobs = "listing-step-keys=1,large-dataset-keys=0,foreground-flush-bytes=0"
+    monkeypatch.setenv("SHARDIS_KNOBS", knobs)
+    server = own_server(shards=shards)
+    workload = ManyOrNothing(shards=3, seed=SEED, transactions=True)
+    with server.client() as client:
+        resize = threading.Timer(SECONDS, client.call, ("CONFIG", "SET", "shards", 2))
+        resize.start()
+        problems = workload.run(Driver(server.port), CLIENTS, SECONDS * 6)
+        resize.join()
+    assert not problems, "\n".join(problems)
+    assert workload.done > DONE_MIN
 
 
 @pytest.mark.parametrize("shape", SHAPES, ids=lambda shape: f"s{shape[0]}w{shape[1]}")

@@ -49,8 +49,12 @@ LONG_SWEEPS = [
     "differential/test_admin_blocks.py::test_every_pair_*",
     "differential/test_differential.py::test_lookups_*",
     *files("integration", "large_values memory_limit pipelines type_contract"),
-    *files("integration", "costs_by_shape rude_input snapshot_point"),
+    *files("integration", "costs_by_shape long_reads rude_input snapshot_point"),
     "integration/test_configuration.py::test_a_wrong_value_of_any_directive_*",
+    *(
+        f"integration/test_script_limit.py::test_{name}_*"
+        for name in ("every_write", "the_scripts_around", "the_aof", "without_a_limit")
+    ),
     "integration/test_transactions.py::test_a_command_may_have_more_than_a_million_keys*",
     "integration/test_transactions.py::test_a_key_of_512_megabytes_*",
     *files("property", "damaged_* journal lua_decoders protocol_table undo_large"),

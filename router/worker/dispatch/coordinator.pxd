@@ -38,6 +38,8 @@ Contract
     these.
 12. All parts run at one time: with locks, that of the last grant. A shard that has TTLs therefore
     only prepares locked reads, and executes them at COMMIT (docs/decisions/one-clock.md).
+13. KEYS on a large dataset is a *long read* (shards/execution/batch/long_reads). Long reads have a
+    limit of their own instead of `reply_bytes_max`, so that other transactions do not wait.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
@@ -63,6 +65,8 @@ cdef class Coordinator:
     cdef list transactions              # by client slot; None for the slots of sessions
     cdef object idle                    # the most recently used idle Transaction, or None
     cdef object waiting                 # deque of sessions that may not begin a transaction yet
+    cdef list long_reads                # open Transactions; see 13
+    cdef object long_waiting            # deque of sessions that may not begin one yet
     cdef CommandQueue commit, release   # the commands of these phases
     cdef CommandQueue scratch           # the subtransaction being sent
     cdef SlotUse *slot_uses             # owned, by hash slot

@@ -16,7 +16,7 @@ from libc.string cimport memchr, memcmp, memset
 
 from actors.ipc.page cimport SHARDS_MAX, page_reserve_serials
 from persistence.aof.log cimport PARTICIPANT_BITS, PARTICIPANTS_MAX
-from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from protocol.buffer cimport Buffer, buffer_append, buffer_consume, buffer_free, buffer_reserve
 from protocol.counters cimport COUNTER_START
 from protocol.cross cimport CROSS_FAN_OUT, CROSS_PER_STREAM
 from protocol.envelope cimport (
@@ -39,6 +39,7 @@ from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport LOG_VERBATIM
 from protocol.timestamps cimport expiry_time, latest, wall_time
 from router.worker.dispatch.batches cimport await_replies, describe_client, share_time
+from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
 )
@@ -46,7 +47,9 @@ from router.worker.dispatch.short_ttls cimport sets_ttl, ttl_syntaxes
 from router.worker.dispatch.stream_reads cimport (
     add_stream_read, count_streams, list_streams, match_streams,
 )
-from sessions.buffers.output cimport output_bytes, output_free, output_pop_block, output_seal
+from sessions.buffers.output cimport (
+    output_bytes, output_free, output_pop_block, output_seal, output_splice,
+)
 from sessions.buffers.queue cimport add_command, split_command
 from sessions.buffers.ring cimport ring_at, ring_is_empty
 from sessions.core.session cimport HOLD, STATE_CLOSED, STATE_SHARD_FULL, TAKEN, WAIT
@@ -66,6 +69,7 @@ cdef enum:
     SILENT_MS_MAX = 20                  # a shard that has not answered for longer may be busy
     SUMMARIZED_KEYS_MIN = 5             # fewer are cheaper to copy
     SUMMARY_OPEN_MAX = 4                # with more open transactions, a batch is cheaper
+    LONG_READS_MAX = 2                  # open at once
     CACHE_LINE = 64
     PREFETCH_BYTES_MAX = 1024           # of one buffer
 
@@ -208,6 +212,7 @@ cdef class Transaction:
     cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
     cdef uint8_t is_merging         # all shards have answered, and a task will finish it
     cdef uint8_t is_summarized      # `merged` is the reply, and the shards count the lookups
+    cdef uint8_t is_long            # contract 13. Its arrays are concatenated without copying.
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
     cdef object merged              # owns the replies that no shard has sent as they are
@@ -268,7 +273,7 @@ cdef class Transaction:
         self.client = session.slot
         self.count = self.total = self.reply_bytes = self.request.used = 0
         self.journaled = self.watch_failed = self.is_planned = self.is_oversize = False
-        self.is_summarized = False
+        self.is_summarized = self.is_long = False
         self.watched_until_ms = INT64_MAX
         self.error = self.slow = None
         self.executed_ns = 0
@@ -579,7 +584,12 @@ cdef class Transaction:
         cdef int change = is_open - self.is_open
         self.is_open = is_open
         self.coordinator.open += change
-        self.coordinator.reading += change * reads_values(self.policy)
+        if likely(not self.is_long):
+            self.coordinator.reading += change * reads_values(self.policy)
+        elif change > 0:
+            self.coordinator.long_reads.append(self)
+        elif change < 0:
+            self.coordinator.long_reads.remove(self)
 
     # -- phases
 
@@ -601,12 +611,31 @@ cdef class Transaction:
         """Continue if the participant's reply is complete."""
         if participant.awaited or participant.blocks:
             return 0
-        if self.phase != PHASE_RELEASE:
+        if self.phase != PHASE_RELEASE and unlikely(self.is_long):
+            self.strip_header(&participant.output)
+        elif self.phase != PHASE_RELEASE:
             self.parse(participant)
             if unlikely(self.run.flags & RUN_FOR_CLIENT) and not self.is_planned:
                 self.drop_if_oversize(participant)
         participant.pending = False
         return self.advance()
+
+    cdef int strip_header(self, Output *output) except -1:
+        """Leave only the elements of a long read's array, and add their number to `total`."""
+        cdef bint is_apart = output.first != NULL and output.first.next != NULL
+        cdef Slice rest = Slice(output.first.data, output.first.size) if is_apart else flatten(
+            output, False)
+        if is_error(rest):
+            self.error = rest.data[1:rest.size - 2]
+            return 0
+        self.total += read_number(&rest, c"*")
+        if not is_apart:
+            buffer_consume(&output.tail, output.tail.used - rest.size)
+        elif rest.size:
+            raise EnvelopeError("elements before a bulk reply")
+        else:
+            output_pop_block(output)
+        return 0
 
     cdef void drop_if_oversize(self, Participant *participant) noexcept:
         """Free a reply if those of all shards so far exceed the client's hard output limit."""
@@ -752,7 +781,7 @@ cdef class Transaction:
                 if participant.prepared:
                     participant.output.tail.used = 0
                     self.send(participant, RUN_COMMIT, self.commit_command(participant))
-        elif not is_merged(self.policy) or self.error is not None or (
+        elif not is_merged(self.policy) or self.error is not None or self.is_long or (
                 self.merge_fan_out() if self.policy == POLICY_FAN_OUT else self.merge_summaries()):
             self.finish()
         return 0
@@ -825,11 +854,14 @@ cdef class Transaction:
             return 0
         for participant in self.participants[:self.count]:
             if participant.pending and (absence := self.batches.absence(participant.shard)):
-                self.error = absence
-                self.set_open(False)
-                self.mark_parked_reads()
-                return self.finish()
+                return self.abort(absence)
         return 0
+
+    cdef int abort(self, bytes error) except -1:
+        self.error = error
+        self.set_open(False)
+        self.mark_parked_reads()
+        return self.finish()
 
     cdef void mark_parked_reads(self) noexcept:
         """Have `finish` cancel unanswered one-phase reads: while parked, they block writes.
@@ -874,7 +906,7 @@ cdef class Transaction:
         elif not session.state & STATE_CLOSED:
             self.answer(session, elapsed, size)
         self.merged = None
-        if reads_values(self.policy) and self.error is None:
+        if reads_values(self.policy) and self.error is None and not self.is_long:
             coordinator.reply_bytes = size if size > coordinator.reply_bytes else (
                 coordinator.reply_bytes - (coordinator.reply_bytes - size) // REPLY_DECAY)
         session.complete_pending(self.sequence)
@@ -938,6 +970,8 @@ cdef class Transaction:
             else:
                 self.batches.counts.count_call(self.command, 0)
             self.batches.counts.count_failure(self.command, self.error)
+        elif unlikely(self.is_long):
+            self.record(session, Slice(NULL, 0), elapsed)
         elif is_merged(self.policy):
             reply = Slice(<bytes>self.merged, len(<bytes>self.merged))
             self.record(session, reply, elapsed)
@@ -964,6 +998,10 @@ cdef class Transaction:
             reply_error(&output.tail, self.error, len(self.error))
         elif self.watch_failed:
             reply_null_array(&output.tail, self.run.resp)
+        elif unlikely(self.is_long):
+            reply_header(&output.tail, c"*", self.total)
+            for participant in self.participants[:self.count]:
+                output_splice(output, &participant.output)
         elif self.policy == POLICY_SUCCEEDED or is_merged(self.policy) or (
                 not is_exec and is_error(reply)):
             buffer_append(&output.tail, reply.data, reply.size)
@@ -1061,10 +1099,18 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
         return HOLD
     if strategy.survey is not None and strategy.survey.when(split_command(raw)):
         return HOLD
+    cdef bint is_long = (
+        spec.id == batches.table.find(b"KEYS", 4)
+        and (coordinator.orders_all or batches.shard_count == 1) and is_large(batches.page))
+    if is_long and len(coordinator.long_reads) >= LONG_READS_MAX:
+        session.state |= STATE_SHARD_FULL
+        coordinator.long_waiting.append(session)
+        return WAIT
     cdef Transaction transaction = admit(coordinator, session, POLICY_FAN_OUT, False)
     if transaction is None:
         return WAIT
     transaction.reset(session, POLICY_FAN_OUT, spec.id, spec.flags, 0)
+    transaction.is_long = is_long
     coordinator.planner.plan_command(
         &transaction.plan, session, spec.id, raw, length, coordinator.orders_all)
     transaction.adopt_plan()
@@ -1101,6 +1147,7 @@ cdef class Coordinator:
         self.begun = FIRST_ID_COUNTER
         self.transactions = []
         self.waiting = deque()
+        self.long_reads, self.long_waiting = [], deque()
         self.commit = add_command(None, batches.table, [b"SHARDIS.COMMIT"], 0)
         self.release = add_command(None, batches.table, [b"SHARDIS.RELEASE"], 0)
         self.scratch = CommandQueue()
@@ -1279,7 +1326,19 @@ cdef class Coordinator:
     cdef int wake(self) except -1:
         while self.waiting and has_room(self, POLICY_INTERLEAVE):
             resume_waiting(self.waiting.popleft())
+        while self.long_waiting and len(self.long_reads) < LONG_READS_MAX:
+            resume_waiting(self.long_waiting.popleft())
         return 0
+
+    def cancel_long_reads(self):
+        """Abort those whose client has gone."""
+        cdef Transaction transaction
+        for transaction in list(self.long_reads):
+            if transaction.is_open and transaction.phase == PHASE_ONLY and (
+                    <Session>self.batches.slots[transaction.client]).state & STATE_CLOSED:
+                transaction.abort(b"ERR the client has disconnected")
+        self.wake()
+        self.batches.host.schedule_flush()
 
     def resume(self, Session session not None):
         """Let a client that was told to wait submit its command again."""
@@ -1316,5 +1375,9 @@ cdef class Coordinator:
                 pending += participant.pending
             assert (transaction in idle) == (transaction.phase == PHASE_IDLE) == (pending == 0)
             open += transaction.is_open
-            reading += transaction.is_open and reads_values(transaction.policy)
+            reading += (
+                transaction.is_open and not transaction.is_long
+                and reads_values(transaction.policy))
+            assert (transaction in self.long_reads) == bool(
+                transaction.is_open and transaction.is_long)
         assert open == self.open and reading == self.reading

@@ -28,6 +28,8 @@ class WorkerDispatcher(Dispatcher):
     @property
     def unreachable(self) -> int: ...  # commands refused because their shard was not up
     @property
+    def has_large_dataset(self) -> bool: ...
+    @property
     def is_full(self) -> bool: ...  # out of memory: denyoom commands are refused
     @property
     def rounds(self) -> Rounds: ...

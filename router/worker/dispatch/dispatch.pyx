@@ -27,6 +27,7 @@ from protocol.table cimport CommandSpec, NativeTable
 from router.worker.dispatch.batches cimport Batches, await_replies, mark_due, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.cancellation cimport cancel_blocked, cancel_runs, unblock_client
+from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.flushing cimport limit_round, send_batches, send_control, send_round
 from router.worker.dispatch.move_guard cimport (
     guard_command, guard_exec, guard_watch, link_command, move_targets, some_move_is_blocked,
@@ -103,6 +104,10 @@ cdef class WorkerDispatcher(WorkerState):
     def is_full(self):
         """Whether commands that need memory are refused."""
         return self.memory_full() != 0
+
+    @property
+    def has_large_dataset(self):
+        return is_large(self.page)
 
     cdef int submit(self, Session session, const CommandSpec *spec, const char *raw,
                     size_t length) except -1:
@@ -212,6 +217,8 @@ cdef class WorkerDispatcher(WorkerState):
         return unblock_client(self, session, error)
 
     cdef int cancel(self, Session session) except -1:
+        if self.coordinator.long_reads:     # later: finishing one may remove the session
+            self.host.loop.call_soon(self.coordinator.cancel_long_reads)
         return cancel_runs(self, session)
 
     cdef int remove(self, Session session) except -1:

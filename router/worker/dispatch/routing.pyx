@@ -16,10 +16,11 @@ from protocol.slots cimport SLOTS, key_slot
 from protocol.table cimport EXTRACT_MIGRATE, KEYS_DECLARED, KEYS_RANGE, CommandSpec, has_one_key
 from router.worker.dispatch.batches cimport Batches, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
+from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.state cimport WorkerState
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty, ring_last
 from sessions.core.session cimport (
-    ANY_PUBLISHER, ATTENTION_SCRIPT, ATTENTION_SUBSCRIBED, NO_PUBLISHER, Session,
+    ANY_PUBLISHER, ATTENTION_MULTI, ATTENTION_SCRIPT, ATTENTION_SUBSCRIBED, NO_PUBLISHER, Session,
 )
 from sessions.push.observers cimport OBSERVES_EVENTS, OBSERVES_KEYS, is_observed
 
@@ -34,6 +35,7 @@ cdef uint32_t FLAG_READONLY = F.READONLY
 cdef uint32_t FLAG_LINKED = F.LINKED
 cdef uint8_t PLACE_FANOUT = Place.FANOUT.value
 cdef uint32_t FLAG_SCRIPT = F.NO_MANDATORY_KEYS  # EVAL, FCALL and their relatives
+cdef frozenset LONG_COMMANDS = frozenset({"KEYS", "FLUSHALL", "FLUSHDB"})
 
 
 cdef inline int32_t shard_of_argument(Batches batches, const char *raw, uint32_t index) noexcept:
@@ -45,6 +47,12 @@ cdef inline int32_t shard_of_argument(Batches batches, const char *raw, uint32_t
 cdef inline bint may_await_index(WorkerState worker, const CommandSpec *spec) except -1:
     """Whether the coordinator must see a fan-out even for a single shard, to hold it back."""
     return spec.flags & FLAG_READONLY and worker.page is not None and worker.page.index_builds()
+
+
+cdef bint takes_long(WorkerState worker, Session session, const CommandSpec *spec) except -1:
+    """Whether a fan-out should take the cross-shard path, on which only its client waits for it."""
+    return (worker.table.table.by_id[spec.id].name in LONG_COMMANDS
+            and not session.attention & ATTENTION_MULTI and is_large(worker.page))
 
 
 cdef inline bint may_miss_window(Session session, const CommandSpec *spec, size_t length) noexcept:
@@ -79,7 +87,9 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
         first = indexes[0]
     elif session.pinned >= 0:
         return session.pinned
-    elif spec.place == PLACE_FANOUT and (worker.shard_count > 1 or may_await_index(worker, spec)):
+    elif spec.place == PLACE_FANOUT and (
+            worker.shard_count > 1 or may_await_index(worker, spec)
+            or takes_long(worker, session, spec)):
         return SEVERAL_SHARDS
     elif worker.shard_count > 1 and spec.route_at:
         session.publisher = ANY_PUBLISHER

@@ -102,6 +102,8 @@ cdef class Answers(Answerer):
     cdef int send(self) except -1
     cdef int serve_waiters(self) except -1
 
+# Append a buffer to the open part. A large one is taken over, and not copied.
+cdef int append_owned(Answers answers, Buffer *buffer) except -1
 # `execute`, but a read's reply is dropped if the `total` of its run's earlier ones is oversize.
 cdef int execute_limited(Answers answers, const CommandHeader *header, const Key *key,
                          const char *raw, size_t *total) except -1

@@ -257,6 +257,18 @@ cdef void continue_after_bulk(Answers answers, Peer peer, size_t n) noexcept:
     answers.open_part(&answers.run)
 
 
+cdef int append_owned(Answers answers, Buffer *buffer) except -1:
+    cdef Peer peer = peer_of(answers, answers.out_link)
+    cdef Buffer taken = buffer[0]
+    if taken.used <= answers.inline_bytes_max:
+        buffer_append(&answers.out, taken.data, taken.used)
+        return 0
+    buffer[0] = Buffer(NULL, 0, 0)
+    send_bulk(answers, peer, taken.data, taken.used, release_memory, taken.data)
+    continue_after_bulk(answers, peer, taken.used)
+    return 0
+
+
 cdef bint is_oversize(Answers answers, size_t n) except -1:
     """Whether the last reply is on its way to a client that cannot take it."""
     cdef const CommandSpec *spec = &answers.runner.table.specs[answers.call.id]

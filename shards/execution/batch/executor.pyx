@@ -300,12 +300,14 @@ cdef class Executor:
     @property
     def has_more(self):
         """Whether `serve_ready` is due although no link may become readable."""
-        return self.parked.has_more or has_unpolled(self.answers)
+        return (self.parked.has_more or has_unpolled(self.answers)
+                or len(self.parked.long_reads.readers) > 0)
 
     @property
     def unfinished(self):
-        """How many runs are parked."""
-        return sum([sum(map(len, (<Peer>peer).runs.values())) for peer in self.answers.peers])
+        """How many runs are parked, or are long reads."""
+        return len(self.parked.long_reads.readers) + sum(
+            [sum(map(len, (<Peer>peer).runs.values())) for peer in self.answers.peers])
 
     # -- commands that wait
 
@@ -383,6 +385,8 @@ cdef class Executor:
                 settle(self)
         finally:
             self.answers.outgoing.end()
+        if unlikely(len(self.parked.long_reads.readers) > 0):
+            self.parked.long_reads.run_slice()
         return total
 
     cdef int _poll_again(self) except -1:

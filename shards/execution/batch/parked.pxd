@@ -24,6 +24,7 @@ from protocol.envelope cimport (
 from protocol.native cimport likely
 from protocol.table cimport KEYS_NONE, CommandSpec, has_one_key
 from shards.execution.batch.answers cimport Answers, Peer
+from shards.execution.batch.long_reads cimport LongReads
 from shards.execution.call.runner cimport Runner, is_clock_stopped
 from shards.execution.call.serving cimport Serving
 from shards.execution.state.locks cimport Locks, slot_is_quiet
@@ -42,6 +43,7 @@ cdef class ParkedRuns:
     cdef Serving serving                # the answers'
     cdef Locks locks                    # these two are shared with `serving`
     cdef dict transactions
+    cdef LongReads long_reads
     cdef object on_debts                # called with a RELEASE that has arguments; or None
     cdef list spare                     # empty deques, which are expensive to create
     cdef int32_t commit_id              # of SHARDIS.COMMIT; -1 where the table has no such command

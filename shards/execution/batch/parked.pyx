@@ -3,6 +3,7 @@
 from collections import deque
 
 from protocol.commands import F
+from shards.execution.batch.key_listing import start_listing
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -20,6 +21,7 @@ from protocol.reply cimport reply_integer
 from protocol.slots cimport SLOTS
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, Peer, execute_limited, peer_of
+from shards.execution.batch.long_reads cimport LongReads
 from shards.execution.call.prefetching cimport prefetch_commands
 from shards.execution.call.runner cimport GUARD_MEMORY, load_key
 from shards.execution.call.tickets cimport ticket_of_block, ticket_of_command
@@ -109,6 +111,8 @@ cdef inline void note_write(ParkedRuns parks) noexcept:
 
 cdef int execute_all(ParkedRuns parks, const RunHeader *run, const char *raw) except -1:
     cdef uint64_t changes = parks.store.changes
+    if is_one_phase(run) and parks.long_reads.begin(run, raw):
+        return 0
     parks.answers.execute_all(run, raw)
     if is_one_phase(run) and parks.store.changes != changes:
         note_write(parks)
@@ -733,6 +737,7 @@ cdef class ParkedRuns:
         self.serving = answers.serving
         self.locks = self.serving.locks
         self.transactions = self.serving.transactions
+        self.long_reads = LongReads(answers, {"KEYS": start_listing})
         self.spare = []
         self.deferred = deque()
         table = self.runner.table.table
@@ -747,6 +752,8 @@ cdef class ParkedRuns:
     cdef int run_or_park(self, uint32_t link, const RunHeader *run) except -1:
         """Take a run that may have to wait, or one behind such a run of the same client."""
         cdef Peer peer = peer_of(self.answers, link)
+        if unlikely(len(self.long_reads.readers) > 0):
+            self.long_reads.cancel(run.client)      # this can only be its RELEASE
         if has_parked(peer, run.client):
             if run.flags & RUN_RELEASE and not is_one_phase(run):
                 abort_lock_request(self, peer.runs[run.client])
