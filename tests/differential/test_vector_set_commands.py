@@ -133,6 +133,27 @@ def test_random_filters(redis8):
             assert execute(shard, *command) == client.call(*command), command
 
 
+def test_filters_with_long_lists(redis8):
+    """A list of about twenty members or more is indexed instead of searched."""
+    rng, shard = Random(1), Shard()
+    scalars = [*map(str, range(-9, 30)), "-0", "1.5", "1e1", '""', '"x"', '"1.5"', '"07"', '"0"']
+    scalars += [f'"{word}"' for word in [*range(20), *"abcdefgh"]]
+
+    def members():
+        return f"[{', '.join(rng.choices(scalars, k=rng.choice([15, 19, 20, 40])))}]"
+
+    with redis8.client() as client:
+        for n, value in enumerate([*scalars, "null", "true", "false", "[1]"]):
+            command = ["VADD", "k", "VALUES", 2, 1, n, n, "SETATTR", f'{{"a":{value}}}']
+            assert execute(shard, *command) == client.call(*command)
+        for _ in range(100):
+            text = f".a in {members()}" + rng.choice(["", f" and !(.a in {members()})"])
+            command = ["VSIM", "k", "ELE", 0, "COUNT", 99, "NOTHREAD", "TRUTH", "FILTER", text]
+            ours, theirs = execute(shard, *command), client.call(*command)
+            assert ours.startswith(b"*")
+            assert sorted(ours.split()) == sorted(theirs.split()), text
+
+
 def state(call):
     def describe(key, name):
         return name, call("VEMB", key, name, "RAW"), call("VGETATTR", key, name)

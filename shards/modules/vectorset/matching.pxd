@@ -8,6 +8,7 @@ cdef struct Filter:
     Buffer stack
     Buffer left                 # the operands of an operation, without escapes
     Buffer right
+    Buffer members              # of the program's long lists, sorted by hash
 
 cdef void filter_init(Filter *filter, Bytes program, size_t depth) noexcept nogil
 cdef void filter_free(Filter *filter) noexcept nogil

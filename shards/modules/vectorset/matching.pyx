@@ -4,11 +4,12 @@ An attribute is any text. It is read as JSON only as far as the wanted field.
 """
 
 from libc.math cimport fmod, pow
-from libc.stdint cimport int64_t, uint8_t, uint32_t
-from libc.stdlib cimport strtod
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdlib cimport qsort, strtod
 from libc.string cimport memchr, memcmp, memcpy, memset, strlen
 
 from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
+from shards.memory.siphash cimport siphash13
 from shards.modules.vectorset.elements cimport Bytes, Element, attribute_of
 
 cdef extern from "<string.h>":
@@ -42,6 +43,12 @@ cdef enum:
     NUMBER_BYTES_MAX = 255
     EXACT_DIGITS_MAX = 15
     ARRAY_DEPTH_MAX = 64
+    SEARCHED_BYTES_MAX = 256    # a longer list is indexed
+
+cdef enum Aspect:               # by which a member of a list can equal a value
+    TEXT_OF_STRING
+    NUMBER_OF_STRING
+    NUMBER_ITSELF
 
 cdef packed struct Instruction:     # filters.INSTRUCTION
     uint8_t op
@@ -53,17 +60,23 @@ cdef struct Value:
     double number
     Bytes text
 
+cdef struct Member:
+    uint64_t hash               # of its list and of one Aspect
+    const char *instruction
+
 
 cdef void filter_init(Filter *filter, Bytes program, size_t depth) noexcept nogil:
     memset(filter, 0, sizeof(Filter))
     filter.program = program
     buffer_reserve(&filter.stack, depth * sizeof(Value))
+    index_lists(filter)
 
 
 cdef void filter_free(Filter *filter) noexcept nogil:
     buffer_free(&filter.stack)
     buffer_free(&filter.left)
     buffer_free(&filter.right)
+    buffer_free(&filter.members)
 
 
 # Reading. Each function consumes the front of `rest`.
@@ -288,12 +301,79 @@ cdef bint are_equal(Filter *filter, const Value *a, const Value *b) noexcept nog
     return as_number(filter, a) == as_number(filter, b)
 
 
+cdef uint64_t hash_of(Filter *filter, Bytes list, const Value *value, Aspect aspect) noexcept nogil:
+    cdef uint64_t seed[2]
+    cdef Bytes text
+    cdef double number
+    seed[0], seed[1] = <size_t>list.data, <uint64_t>aspect
+    if aspect == TEXT_OF_STRING:
+        text = unescaped(value.text, &filter.left)
+        return siphash13(seed, text.data, text.length)
+    number = as_number(filter, value) or 0.0    # -0 equals 0
+    return siphash13(seed, <const char *>&number, sizeof(number))
+
+
+cdef void add_member(Filter *filter, Bytes list, const Value *value, Aspect aspect) noexcept nogil:
+    cdef Member member = Member(
+        hash_of(filter, list, value, aspect), value.text.data - sizeof(Instruction))
+    buffer_append(&filter.members, &member, sizeof(member))
+
+
+cdef int compare_members(const void *a, const void *b) noexcept nogil:
+    cdef uint64_t left = (<const Member *>a).hash, right = (<const Member *>b).hash
+    return (left > right) - (left < right)
+
+
+cdef void index_lists(Filter *filter) noexcept nogil:
+    """Index the long lists, which would otherwise be searched for every element. O(n log n)"""
+    cdef Bytes rest, program = filter.program
+    cdef Value step, member
+    while program.length:
+        take_instruction(&program, &step)
+        rest = step.text
+        while step.kind == LIST and step.text.length > SEARCHED_BYTES_MAX and rest.length:
+            take_instruction(&rest, &member)
+            if member.kind == STRING:
+                add_member(filter, step.text, &member, TEXT_OF_STRING)
+                add_member(filter, step.text, &member, NUMBER_OF_STRING)
+            else:
+                add_member(filter, step.text, &member, NUMBER_ITSELF)
+    if filter.members.used:
+        qsort(filter.members.data, filter.members.used // sizeof(Member), sizeof(Member),
+              compare_members)
+
+
+cdef bint has_member(Filter *filter, Bytes list, const Value *value, Aspect aspect) noexcept nogil:
+    cdef const Member *members = <const Member *>filter.members.data
+    cdef uint64_t hash = hash_of(filter, list, value, aspect)
+    cdef size_t count = filter.members.used // sizeof(Member), low = 0, high = count, middle
+    cdef Bytes rest
+    cdef Value member
+    while low < high:
+        middle = (low + high) // 2
+        if members[middle].hash < hash:
+            low = middle + 1
+        else:
+            high = middle
+    while low < count and members[low].hash == hash:
+        if list.data <= members[low].instruction < list.data + list.length:
+            rest = Bytes(members[low].instruction, list.length)
+            take_instruction(&rest, &member)
+            if are_equal(filter, value, &member):
+                return True
+        low += 1
+    return False
+
+
 cdef bint is_in(Filter *filter, const Value *a, const Value *b) noexcept nogil:
     cdef Bytes part, rest = b.text
     cdef Value member
     if a.kind == STRING and b.kind == STRING:
         part, rest = unescaped(a.text, &filter.left), unescaped(rest, &filter.right)
         return memmem(rest.data, rest.length, part.data, part.length) != NULL
+    if b.kind == LIST and rest.length > SEARCHED_BYTES_MAX:
+        return a.kind != NULL_VALUE and (has_member(filter, rest, a, NUMBER_ITSELF) or has_member(
+            filter, rest, a, TEXT_OF_STRING if a.kind == STRING else NUMBER_OF_STRING))
     while b.kind == LIST and rest.length:
         take_instruction(&rest, &member)
         if are_equal(filter, a, &member):
