@@ -24,6 +24,7 @@ python -m bench.macro --scenario persistence    saving, loading and writing with
 python -m bench.macro --scenario everysec       SET, LPUSH, HSET with the AOF; also `always`
 python -m bench.macro --scenario under-save     write latency during BGSAVE
 python -m bench.macro --scenario under-move     write latency during slot migration
+python -m bench.macro --scenario stalls         a bystander's longest wait during KEYS, flushes...
 python -m bench.macro --scenario fragmentation  memory after keys are deleted, grow or expire
 python -m bench.macro --scenario eviction       hit rates when a tenth of the keys fits
 python -m bench.macro --scenario resident       PSS at maxmemory while value sizes change
@@ -65,6 +66,7 @@ from bench.macro import (
     scenarios,
     shapes,
     snapshots,
+    stalls,
     sweep,
     transactions,
     types,
@@ -117,6 +119,7 @@ PLAIN = {
     "persistence": persistence.persistence,
     "under-save": under_save.under_save,
     "under-move": under_move.under_move,
+    "stalls": stalls.stalls,
     "fragmentation": full_memory.fragmentation,
     "resident": full_memory.resident,
     "eviction": full_memory.eviction,
@@ -147,6 +150,7 @@ SCENARIOS: dict[str, tuple[int, float, str]] = {
     "always": (5, 1.0, "1"),
     "under-save": (1, 0.0, ""),
     "under-move": (1, 0.0, ""),
+    "stalls": (1, 0.0, ""),
     "fragmentation": (1, 0.0, ""),
     "resident": (1, 0.0, ""),
     "eviction": (1, 0.0, ""),
@@ -212,6 +216,9 @@ def select(chosen: argparse.Namespace) -> list[Variant]:
     baseline = NEWEST if chosen.scenario in ("overview", "commands", "snapshots") else BASELINE
     if chosen.scenario in ("commands", "snapshots"):
         names = [baseline, DEFAULT, FIXED]
+    elif chosen.scenario == "stalls":
+        baseline = NEWEST
+        names = [baseline, "valkey9", DEFAULT, THREE_SHARDS]
     elif chosen.scenario == "large":
         baseline = NEWEST
         names = [baseline, THREE_SHARDS]
@@ -266,7 +273,7 @@ def measure(chosen: argparse.Namespace) -> dict[str, Any]:
     # The scaling sweep chooses its own servers.
     variants = [] if chosen.scenario == "scaling" else select(chosen)
     loaded = 10_000_000 if chosen.scenario in ("keys10m", "snapshots") else 0
-    keys = chosen.keys or loaded or 100_000
+    keys = chosen.keys or loaded or (stalls.KEYS if chosen.scenario == "stalls" else 100_000)
     rounds, seconds, depths = SCENARIOS[chosen.scenario]
     if chosen.quick:
         rounds, seconds = min(rounds, QUICK_ROUNDS), min(seconds, QUICK_SECONDS)
