@@ -166,12 +166,12 @@ class PrimaryLink:
             self._set_state("handshake")
             self._tick(TICK_SECONDS)
             self.status.json_rules = await self._converse(handshake.greet(self._host.settings))
+            await self._seek_admission(None)  # before any client is relayed to that server
             if self._host.settings.get("primary-port"):
                 self.status.relay_id = await self._converse(handshake.relay_id(self._relay_id))
                 question = handshake.primary_port(self._host.settings)
                 self.status.primary_port = await self._converse(question)
                 self._on_change()
-            await self._seek_admission(None)
             resync = await self._psync()
             await self._seek_admission(resync)
             self.status.json_rules |= resync.json_rules
@@ -212,6 +212,7 @@ class PrimaryLink:
         # Before PSYNC, the router checks the primary's group, and syncs the shared configuration.
         # Under min-sync-replicas, it checks both times that the primary has won an election.
         if reason := await host.control.request(request):
+            self.status.primary_port = 0
             raise LinkError(f"Not following the master: {reason}")
         if resync is not None and not resync.is_full and not history.resumable:
             raise LinkError(SHARD_RESTARTED)
