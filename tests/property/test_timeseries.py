@@ -333,3 +333,12 @@ def test_a_destination_is_evicted_no_sooner_than_its_source(policy):
     for _ in range(300):
         assert evictor.evict()
     assert (len(ask(shard, "KEYS", "busy*")), ask(shard, "KEYS", "idle*")) == (40, [])
+
+
+def test_empty_reports_first_and_last_buckets_that_have_only_nan():
+    shard = Shard()
+    for sample in ((5, "nan"), (15, 3), (25, "nan")):
+        ask(shard, "TS.ADD", "key", *sample)
+    query = ["TS.RANGE", "key", "-", "+", "AGGREGATION", "sum", 10]
+    assert samples(shard, *query, "EMPTY") == [(0, 0), (10, 3), (20, 0)]
+    assert samples(shard, *query) == [(10, 3)]

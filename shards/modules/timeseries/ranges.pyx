@@ -306,7 +306,7 @@ cdef int run_query(const Series *series, Query *query, const Sample *latest,
     scan.start = max(query.start, retained_from(series))
     scan.is_open = scan.is_weighted = False
     scan.upcoming, scan.empty_buckets = Sample(NONE, NAN), 0
-    scan.keeps_nan = query.width == 0
+    scan.keeps_nan = query.width == 0 or query.reports_empty
     if scan.start > query.end:
         return 0
     for column in range(query.width):
