@@ -1,4 +1,4 @@
-"""Records the keys that --skip-unsupported skips, for the reports of `import` and `migrate`."""
+"""Records the keys that `import` or `migrate` skips, in whole or in part, for its report."""
 
 from __future__ import annotations
 

@@ -110,13 +110,15 @@ class LiveMigration:
     def _verify(self, link: Link) -> list[BusyKeys]:
         with self._servers() as (sources, target), self.report.progress_bar() as progress:
             limit = -(-self.verify_keys // len(sources))
-            compared, busy = Verifier(sources, target, link).sample(limit, progress)
+            verifier = Verifier(sources, target, link)
+            compared, busy = verifier.sample(limit, progress)
         undecided = sum(len(keys) for node in busy for keys in node.values())
         self.report.fields |= {"compared_keys": compared, "undecided_keys": undecided}
         text = f"{number(compared - undecided)} of {number(compared)} compared keys are equal."
         if undecided:
             text += " The rest are busy or differ; the cutover rechecks them with writes paused."
         self.report.reached("compared", text)
+        self.report.partly_compared(verifier.partly_compared)
         return busy
 
     def _cut_over(self, link: Link, busy: list[BusyKeys]) -> None:

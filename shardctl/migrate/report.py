@@ -6,13 +6,15 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 import click
 
 from shardctl.common.escaping import printable
 from shardctl.common.left_out import LeftOut
 from shardctl.migrate.servers import Progress
+
+NAMES_SHOWN_MAX: Final = 5
 
 
 @dataclass(slots=True)
@@ -41,6 +43,13 @@ class Report:
         self.fields |= keys.fields()
         for line in keys.lines():
             self.say(line)
+
+    def partly_compared(self, keys: LeftOut) -> None:
+        count, listed = keys.counts.total(), keys.fields()["left_out_keys"]
+        self.fields |= {"partly_compared": count, "partly_compared_keys": listed}
+        if count:
+            names = ", ".join(f"'{key}'" for _, key, _ in keys.keys[:NAMES_SHOWN_MAX])
+            self.say(f"Compared only by size or first part: {count:,} of them, such as {names}.")
 
     def inexact(self, keys: LeftOut) -> None:
         listed = [{"database": one[0], "key": one[1], "reason": one[2]} for one in keys.keys]

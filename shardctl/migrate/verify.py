@@ -84,6 +84,8 @@ class Verifier:
         self._exact_top_k = all("shardis_version" in source.info("server") for source in sources)
         lines = (line for source in sources for line in source.info("keyspace").values())
         self._has_field_ttls = any(map(FIELD_TTLS.search, lines))
+        self.partly_compared = LeftOut()
+        """The keys that `sample` could not compare in full, with their types."""
 
     def sample(self, limit: int, progress: Progress) -> tuple[int, list[BusyKeys]]:
         """Compare about `limit` keys in each database of each source primary, or all keys if 0.
@@ -99,12 +101,14 @@ class Verifier:
             for database, found in databases.items():
                 enough = compared + limit
                 for keys in source.scan(database):
-                    unread: set[str] = set()
+                    unread: dict[str, str] = {}
                     differing: dict[str, list[str]] = {
                         key: [] for key in self._differing(source, database, keys, unread)
                     }
-                    for key in unread:
-                        if names := self._differing_elements(source, key):
+                    for key, kind in unread.items():
+                        if kind != VECTOR_SET:
+                            self.partly_compared.add(database, key, kind)
+                        elif names := self._differing_elements(source, key):
                             differing[key] = names
                     found |= differing
                     compared, undecided = compared + len(keys), undecided + len(differing)
@@ -126,7 +130,7 @@ class Verifier:
         for source, databases in zip(self._sources, busy, strict=True):
             self._link.catch_up(source, self._target)
             for database, keys in databases.items():
-                if differing := self._differing(source, database, list(keys), set()):
+                if differing := self._differing(source, database, list(keys), {}):
                     advice = ""
                     if source.call("TYPE", differing[0]) == TIME_SERIES and may_drift(source):
                         advice = f" {DRIFT} {DRIFT_ADVICE}\nTo start over: {START_OVER}"
@@ -158,11 +162,11 @@ class Verifier:
         return sum(ours.values())
 
     def _differing(
-        self, source: Server, database: int, keys: list[str], unread: set[str]
+        self, source: Server, database: int, keys: list[str], unread: dict[str, str]
     ) -> list[str]:
         """Return the keys that still differ between the servers after several attempts.
 
-        The names of vector sets that are too large to compare in one read are added to `unread`.
+        The keys whose values could not be read in full are added to `unread`, with their types.
         """
         for _ in range(ATTEMPTS):
             if not keys:
@@ -176,9 +180,10 @@ class Verifier:
             sets = [key for key in keys if (theirs[key].type, ours[key].type) == ("set", "none")]
             theirs |= dict.fromkeys(unsupported_keys(source, sets), ABSENT)
             unread.update(
-                key
+                (key, one.type)
                 for key, one in theirs.items()
-                if one.type == VECTOR_SET and None in (one.digest, ours[key].digest)
+                if one.type == ours[key].type != "none"
+                and not all(map(_is_whole, (one, ours[key])))
             )
             keys = [key for key in keys if not _match(theirs[key], ours[key])]
         return keys
@@ -303,6 +308,13 @@ def _set_digest(value: Value, reply: Any) -> None:
             value.length, reply = None, HYPERLOGLOG
     # repr() of a binary string costs several times as much as reading it.
     value.digest = hash(reply if isinstance(reply, str) else repr(reply))
+
+
+def _is_whole(value: Value) -> bool:
+    """Return whether the digest covers all of a value."""
+    limit = STRING_BYTES_MAX if value.type == "string" else ELEMENTS_MAX
+    is_cut = value.type in READS and isinstance(value.length, int) and value.length > limit
+    return value.digest is not None and not is_cut
 
 
 def _match(one: Value, other: Value) -> bool:

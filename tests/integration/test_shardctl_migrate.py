@@ -200,6 +200,16 @@ def test_expired_data_that_the_source_still_holds_is_no_difference(
     assert "Done." in migrate(source, target, "--yes")
 
 
+def test_values_that_are_too_large_to_compare_are_named(source: Server, target: Shardis) -> None:
+    for name, extra in (("whole", 0), ("cut", 1)):
+        run(source, f"SETRANGE {name}-string {65535 + extra} x")
+        for command in ("RPUSH", "SADD"):
+            run(source, f"{command} {name}-{command} {' '.join(map(str, range(1000 + extra)))}")
+    report = json.loads(migrate(source, target, "--json"))
+    names = {one["key"] for one in report["partly_compared_keys"]}
+    assert names == {"cut-string", "cut-RPUSH", "cut-SADD"}
+
+
 def test_a_difference_prevents_the_cutover(source: Server, target: Shardis) -> None:
     run(source, "HSET h f v")
     migrate(source, target, "--json")
