@@ -175,6 +175,7 @@ def test_an_isolated_server_sends_its_clients_to_the_others(pair):
             *("shards 1", "appendonly no", "health-grace-period 0", "primary-port-timeout 100"),
             *(f"primary-port {front}", "sentinel-group main"),
             f"sentinel-addresses 127.0.0.1:{sentinel}",
+            f"sentinel-servers 127.0.0.1:{pair.primary.port}",
         )
         server.front = front
         lone.until(lambda: server.ask("REPLICAOF NO ONE") == "OK")
