@@ -125,7 +125,7 @@ class Listeners:
             raise
         self.sockets[:] = staged.listeners
         self.backlog = settings["tcp-backlog"]
-        if settings.get("sentinel-group"):  # see router/control/replication/port_gate
+        if settings.get("sentinel-group"):  # see router/control/group/membership/port_gate
             self.set_primary_port(settings, False)
 
     def close(self, settings: Settings) -> None:

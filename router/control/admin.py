@@ -20,8 +20,8 @@ from protocol.words import bytes_of
 from router.common.log import logger
 from router.config import Config, SetError, is_sensitive
 from router.control.components import Components, inject
+from router.control.group.membership.elections import Refused
 from router.control.lifecycle.upgrade_new import UpgradeError
-from router.control.sentinels.elections import Refused
 from router.control.supervisor.fanout import begin_waits
 from router.control.topology.resizing.resizer import ResizeError
 from router.control.topology.retry import MoveError

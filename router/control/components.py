@@ -26,7 +26,9 @@ if TYPE_CHECKING:
     from router.control.configurator import Configurator
     from router.control.durability.aof.rewriting import Rewriter
     from router.control.durability.snapshots.saving import Saver
-    from router.control.group.sharing import Sharing
+    from router.control.group.membership.elections import Elections
+    from router.control.group.membership.member import Member
+    from router.control.group.shared_config.sharing import Sharing
     from router.control.lifecycle.endpoint import Endpoint
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.shutdown import Shutdown
@@ -36,8 +38,6 @@ if TYPE_CHECKING:
     from router.control.replication.failover import Failover
     from router.control.replication.role import Replication
     from router.control.replication.sync_target import SyncTarget
-    from router.control.sentinels.elections import Elections
-    from router.control.sentinels.member import Member
     from router.control.settings import RouterSettings
     from router.control.shape.reshaper import Reshaper
     from router.control.stats.server_stats import ServerStats

@@ -43,7 +43,7 @@ from sessions.stats.slowlog import DIRECTIVES
 
 if TYPE_CHECKING:
     from router.control.bus.bus import Bus
-    from router.control.sentinels.member import Member
+    from router.control.group.membership.member import Member
 
 
 @dataclass

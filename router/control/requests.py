@@ -14,9 +14,9 @@ from router.control.clients.redirections import find_client
 from router.control.clients.refusals import aof_write_error
 from router.control.components import Components
 from router.control.durability.aof.recovery import Recovery
+from router.control.group.membership.queries import QueryError
 from router.control.lifecycle.libraries import libraries_beside
 from router.control.replication.sync_source import SyncSource
-from router.control.sentinels.queries import QueryError
 from router.control.supervisor.child import Child, Role
 from router.control.topology.slot_migration.colocation import Colocator
 

@@ -20,15 +20,15 @@ from router.common.log import logger
 from router.config import Config
 from router.control.assembly import Assembly, Startup
 from router.control.durability.snapshots.save_points import SavePoints
-from router.control.group.sharing import Sharing
+from router.control.group.membership.stalls import StallFence
+from router.control.group.membership.standing import StandingQuery
+from router.control.group.membership.stepping_down import StepDown
+from router.control.group.shared_config.sharing import Sharing
 from router.control.lifecycle.shutdown import Shutdown
 from router.control.lifecycle.upgrade_new import GO_ON
 from router.control.process.banner import say_ready
 from router.control.process.supervision import READY, STATUS_READY, STOPPING
 from router.control.program import Program
-from router.control.sentinels.stalls import StallFence
-from router.control.sentinels.standing import StandingQuery
-from router.control.sentinels.stepping_down import StepDown
 from router.control.shape.driver import Driver
 from router.control.shape.following import Following
 from router.control.shape.meter import Meter

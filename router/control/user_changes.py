@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
 from actors.ipc.messages import Caller, ChangeUsers
-from router.control.group.sharing import Sharing
+from router.control.group.shared_config.sharing import Sharing
 from router.control.supervisor.supervisor import Supervisor
 
 

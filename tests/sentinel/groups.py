@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import shutil
 
-from router.control.sentinels.position import Position
+from router.control.group.membership.position import Position
 from tests.sentinel.fleet import Fleet
 from tests.support.replicas import info
 from tests.support.servers import free_ports

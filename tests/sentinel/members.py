@@ -10,8 +10,8 @@ as long as it has a replica.
 
 from __future__ import annotations
 
-from router.control.sentinels import decision
-from router.control.sentinels.position import Position
+from router.control.group.membership import decision
+from router.control.group.membership.position import Position
 from sentinel.commands.fields import fields_of
 from sentinel.core import failover
 from sentinel.core.environment import ErrorReply

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from replication.status import LinkStatus
-from router.control.sentinels.decision import View
-from router.control.sentinels.isolation import IsolationMonitor
+from router.control.group.membership.decision import View
+from router.control.group.membership.isolation import IsolationMonitor
 
 OWN, OTHER = ("own", 1), ("other", 1)
 CONFIG = {"min-replicas-to-write": 1, "min-replicas-max-lag": 3, "repl-ping-replica-period": 1}

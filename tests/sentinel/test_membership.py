@@ -9,7 +9,7 @@ import signal
 import pytest
 
 from replication.election.ballot import FIELD, Ballot
-from router.control.sentinels.roster import UNRELATED
+from router.control.group.membership.roster import UNRELATED
 from shardctl.archive.reader import Archive
 from shardctl.archive.stores import open_store
 from shardctl.lifecycle import accept_loss

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from replication.status import Status
-from router.control.replication.port_gate import PortGate
+from router.control.group.membership.port_gate import PortGate
 from tests.sentinel.fleet import Fleet
 from tests.support.servers import free_ports
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from router.control.sentinels import decision
+from router.control.group.membership import decision
 from sentinel.core import failover
 from sentinel.core.model import Stage
 from tests.sentinel.members import SWITCHING, UNKNOWN, WAITING, Deployment, request_failover

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from protocol.reply import Reply
     from router.acl.users import Acl
     from router.config import Config
-    from router.control.group.sharing import Sharing
+    from router.control.group.shared_config.sharing import Sharing
     from router.control.stats.server_stats import ServerStats
     from router.control.supervisor.fanout import Fanout
     from router.control.supervisor.supervisor import Supervisor

@@ -16,8 +16,8 @@ from router.config.directives import PROCESSES_MAX
 from router.control.admin import Call, admin_command
 from router.control.durability.errors import SaveError
 from router.control.durability.snapshots import reloading
+from router.control.group.membership.stepping_aside import could_be_deposed
 from router.control.maintenance.scheduler import Scheduler
-from router.control.replication.stepping_aside import could_be_deposed
 from router.control.topology.resizing.resizer import ResizeError
 from shards.arguments.options import word
 

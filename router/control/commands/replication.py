@@ -23,11 +23,11 @@ from router.config import Config
 from router.control.admin import Call, admin_command
 from router.control.commands.replies import write_value
 from router.control.durability.aof.rewriting import Rewriter
+from router.control.group.membership.elections import Elections
+from router.control.group.membership.member import Member
+from router.control.group.membership.queries import QueryError
 from router.control.replication.failover import Failover, replicas_at
 from router.control.replication.role import DAMAGED, Address, Replication
-from router.control.sentinels.elections import Elections
-from router.control.sentinels.member import Member
-from router.control.sentinels.queries import QueryError
 from router.control.supervisor.supervisor import Supervisor
 from sessions.commands.replication import NOT_A_FLAG
 from shards.arguments.options import int64

@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from router.config import Config
     from router.control.configurator import Configurator
     from router.control.durability.aof.rewriting import Rewriter
+    from router.control.group.membership.elections import Elections
+    from router.control.group.membership.member import Member
     from router.control.lifecycle.restarting import Restarts
     from router.control.lifecycle.upgrade_old import Upgrade
     from router.control.replication.role import Replication
-    from router.control.sentinels.elections import Elections
-    from router.control.sentinels.member import Member
     from router.control.shape.reshaper import Reshaper
     from router.control.supervisor.supervisor import Supervisor
     from router.control.topology.resizing.resizer import Resizer

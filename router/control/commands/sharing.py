@@ -14,12 +14,12 @@ from protocol.commands import Command, CommandTable, Place
 from protocol.errors import CommandError
 from protocol.words import text_of
 from router.control.admin import LIFECYCLE, Call, Handler, admin_command, is_renamed
-from router.control.group.ledger import SCRIPT
+from router.control.group.shared_config.ledger import SCRIPT
 
 if TYPE_CHECKING:
     from router.acl.users import Acl
     from router.config import Config
-    from router.control.group.sharing import Sharing
+    from router.control.group.shared_config.sharing import Sharing
     from router.control.supervisor.supervisor import Supervisor
 
 IMPLIED: Final = (

@@ -1,4 +1,1 @@
-"""Keeps ACL users, settings and scripts the same on all servers of a sentinel group.
-
-See "Shared configuration" in docs/internals/replication.md.
-"""
+"""Runs this server as one of a sentinel group: its membership, and the shared configuration."""

@@ -80,7 +80,7 @@ class Restarts:
     _rewriter: Rewriter
     _moves: SlotMover
     # With sentinel-group: fails over to a replica first if needed, and returns an error or "".
-    # See router/control/replication/stepping_aside.
+    # See router/control/group/membership/stepping_aside.
     step_aside: Callable[[], Awaitable[str]] | None
 
     def __post_init__(self) -> None:

@@ -18,8 +18,8 @@ from actors.system.container import processors
 from protocol.key_groups import KeyGroups
 from protocol.slots import active_groups
 from router.config import Config
+from router.control.group.membership.queries import Queries, QueryError
 from router.control.replication.role import Replication
-from router.control.sentinels.queries import Queries, QueryError
 from router.control.shape.reshaper import Reshaper
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping

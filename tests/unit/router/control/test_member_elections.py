@@ -16,9 +16,9 @@ from replication.election.ballot import FIELD, NONE, Ballot
 from replication.election.identity import Identity
 from replication.status import ReplicaStatus, Status
 from router.config import Config
-from router.control.sentinels.elections import Elections
-from router.control.sentinels.queries import Votes
-from router.control.sentinels.roster import Roster
+from router.control.group.membership.elections import Elections
+from router.control.group.membership.queries import Votes
+from router.control.group.membership.roster import Roster
 
 SERVERS = [("server", port) for port in (1, 2, 3)]
 SENTINELS = [("sentinel", port) for port in (1, 2, 3)]

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from router.control.sentinels.decision import View, is_successor, obstacle
-from router.control.sentinels.position import HISTORIES_MAX, Position, Record
+from router.control.group.membership.decision import View, is_successor, obstacle
+from router.control.group.membership.position import HISTORIES_MAX, Position, Record
 
 BASE, INCR = "aof/a.aof.2.base.rdb", "aof/a.aof.2.incr.aof"
 STORED = Position(7, 1000, 900, "id")

@@ -7,7 +7,7 @@ cached address.
 import asyncio
 
 from router.common import resolver
-from router.control.sentinels import queries
+from router.control.group.membership import queries
 
 CONFIG = dict.fromkeys(("masteruser", "masterauth", "tls-replication", "bind-source-addr"), "")
 

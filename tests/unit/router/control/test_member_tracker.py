@@ -9,8 +9,8 @@ import pytest
 from persistence.files import durable
 from persistence.files.layout import MEMBER_FILE
 from replication.election.ballot import NONE
-from router.control.sentinels.position import Position, Record
-from router.control.sentinels.tracker import Tracker
+from router.control.group.membership.position import Position, Record
+from router.control.group.membership.tracker import Tracker
 
 STORED = Position(7, 100, 100, "old")
 

@@ -12,9 +12,9 @@ import pytest
 
 from protocol.errors import CommandError
 from router.config.rewriter import checksum_in
-from router.control.group import claims, sharing
-from router.control.group.record import Record
-from router.control.sentinels.queries import QueryError
+from router.control.group.membership.queries import QueryError
+from router.control.group.shared_config import claims, sharing
+from router.control.group.shared_config.record import Record
 from tests.unit.router.control import test_shared_state, test_sharing
 from tests.unit.router.control.test_shared_state import FILE, meet
 from tests.unit.router.control.test_sharing import CALLER, STRICT, group

@@ -16,10 +16,10 @@ from router.acl.users import Acl
 from router.command_line import read_command_line
 from router.config import DIRECTIVES, Mark, scopes
 from router.config.rewriter import MARK
-from router.control.group import ledger
-from router.control.group.ledger import Entry, Ledger, parse_entries
-from router.control.group.record import Record
-from router.control.group.state import DEFAULTS, SharedState
+from router.control.group.shared_config import ledger
+from router.control.group.shared_config.ledger import Entry, Ledger, parse_entries
+from router.control.group.shared_config.record import Record
+from router.control.group.shared_config.state import DEFAULTS, SharedState
 from router.table import full_table
 
 TABLE = full_table()

@@ -17,9 +17,9 @@ from router.acl.users import Acl
 from router.command_line import read_command_line
 from router.control.admin import Call
 from router.control.commands.sharing import shardis_share
-from router.control.group import ledger, sharing
-from router.control.group.applier import Applier
-from router.control.sentinels.queries import LoginError, QueryError
+from router.control.group.membership.queries import LoginError, QueryError
+from router.control.group.shared_config import ledger, sharing
+from router.control.group.shared_config.applier import Applier
 from router.table import full_table
 
 TABLE = full_table()

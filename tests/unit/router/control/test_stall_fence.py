@@ -9,10 +9,10 @@ import pytest
 
 from router.control.clients.client_pause import ClientPause
 from router.control.clients.refusals import Refusals
-from router.control.sentinels import stalls
-from router.control.sentinels.decision import View
-from router.control.sentinels.stalls import StallFence
-from router.control.sentinels.standing import Standing, StandingQuery
+from router.control.group.membership import stalls
+from router.control.group.membership.decision import View
+from router.control.group.membership.stalls import StallFence
+from router.control.group.membership.standing import Standing, StandingQuery
 
 OWN, OTHER = ("10.0.0.1", 6379), ("10.0.0.2", 6379)
 

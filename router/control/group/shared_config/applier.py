@@ -11,7 +11,7 @@ from actors.ipc.messages import ChangeUsers, Clients, LoadScripts
 from protocol.words import bytes_of
 from router.common.log import logger
 from router.config import SetError, scopes
-from router.control.group.state import SharedState
+from router.control.group.shared_config.state import SharedState
 from router.control.supervisor.supervisor import Supervisor
 
 LINK_SPACING_SECONDS: Final = 1.5

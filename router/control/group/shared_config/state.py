@@ -17,8 +17,8 @@ from router.acl.rules import RuleError, hashed
 from router.acl.users import Acl
 from router.common.log import logger
 from router.config import BY_NAME, Config, scopes
-from router.control.group import users
-from router.control.group.ledger import (
+from router.control.group.shared_config import users
+from router.control.group.shared_config.ledger import (
     EDIT,
     EXPENDABLE,
     FLUSH,
@@ -34,7 +34,7 @@ from router.control.group.ledger import (
     Ledger,
     fingerprint,
 )
-from router.control.group.record import Record, View
+from router.control.group.shared_config.record import Record, View
 from router.control.lifecycle.runtime_state import as_text
 
 SETTINGS: Final = scopes.SHARED.difference(scopes.LOGIN)

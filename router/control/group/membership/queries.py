@@ -12,7 +12,7 @@ from protocol.requests import encode
 from protocol.words import bytes_of, text_of
 from router.config import Config
 from router.config.endpoints import endpoints_of
-from router.control.sentinels.decision import Address, Fields, View, info_fields
+from router.control.group.membership.decision import Address, Fields, View, info_fields
 from sessions.net.tls_context import TlsError, outgoing_context
 
 TIMEOUT_SECONDS: Final = 3.0

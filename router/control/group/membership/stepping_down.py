@@ -18,9 +18,9 @@ from actors.ipc.control import ControlClosed, ControlFailure
 from replication import orders
 from router.common.log import logger
 from router.config import Config
+from router.control.group.membership.standing import StandingQuery
+from router.control.group.membership.stepping_aside import could_be_deposed
 from router.control.replication.role import UNKNOWN_PRIMARY, Replication
-from router.control.replication.stepping_aside import could_be_deposed
-from router.control.sentinels.standing import StandingQuery
 from router.control.supervisor.supervisor import Supervisor
 
 REASON: Final = "shard crash"

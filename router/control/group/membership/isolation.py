@@ -16,9 +16,9 @@ from typing import Final
 
 from router.common.log import logger
 from router.config import Config
+from router.control.group.membership.decision import named_primary
+from router.control.group.membership.queries import Queries
 from router.control.replication.role import Replication
-from router.control.sentinels.decision import named_primary
-from router.control.sentinels.queries import Queries
 
 CHECK_SECONDS: Final = 1.0
 PING_SLACK_SECONDS: Final = 1.0

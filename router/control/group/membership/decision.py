@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from replication.election.identity import ID_FIELD, NO_ID
-from router.control.sentinels.position import PENDING, Position
+from router.control.group.membership.position import PENDING, Position
 
 LINK_DOWN_FACTOR: Final = 10
 """Sentinel skips a replica whose link has been down longer than this * down-after-milliseconds."""

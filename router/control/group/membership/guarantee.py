@@ -16,7 +16,7 @@ from typing import Any, Final
 from replication.election.ballot import FIELD, MEMBERS_MIN, Ballot, Mode
 from replication.election.identity import Identity
 from router.config.endpoints import endpoints_of
-from router.control.sentinels.decision import Address, Fields
+from router.control.group.membership.decision import Address, Fields
 
 NO_GROUP: Final = "this server is not in a group: sentinel-group is not set"
 

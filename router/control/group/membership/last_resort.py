@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from router.common.log import logger
+from router.control.group.membership.decision import Address, View
+from router.control.group.membership.elections import Elections
+from router.control.group.membership.isolation import CONFIRM_SECONDS, HEALTHY_SILENCE_MS_MAX
+from router.control.group.membership.queries import Queries
+from router.control.group.membership.roster import Roster
 from router.control.replication.role import Replication
-from router.control.sentinels.decision import Address, View
-from router.control.sentinels.elections import Elections
-from router.control.sentinels.isolation import CONFIRM_SECONDS, HEALTHY_SILENCE_MS_MAX
-from router.control.sentinels.queries import Queries
-from router.control.sentinels.roster import Roster
 
 RETRY_SECONDS: Final = 0.5
 

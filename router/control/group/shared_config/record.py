@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from persistence.files import durable
-from router.control.group.ledger import Entries, is_valid_key, parse_entries
+from router.control.group.shared_config.ledger import Entries, is_valid_key, parse_entries
 
 FORMAT: Final = 1
 MODE: Final = 0o600

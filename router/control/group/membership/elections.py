@@ -24,14 +24,14 @@ from replication.status import Status
 from router.common.log import logger
 from router.config import Config
 from router.config.endpoints import endpoints_of
+from router.control.group.membership import guarantee
+from router.control.group.membership.decision import Address, Fields
+from router.control.group.membership.guarantee import Survey, ballot_in
+from router.control.group.membership.queries import Queries
+from router.control.group.membership.roster import Roster
+from router.control.group.membership.tracker import Tracker
+from router.control.group.membership.voters import Voters
 from router.control.replication.role import UNKNOWN_PRIMARY, Replication
-from router.control.sentinels import guarantee
-from router.control.sentinels.decision import Address, Fields
-from router.control.sentinels.guarantee import Survey, ballot_in
-from router.control.sentinels.queries import Queries
-from router.control.sentinels.roster import Roster
-from router.control.sentinels.tracker import Tracker
-from router.control.sentinels.voters import Voters
 from router.control.supervisor.supervisor import Supervisor
 
 REASON: Final = "election"

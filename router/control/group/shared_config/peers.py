@@ -25,11 +25,11 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, Final
 
-from router.control.group.claims import Claims, Known, parse_claims
-from router.control.group.ledger import USER, Entries, fingerprint, parse_entries
-from router.control.group.state import SharedState
-from router.control.sentinels.decision import Address, info_fields
-from router.control.sentinels.queries import LoginError, Queries, QueryError
+from router.control.group.membership.decision import Address, info_fields
+from router.control.group.membership.queries import LoginError, Queries, QueryError
+from router.control.group.shared_config.claims import Claims, Known, parse_claims
+from router.control.group.shared_config.ledger import USER, Entries, fingerprint, parse_entries
+from router.control.group.shared_config.state import SharedState
 
 FIELD: Final = "shared_config"
 """The INFO field that shows support for SHARDIS SHARE. Servers without it never get the command."""

@@ -15,9 +15,9 @@ from typing import Final
 from replication import orders
 from router.config import Config
 from router.config.endpoints import endpoints_of
+from router.control.group.membership.decision import Address
+from router.control.group.membership.queries import Queries
 from router.control.replication.role import Replication
-from router.control.sentinels.decision import Address
-from router.control.sentinels.queries import Queries
 
 RETRY_SECONDS: Final = 2.0
 

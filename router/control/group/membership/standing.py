@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from router.control.group.membership.decision import named_primary
+from router.control.group.membership.isolation import HEALTHY_SILENCE_MS_MAX
+from router.control.group.membership.queries import Queries
 from router.control.replication.role import Address, Replication
-from router.control.sentinels.decision import named_primary
-from router.control.sentinels.isolation import HEALTHY_SILENCE_MS_MAX
-from router.control.sentinels.queries import Queries
 
 AFTER_PROMOTION: Final = ("reconf_slaves", "update_config")
 """The failover stages in which the leading sentinel already reports the new primary's address.

@@ -19,8 +19,7 @@ from router.common.resolver import Resolver
 from router.config import Config
 from router.config.endpoints import endpoints_of
 from router.control.durability.aof.rewriting import Rewriter
-from router.control.replication.role import UNKNOWN_PRIMARY, Replication
-from router.control.sentinels.decision import (
+from router.control.group.membership.decision import (
     Address,
     Fields,
     View,
@@ -29,12 +28,13 @@ from router.control.sentinels.decision import (
     named_primary,
     obstacle,
 )
-from router.control.sentinels.elections import Elections
-from router.control.sentinels.isolation import IsolationMonitor, SetPort
-from router.control.sentinels.last_resort import LastResort
-from router.control.sentinels.queries import Queries, QueryError
-from router.control.sentinels.roster import Roster
-from router.control.sentinels.tracker import Tracker
+from router.control.group.membership.elections import Elections
+from router.control.group.membership.isolation import IsolationMonitor, SetPort
+from router.control.group.membership.last_resort import LastResort
+from router.control.group.membership.queries import Queries, QueryError
+from router.control.group.membership.roster import Roster
+from router.control.group.membership.tracker import Tracker
+from router.control.replication.role import UNKNOWN_PRIMARY, Replication
 from router.control.supervisor.supervisor import Supervisor
 
 RETRY_SECONDS: Final = 0.5

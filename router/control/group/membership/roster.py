@@ -15,10 +15,10 @@ from replication.history import NO_ID
 from router.common.log import logger
 from router.config import Config
 from router.config.endpoints import endpoints_of
+from router.control.group.membership.decision import Address, Fields, info_fields, named_primary
+from router.control.group.membership.queries import Queries, QueryError
+from router.control.group.membership.tracker import Tracker
 from router.control.replication.role import Replication
-from router.control.sentinels.decision import Address, Fields, info_fields, named_primary
-from router.control.sentinels.queries import Queries, QueryError
-from router.control.sentinels.tracker import Tracker
 
 TICK_SECONDS: Final = 0.1
 POLL_SECONDS: Final = 2.0

@@ -26,15 +26,21 @@ from router.common.log import logger
 from router.config import Config, SetError, scopes
 from router.config.endpoints import endpoints_of
 from router.config.rewriter import MARK, checksum_in
-from router.control.group import record, users
-from router.control.group.applier import Applier
-from router.control.group.claims import CLAIM_SECONDS, Claims, parse_claims
-from router.control.group.ledger import SETTING, USER, Entries, fingerprint, parse_entries
-from router.control.group.peers import FIELD, REJECTS, Kind, Peer, Peers
-from router.control.group.state import SharedState, labels, monitors_of
+from router.control.group.membership.decision import Address
+from router.control.group.membership.queries import Queries
+from router.control.group.shared_config import record, users
+from router.control.group.shared_config.applier import Applier
+from router.control.group.shared_config.claims import CLAIM_SECONDS, Claims, parse_claims
+from router.control.group.shared_config.ledger import (
+    SETTING,
+    USER,
+    Entries,
+    fingerprint,
+    parse_entries,
+)
+from router.control.group.shared_config.peers import FIELD, REJECTS, Kind, Peer, Peers
+from router.control.group.shared_config.state import SharedState, labels, monitors_of
 from router.control.replication.role import Replication
-from router.control.sentinels.decision import Address
-from router.control.sentinels.queries import Queries
 from router.control.supervisor.fanout import command_waits
 from router.control.supervisor.tasks import Tasks
 

@@ -24,10 +24,10 @@ from replication.status import Status
 from router.common.log import logger
 from router.config import Config
 from router.control.durability.aof.rewriting import Rewriter
+from router.control.group.membership.decision import named_primary, position_in
+from router.control.group.membership.position import PENDING, Position, Record, Sizes
+from router.control.group.membership.queries import Queries
 from router.control.replication.role import Replication
-from router.control.sentinels.decision import named_primary, position_in
-from router.control.sentinels.position import PENDING, Position, Record, Sizes
-from router.control.sentinels.queries import Queries
 
 TICK_SECONDS: Final = 0.2
 CHECKPOINT_SECONDS: Final = 1.0

@@ -14,7 +14,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
-from router.control.group.ledger import EXISTS, EXPENDABLE, REMOVED, USER, Ledger
+from router.control.group.shared_config.ledger import EXISTS, EXPENDABLE, REMOVED, USER, Ledger
 
 ENABLED: Final = "enabled"
 RULES: Final = "rules"

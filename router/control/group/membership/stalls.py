@@ -20,8 +20,8 @@ from router.common.log import logger
 from router.config import Config
 from router.control.clients import busy_scripts
 from router.control.clients.client_pause import ClientPause
+from router.control.group.membership.standing import Standing
 from router.control.replication.role import Replication
-from router.control.sentinels.standing import Standing
 from router.control.supervisor.supervisor import Supervisor
 
 TICK_SECONDS: Final = 0.1
