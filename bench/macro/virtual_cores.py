@@ -21,8 +21,8 @@ from actors.system.container import cpu_quota
 from bench.macro import overview
 from bench.macro.servers import START_SECONDS_MAX, Server, ServerFailed, compiled
 from bench.macro.workloads import WAIT, Workload
-from cluster.shape.advisor import SPLIT_TICKS
 from protocol import knobs
+from router.shape.advisor import SPLIT_TICKS
 from shardctl.common.client import Client, ServerError, Target
 
 TICK_MS: Final = 20

@@ -5,7 +5,7 @@ The file applies when the server starts without an explicit count. For example:
     mode auto                         auto, fixed or manual
     target 4                          an automatic resize to 4 shards is unfinished
     reason the shard was saturated    why the last automatic resize happened
-    history {...}                     the outcome of past resizes (cluster/shape/trial.py)
+    history {...}                     the outcome of past resizes (router/shape/trial.py)
 
 The current count is not stored here, but comes from the data files. If they record a count and
 there is no shards.mode, that count stays fixed.

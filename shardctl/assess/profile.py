@@ -15,11 +15,11 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
-from cluster.shape.classify import kind_of, needs_every_shard
-from cluster.shape.traffic import Request, Sample
 from protocol.commands import Command, CommandTable, F
 from protocol.declaration import has_several
 from protocol.key_specs import key_positions
+from router.shape.classify import kind_of, needs_every_shard
+from router.shape.traffic import Request, Sample
 from shardctl.assess.monitor import Line
 from shardctl.assess.refusals import Refusals
 

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from cluster.shape import policy
-from cluster.shape.forecast import Forecast
-from cluster.shape.load import Load, Machine
-from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import BUILT_IN, KeyGroups
 from router.config.sizing import default_shards, default_workers
+from router.shape import policy
+from router.shape.forecast import Forecast
+from router.shape.load import Load, Machine
+from router.shape.traffic import Kind, Sample
 from shardctl.assess.live import Statistics
 from shardctl.assess.profile import LARGE_BYTES, Profile
 from shardctl.common.render import human

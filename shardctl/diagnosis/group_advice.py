@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import NO_GROUPS, KeyGroups, Rule
 from protocol.words import bytes_of, text_of
+from router.shape.traffic import Kind, Request, Sample
 from shardctl.common.client import Client, ServerError, Target, checked
 from shardctl.common.escaping import printable
 from shardctl.common.key_slots import SLOTS

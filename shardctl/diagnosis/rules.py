@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from cluster.shape.learning import learn_groups
-from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import KeyGroups, Rule
+from router.shape.learning import learn_groups
+from router.shape.traffic import Kind, Request, Sample
 
 HOT_SHARE: Final = 0.1
 """A key used by this share of the scripts and transactions is hot, like a queue or a counter."""

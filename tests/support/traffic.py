@@ -6,7 +6,7 @@ Keys are given as templates such as `k:@a`. Each of @a to @z is replaced by a ra
 import re
 from random import Random
 
-from cluster.shape.traffic import Kind, Request, Sample
+from router.shape.traffic import Kind, Request, Sample
 
 
 def names(rng, templates):

@@ -10,10 +10,6 @@ import time
 from typing import Final
 
 from actors.system.container import processors
-from cluster.shape.advisor import Advisor
-from cluster.shape.load import Machine
-from cluster.shape.policy import Advice
-from cluster.shape.trial import History
 from protocol.knobs import knob
 from protocol.slots import active_groups
 from router.common.log import logger
@@ -21,6 +17,10 @@ from router.config import Config
 from router.control.shape.meter import Meter
 from router.control.shape.reshaper import Reshaper
 from router.control.topology.key_groups.regrouping import RegroupError, Regrouping
+from router.shape.advisor import Advisor
+from router.shape.load import Machine
+from router.shape.policy import Advice
+from router.shape.trial import History
 
 TICK_MS: Final = knob("shape-tick-ms", 1000, lowest=20)
 RETRY_SECONDS: Final = 60.0

@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from actors.ipc.messages import TakeSample
-from cluster.shape.classify import kind_of, needs_every_shard
-from cluster.shape.load import Load
-from cluster.shape.traffic import Kind, Request, Sample
 from protocol.commands import CommandTable, F
 from protocol.links import appends_need_plan
 from router.control.supervisor.supervisor import Supervisor
+from router.shape.classify import kind_of, needs_every_shard
+from router.shape.load import Load
+from router.shape.traffic import Kind, Request, Sample
 
 STORED_KEYS: Final = 256
 JITTER: Final = 0.1

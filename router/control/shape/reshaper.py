@@ -20,7 +20,6 @@ from typing import Any, Final
 from actors.ipc.messages import SetConfig
 from actors.system.container import processors
 from actors.system.descriptors import allow_clients
-from cluster.shape.policy import MERGE_OUTLOOK, split_outlook
 from persistence.files.mode_file import Mode, ModeRecord
 from router.common.log import logger
 from router.config import Config
@@ -31,6 +30,7 @@ from router.control.shape.obstacles import Obstacles
 from router.control.supervisor.supervisor import Supervisor
 from router.control.topology.resizing.resizer import ResizeError, Resizer
 from router.control.topology.slot_migration.mover import SlotMover
+from router.shape.policy import MERGE_OUTLOOK, split_outlook
 
 CHECK_SECONDS: Final = 1.0
 WATCH_SECONDS: Final = 0.05

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.shape.forecast import Forecast
-from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import NO_GROUPS
 from protocol.links import renew_marks
 from router.control.shape.meter import Meter
+from router.shape.forecast import Forecast
+from router.shape.traffic import Kind, Sample
 from tests.support.datasets import ask
 from tests.support.shard import TABLE, Shard
 

@@ -8,8 +8,8 @@ from itertools import product
 
 import pytest
 
-from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import NO_GROUPS
+from router.shape.traffic import Kind, Request, Sample
 from shardctl.diagnosis.rules import recommend
 
 

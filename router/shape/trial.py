@@ -11,8 +11,8 @@ import math
 from dataclasses import asdict, dataclass, replace
 from typing import Final
 
-from cluster.shape.load import Load
 from protocol.knobs import knob
+from router.shape.load import Load
 
 GAIN_PERCENT: Final = knob("shape-gain-percent", 105, lowest=0)
 """A split has paid if the throughput is at least this percentage of what it was before."""

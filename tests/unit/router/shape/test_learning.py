@@ -9,11 +9,11 @@ from uuid import UUID
 
 import pytest
 
-from cluster.shape import learning
-from cluster.shape.key_names import fixed_part
-from cluster.shape.learning import LEARNED_MAX, SMALL_BYTES, SUPPORT_MIN, learn_groups
-from cluster.shape.traffic import Kind, Request
 from protocol.key_groups import BUILT_IN, NO_GROUPS, KeyGroups, Rule
+from router.shape import learning
+from router.shape.key_names import fixed_part
+from router.shape.learning import LEARNED_MAX, SMALL_BYTES, SUPPORT_MIN, learn_groups
+from router.shape.traffic import Kind, Request
 from tests.support.traffic import cache, flow, names, sample, script, stored
 
 

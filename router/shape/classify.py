@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from cluster.shape.traffic import Kind
 from protocol.commands import F
 from protocol.declaration import Command, has_several
 from protocol.strategies import FanOut
+from router.shape.traffic import Kind
 
 
 def kind_of(commands: Collection[Command], *, is_exec: bool) -> Kind:

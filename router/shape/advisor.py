@@ -10,12 +10,12 @@ from collections import deque
 from dataclasses import replace
 from typing import Final
 
-from cluster.shape import policy
-from cluster.shape.load import Load, Machine, average
-from cluster.shape.policy import Advice
-from cluster.shape.traffic import Request, Sample
-from cluster.shape.trial import History, is_worse
 from protocol.key_groups import KeyGroups
+from router.shape import policy
+from router.shape.load import Load, Machine, average
+from router.shape.policy import Advice
+from router.shape.traffic import Request, Sample
+from router.shape.trial import History, is_worse
 
 SPLIT_TICKS: Final = 10
 MERGE_TICKS: Final = 5

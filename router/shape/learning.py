@@ -21,8 +21,6 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate, compress, islice
 from typing import Final
 
-from cluster.shape.key_names import fixed_part
-from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import (
     ENCODED_BYTES_MAX,
     NO_GROUPS,
@@ -32,6 +30,8 @@ from protocol.key_groups import (
     RuleError,
     shared_segments,
 )
+from router.shape.key_names import fixed_part
+from router.shape.traffic import Kind, Sample
 
 SEPARATORS: Final = (b":", b"/", b".", b"|", b"#", b"_", b"-")
 BOUNDARY: Final = re.compile(rb"(?<=[:/.|#_-])|(?<=[^0-9])(?=[0-9])|\Z")

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.shape import trial
-from cluster.shape.advisor import MERGE_TICKS, RECENT_TICKS, SPLIT_TICKS, Advisor
-from cluster.shape.load import Load, Machine
-from cluster.shape.trial import History, is_worse
 from protocol.key_groups import NO_GROUPS
+from router.shape import trial
+from router.shape.advisor import MERGE_TICKS, RECENT_TICKS, SPLIT_TICKS, Advisor
+from router.shape.load import Load, Machine
+from router.shape.trial import History, is_worse
 from tests.support.traffic import cache, sample, script
 
 CACHE, TRANSFERS = sample(cache(40)), sample(script("k:@a k:@b", 40))

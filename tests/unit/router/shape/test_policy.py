@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.shape.classify import kind_of, needs_every_shard
-from cluster.shape.forecast import Forecast
-from cluster.shape.load import Load, Machine
-from cluster.shape.policy import advise_several, advise_split
-from cluster.shape.traffic import Kind, Request
 from protocol.key_groups import NO_GROUPS, Rule
+from router.shape.classify import kind_of, needs_every_shard
+from router.shape.forecast import Forecast
+from router.shape.load import Load, Machine
+from router.shape.policy import advise_several, advise_split
+from router.shape.traffic import Kind, Request
 from router.table import full_table
 from tests.support.traffic import cache, flow, sample, script
 

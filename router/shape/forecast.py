@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import Final
 
-from cluster.shape.traffic import Kind, Request, Sample
 from protocol.key_groups import KeyGroups
+from router.shape.traffic import Kind, Request, Sample
 
 # These costs are rounded measurements, and can only veto a split. Dependent requests have no price,
 # because theirs has no bound.

@@ -14,12 +14,12 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from cluster.shape.forecast import Forecast
-from cluster.shape.learning import learn_groups, prune_groups
-from cluster.shape.load import Load, Machine
-from cluster.shape.traffic import Kind, Sample
 from protocol.key_groups import KeyGroups
 from protocol.knobs import knob
+from router.shape.forecast import Forecast
+from router.shape.learning import learn_groups, prune_groups
+from router.shape.load import Load, Machine
+from router.shape.traffic import Kind, Sample
 
 SATURATED_PERCENT: Final = knob("shape-saturated-percent", 70, lowest=1)
 """A shard that uses this much of a CPU is near its limit."""
