@@ -31,7 +31,7 @@ from router.control.clients.admin_blocks import AdminBlocks
 from router.control.clients.busy_scripts import raise_if_busy
 from router.control.clients.monitor_stream import MonitorFeed
 from router.control.clients.refusals import Refusals
-from router.control.components import Components, inject
+from router.control.components import Components
 from router.control.configurator import Configurator
 from router.control.data_directory import follow_rename
 from router.control.durability.aof.audit import AofAudit
@@ -257,9 +257,43 @@ class Assembly(Components):
         """Build the components that change the configuration, shard count and key groups."""
         core, moves, resizer = self.core, self.moves, self.resizer
         self.regrouping = Regrouping(*core, self.startup.place, self.shutdown.begun)
-        self.reshaper = Reshaper(*core, moves, resizer, self.startup.mode, inject(Obstacles, self))
+        obstacles = Obstacles(
+            self.config,
+            self.supervisor,
+            self.scheduler,
+            self.saver,
+            self.rewriter,
+            self.refusals,
+            self.moves,
+            self.resizer,
+            self.shutdown,
+            self.replication,
+            self.resync,
+            self.failover,
+            self.regrouping,
+        )
+        self.reshaper = Reshaper(*core, moves, resizer, self.startup.mode, obstacles)
         self.users = UserChanges(self.supervisor, self.sharing)
-        self.configurator = inject(Configurator, self)
+        self.configurator = Configurator(
+            self.config,
+            self.supervisor,
+            self.scheduler,
+            self.fanout,
+            self.settings,
+            self.stats,
+            self.acl,
+            self.users,
+            self.endpoint,
+            self.saver,
+            self.rewriter,
+            self.moves,
+            self.resizer,
+            self.reshaper,
+            self.replication,
+            self.resync,
+            self.bus,
+            self.member,
+        )
         if self.sharing is not None and self.member is not None:
             configure = partial(self.configurator.change, keeps_users=True)
             applier = Applier(self.sharing.state, self.supervisor, self.users.send_users, configure)

@@ -13,9 +13,7 @@ from protocol.commands import Place
 from router.control.commands.memory import memory_fields
 from router.control.commands.sharing import routed_to_group
 from router.control.components import Components, inject
-from router.control.configurator import Configurator
 from router.control.info.rendering import SECTIONS
-from router.control.shape.obstacles import Obstacles
 from router.table import full_table
 
 
@@ -43,7 +41,7 @@ def test_info_sections_ask_for_components_that_exist():
 
 
 def test_other_injected_callables_ask_for_components_that_exist():
-    assert not mismatches([Configurator, Obstacles, memory_fields])
+    assert not mismatches([memory_fields])
 
 
 def test_arguments_are_found_by_name():
