@@ -23,6 +23,7 @@ cdef class Zone:
     cdef size_t surveyed            # pages whose state is known
     cdef size_t wanted_pages
     cdef readonly size_t first_page     # of the range; pass it as the next Zone's `end_page`
+    cdef uintptr_t start            # the address of that page
     cdef bint is_everything
     cdef int misses                 # consecutive plugs that came from released pages
     cdef Pool pool                  # of the blocks in the next two lists

@@ -96,7 +96,9 @@ cdef class Zone:
         return self.pages[page] if page < self.page_count else RELEASED
 
     cdef bint contains(self, const void *block) noexcept:
-        return self.is_everything or self.state_of(block) == IN_ZONE
+        # Most blocks lie below the range, and are not worth a lookup.
+        return self.is_everything or (
+            <uintptr_t>block >= self.start and self.state_of(block) == IN_ZONE)
 
     cdef void *move(self, Pool *pool, void *block, size_t size) noexcept:
         cdef size_t usable = malloc_usable_size(block)
@@ -145,6 +147,7 @@ cdef void choose(Zone zone) noexcept:
         if zone.pages[zone.first_page] == RESIDENT:
             zone.pages[zone.first_page] = IN_ZONE
             zone.wanted_pages -= 1
+    zone.start = zone.heap_start + zone.first_page * page_bytes()
 
 
 cdef void plug(Zone zone) noexcept:
