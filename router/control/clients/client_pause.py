@@ -28,7 +28,7 @@ class ClientPause:
     holds: dict[str, float] = field(default_factory=dict)  # internal pauses: reason -> end time
     for_block: str = ""  # the pause mode that a running EXEC with admin commands needs, or ""
     for_snapshot: bool = False  # writes are paused to keep the replication offset for a snapshot
-    fenced_until: float = 0.0  # end of the write pause during a stall (sentinels/stalls.py), or 0
+    fenced_until: float = 0.0  # end of the write pause during a stall (membership/stalls.py), or 0
     block_ended: asyncio.Event = field(default_factory=asyncio.Event)
     _announced: tuple[str, float] = "", 0.0
 

@@ -94,7 +94,7 @@ class Replication:
         host, _, port = self._config["replicaof"].rpartition(" ")
         self.primary: Address | None = (host, int(port)) if port else None
         self.on_update: Callable[[], None] = lambda: None  # `is_replicated` may have changed
-        # Callbacks for the elections of min-sync-replicas (sentinels/elections.py).
+        # Callbacks for the elections of min-sync-replicas (group/membership/elections.py).
         self.on_demotion: Callable[[], None] = lambda: None
         self.on_loss: Callable[[], None] = lambda: None  # data may have been lost
         self.on_configure: Callable[[], None] = lambda: None
