@@ -28,7 +28,11 @@ class Rig:
         supervisor = SimpleNamespace(
             shards=[self.shard, self.target], plan=SimpleNamespace(page=page)
         )
-        supervisor.ask = lambda shards, _: asyncio.sleep(0, [self.memory for _ in shards])
+
+        async def ask_all(shards, _):
+            return [self.memory for _ in shards]
+
+        supervisor.ask = ask_all
         self.config = Config()
         self.limits = limits.Limits(self.config, supervisor, Scheduler())
         self.job = Job(1, [], 1, 0, state="moving")
