@@ -32,7 +32,7 @@ class DefaultRule(NamedTuple):
 
 
 def _milliseconds(text: str) -> int:
-    found = DURATION.fullmatch(text)
+    found = DURATION.fullmatch("0m" if text == "0" else text)
     if found is None or (value := int(found[1]) * UNITS_MS[found[2]]) > MILLISECONDS_MAX:
         raise ValueError(f"'{text}' is not a number followed by m, s, M, h or d")
     return value

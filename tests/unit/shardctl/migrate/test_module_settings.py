@@ -61,6 +61,7 @@ def test_options_that_cannot_be_read_or_copied_are_risks():
     [
         ("ts-compaction-policy", "MAX:60s:1d", "max:1M:24h", True),
         ("ts-compaction-policy", "max:1m:1d", "max:1M:1d", False),
+        ("ts-compaction-policy", "max:1s:0:500m", "max:1s:0d:500m", True),
         ("ts-ignore-max-val-diff", "0.000000", "0", True),
         ("search-default-scorer", "BM25STD", "bm25std", True),
     ],
