@@ -1,7 +1,7 @@
 """Which keys may be linked to others, as a time series is to the destinations of its rules.
 
 A command on such a key may need keys that it does not name, so a worker runs it as a transaction
-(router/worker/transactions/links.py). The marks are a Bloom filter in shared memory.
+(router/worker/transactions/series_rules.py). The marks are a Bloom filter in shared memory.
 
 Contract
 1. A key is marked before its link exists, or in the same step. Marks are never removed.

@@ -17,10 +17,10 @@ from protocol.replies import replies
 from protocol.requests import encode
 from replication.replica.parts import APPENDS, APPLY, Outcome, outcome_of, strings
 from router.worker.commands.multi_shard import run_command
-from router.worker.transactions.links import Call, run_appends
 from router.worker.transactions.merge import bulk, is_error
 from router.worker.transactions.needs import names_all_keys
 from router.worker.transactions.scope import Shards
+from router.worker.transactions.series_rules import Call, run_appends
 from router.worker.transactions.shard_client import ShardAbsent
 
 BEFORE_ANY_EXPIRY_MS: Final = 1

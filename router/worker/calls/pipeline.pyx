@@ -10,7 +10,7 @@ from protocol.scan_pages import discard_last_merge
 from protocol.strategies import PerKey
 from router.worker.calls.fiber import wait
 from router.worker.transactions.async_transaction import ABSENT
-from router.worker.transactions.links import run_appends
+from router.worker.transactions.series_rules import run_appends
 from router.worker.transactions.merge import bulk, is_null, items
 from router.worker.transactions.needs import NeedsMore
 
@@ -402,7 +402,7 @@ cdef int run_alone(Pipeline self, Call call) except -1:
 
 
 cdef inline bint is_linked_append(Pipeline self, Call call, list earlier) except -1:
-    """Whether a call can share a plan with the earlier ones (transactions/links.py)."""
+    """Whether a call can share a plan with the earlier ones (transactions/series_rules.py)."""
     cdef const CommandSpec *spec
     if call.kind != STEPWISE:
         return False

@@ -21,11 +21,11 @@ from router.worker.calls.transport import Call
 from router.worker.commands.multi_shard import run_nested
 from router.worker.dispatch.multi import ALSO
 from router.worker.transactions.async_transaction import EXCLUSIVE
-from router.worker.transactions.links import follows_links
 from router.worker.transactions.merge import array, integer, null
 from router.worker.transactions.needs import Needs, ScriptStopped, is_script, names_all_keys
 from router.worker.transactions.routing import LockedRoute
 from router.worker.transactions.scope import Shards
+from router.worker.transactions.series_rules import follows_links
 from router.worker.transactions.shard_client import ShardAbsent, ShardLost
 from router.worker.transactions.watches import COPY
 from sessions.host.admin_blocks import ABORTED

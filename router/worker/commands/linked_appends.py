@@ -20,10 +20,10 @@ from protocol.commands import Command
 from protocol.errors import OUT_OF_MEMORY
 from protocol.links import appends, moving_keys
 from router.worker.dispatch.appends import peek_appends, skip_appends
-from router.worker.transactions.links import Call, run_appends, run_reads, single_key_calls
 from router.worker.transactions.merge import is_error
 from router.worker.transactions.needs import Needs, NeedsMore
 from router.worker.transactions.scope import Services, Shards
+from router.worker.transactions.series_rules import Call, run_appends, run_reads, single_key_calls
 from router.worker.transactions.shard_client import ShardAbsent
 from sessions.core.session import Session
 from sessions.host.barriers import Rejected

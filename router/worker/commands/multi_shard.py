@@ -18,9 +18,9 @@ from protocol.strategies import Exchange, FanOut, PerStream
 from router.worker.commands.migration import migrate_keys
 from router.worker.commands.plans import run_plan
 from router.worker.transactions.async_transaction import EXCLUSIVE
-from router.worker.transactions.links import follows_links, run_linked
 from router.worker.transactions.needs import Needs, names_all_keys
 from router.worker.transactions.scope import Shards
+from router.worker.transactions.series_rules import follows_links, run_linked
 from sessions.host.barriers import Rejected
 from shards.fanout.debug import debug
 

@@ -103,7 +103,7 @@ def delete_rule(ctx: Context, args: list[bytes], reply: Reply) -> None:
 
 
 # The internal commands that a worker sends to coordinate a command on linked series. See
-# router/worker/transactions/links.py.
+# router/worker/transactions/series_rules.py.
 
 
 @command("SHARDIS.LINKED", arity=-5, flags=WRITES, keys=CHANGED)
