@@ -1,4 +1,4 @@
 """Implements `shardctl undo`, which restores keys from a backup into a running server.
 
-These modules need the compiled extensions.
+Except for command.py, these modules need the compiled extensions.
 """

@@ -19,9 +19,9 @@ from pathlib import Path
 
 from sortedcontainers import SortedList
 
-from shardctl.archive import index
-from shardctl.archive.catalog import Catalog, merge_range
-from shardctl.archive.objects import (
+from shardctl.backup import index
+from shardctl.backup.catalog import Catalog, merge_range
+from shardctl.backup.objects import (
     EXPIRED,
     FORGET,
     Entry,
@@ -35,7 +35,7 @@ from shardctl.archive.objects import (
     stream_order,
     verify,
 )
-from shardctl.archive.stores import CorruptError, Store, in_parallel
+from shardctl.backup.stores import CorruptError, Store, in_parallel
 
 _log = logging.getLogger("shardctl.backup")
 
