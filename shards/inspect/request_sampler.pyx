@@ -35,6 +35,10 @@ cdef class RequestSampler:
         self.commands_left = BURST_COMMANDS
         self.compound_left = BURST_COMPOUND
 
+    def skip(self, uint32_t requests):
+        """Let this many requests pass before the current burst records any."""
+        self.commands_left += requests
+
     def take(self):
         """Return the new requests.
 
@@ -56,6 +60,13 @@ cdef class RequestSampler:
                 if not in_exec or argv.raw != self.exec_next:
                     self.finish()
             if self.keys is None:
+                if in_exec and argv.raw == self.exec_next:      # the rest of a skipped EXEC
+                    self.exec_next = argv.raw + argv.raw_length
+                    return SKIPPED
+                if self.commands_left > BURST_COMMANDS:
+                    self.commands_left -= 1
+                    self.exec_next = argv.raw + argv.raw_length if in_exec else NULL
+                    return SKIPPED
                 if (self.commands_left == 0 or self.compound_left == 0
                         or len(self.requests) >= REQUESTS_MAX):
                     return BURST_OVER
@@ -94,6 +105,7 @@ cdef class RequestSampler:
             self.weight, list(self.keys), self.lacks_keys,
         ))
         self.keys = self.ids = None
+        self.exec_next = NULL
         return 0
 
 

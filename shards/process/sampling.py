@@ -6,6 +6,7 @@ Sampling runs for as long as the router (the control process) keeps asking for s
 from __future__ import annotations
 
 import asyncio
+import random
 from typing import Any, Final
 
 from actors.ipc.messages import TakeSample
@@ -15,6 +16,7 @@ from shards.inspect.request_sampler import RequestSampler, stored_keys
 BURSTS_PER_TICK: Final = 10
 BURSTS_MAX: Final = 2 * BURSTS_PER_TICK
 """Sampling stops after this many bursts without a request from the router."""
+SKIPPED_MAX: Final = 4096
 
 
 class Sampling:
@@ -29,6 +31,7 @@ class Sampling:
         self._sampler: RequestSampler | None = None
         self._bursts_left = 0
         self._pause = 0.0
+        self._processed = 0  # the shard's command count at the last burst
 
     def answer(self, message: TakeSample) -> dict[str, Any]:
         """Return the requests sampled since the last call, and `message["keys"]` random keys.
@@ -39,6 +42,7 @@ class Sampling:
         self._pause = message["tick"] / BURSTS_PER_TICK
         if self._sampler is None:
             self._sampler = self._runner.new_sampler()
+            self._processed = self._runner.commands_processed
             self._burst()
         runner = self._runner
         return {
@@ -53,3 +57,8 @@ class Sampling:
         else:
             self._sampler = None
         self._runner.sample_requests(self._sampler)
+        before, self._processed = self._processed, self._runner.commands_processed
+        if self._sampler is not None:
+            # A burst begins between two messages, so it would see only the heads of pipelines.
+            recent = min(max(self._processed - before, 0), SKIPPED_MAX)
+            self._sampler.skip(random.randint(0, recent))

@@ -97,6 +97,14 @@ def test_a_burst_ends_by_itself(command, burst, recorded):
     assert len(shard.sample(run([command] * burst))) == recorded
 
 
+def test_a_burst_can_skip_whole_requests():
+    shard = Sampled()
+    shard.sampler.skip(2)
+    blocks = [run([["INCR", a], ["INCR", b]], flags=RUN_ATOMIC) for a, b in ("ab", "cd")]
+    found = shard.sample(run([["MGET", "e", "f"]]), *blocks)
+    assert [keys for *_, keys in found] == [[b"c", b"d"]]
+
+
 def test_resetting_the_stats_does_not_wrap_a_time():
     shard = Sampled()
     shard.sample(run([["MGET", "a", "b"]] * 3))
