@@ -107,10 +107,13 @@ def _improve(groups: KeyGroups, requests: dict[Keys, int], sample: Sample) -> Ke
     """
     apart = {keys: count for keys, count in requests.items() if _spans(groups, keys)}
     movable = {keys: count for keys, count in apart.items() if not any(map(_has_tag, keys))}
+    configured = tuple(rule.prefix for rule in groups.with_learned(()).rules)
     # Give different prefixes one tag only if no rule for a common prefix helps.
     for propose in (_prefix_rules, _tag_rules):
         best, best_gain = None, SUPPORT_MIN - 1
         for candidate in propose(groups, movable)[:CANDIDATES_MAX]:
+            if any(rule.prefix.startswith(configured) for rule in candidate):
+                continue  # the longer prefix would override the operator's rule
             try:
                 trial = groups.with_learned([*groups.learned, *candidate])
             except RuleError:

@@ -68,6 +68,13 @@ def test_some_rules_are_left_to_the_operator(count):
     assert len(learn_groups(sample(script("q:a q:b")), known).learned) == LEARNED_MAX
 
 
+def test_no_learned_rule_takes_keys_from_the_operators():
+    own = KeyGroups.of([Rule(b"app:", 2)])
+    flows = script("app:mail:sent totals"), script("app:sms:sent totals")
+    groups = learn_groups(sample(*flows), own)
+    assert slots(groups, "app:sms:sent app:sms:wait app:mail:sent") == {b"app:sms", b"app:mail"}
+
+
 def test_long_learned_rules_leave_room_too():
     flows = [f"{'long.' * 20}{name}:a {'long.' * 20}{name}:b" for name in "ghijklmn"]
     groups = learn_groups(sample(*map(script, flows)), NO_GROUPS)
