@@ -42,7 +42,7 @@ class Bulletin:
             data = msgpack.packb(None)
         version = self.version[0] + 1
         at = version % 2 * self._slot_bytes
-        slot = _HEAD.pack(version, len(data), zlib.crc32(data)) + data
+        slot = _HEAD.pack(version, len(data), _checksum(version, data)) + data
         self._memory[at : at + len(slot)] = slot
         self.version[0] = version
 
@@ -53,6 +53,11 @@ class Bulletin:
             written, length, checksum = _HEAD.unpack_from(self._memory, at)
             start = at + _HEAD.size
             data = self._memory[start : start + min(length, self._bytes_max)]
-            if written == version and zlib.crc32(data) == checksum:
+            if written == version and _checksum(version, data) == checksum:
                 return version, msgpack.unpackb(data, unicode_errors="surrogateescape")
         return 0, None
+
+
+def _checksum(version: int, data: bytes) -> int:
+    """Cover the version too, since a reader can be preempted between the fields of the head."""
+    return zlib.crc32(data, version & 0xFFFFFFFF)
