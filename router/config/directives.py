@@ -113,6 +113,7 @@ OWN: Final = (
     Directive("health-grace-period", Integer(0, STUCK_SECONDS_MAX), "5"),
     Directive("min-sync-replicas", Integer(0, 1), "0"),
     Directive("sync-replicas-timeout", Integer(100, 3_600_000), "3000"),
+    Directive("script-time-limit", Integer(), "0"),
     Directive("waitaof-forces-fsync", Bool(), "yes"),
     Directive("search-wait-on-load", Bool(), "yes"),
     Directive("rdb-merged-copy", Bool(), "yes"),
@@ -425,7 +426,6 @@ DIRECTIVES: Final[tuple[Directive, ...]] = (
     Directive("dynamic-hz", Bool(), "yes"),
     Directive("active-expire-effort", Integer(1, 10), "1"),
     Directive("busy-reply-threshold", COUNT, "5000", alias="lua-time-limit"),
-    Directive("script-time-limit", Integer(), "0"),
     Directive("lua-enable-deprecated-api", Bool(), "yes", IMMUTABLE | HIDDEN),
     # Encodings
     Directive(
