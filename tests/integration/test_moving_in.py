@@ -130,8 +130,8 @@ def test_migrate_leaves_out_unsupported_types(own_server, monkeypatch, mode):
             run(source, line)
         assert "--skip-unsupported" in migrate(source, target, f"--mode={mode}", code=1)
 
-        def write(_):
-            for line in DURING:
+        def write(_, names=None):  # with names, it is called before the sync
+            for line in () if names else DURING:
                 run(source, line)
 
         monkeypatch.setattr("shardctl.migrate.command.Migration._copy_settings", write)

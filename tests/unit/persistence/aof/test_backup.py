@@ -119,7 +119,13 @@ def test_what_is_restored_or_imported_is_on_the_disk(
     dump = tmp_path / "dump.rdb"
     dump.write_bytes(b"REDIS0011\xff" + bytes(8))
     import_.callback(
-        (dump,), data, "dump.rdb", force=False, duplicates="refuse", skip_unsupported=False
+        (dump,),
+        data,
+        "dump.rdb",
+        force=False,
+        duplicates="refuse",
+        skip_unsupported=False,
+        rdb_version_check="strict",
     )
     there = [data, *data.rglob("*")]
     assert len(there) == 11
