@@ -124,7 +124,8 @@ def may_still_serve(ballots: Collection[Ballot]) -> bool:
     has sent one, or once all servers have.
     """
     epoch = max(one.epoch for one in ballots)
-    has_stopped = any(one.has_led and one.epoch == epoch for one in ballots)
+    # A claim that was only read from disk may come from a copy of the primary's volume.
+    has_stopped = any(one.has_led and one.is_current and one.epoch == epoch for one in ballots)
     return not has_stopped and len(ballots) < max(one.members for one in ballots)
 
 
@@ -146,7 +147,7 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
     unplaced = [key for key, one in intact.items() if one.epoch == NONE and one.has_keys]
     placed = {key: one for key, one in intact.items() if one.epoch != NONE}
     if placed:
-        best = _most_recent(placed)
+        best = _most_recent(placed, named)
         return best if best == named or not unplaced else None  # keys of unknown age may be newer
     if len(unplaced) == 1:
         return unplaced[0]
@@ -154,24 +155,28 @@ def _recover(ballots: Mapping[K, Ballot], named: K) -> K | None:
     return named if named in unplaced or (is_new_group and named in intact) else None
 
 
-def _most_recent(ballots: Mapping[K, Ballot]) -> K:
+def _most_recent(ballots: Mapping[K, Ballot], named: K) -> K | None:
     """Return the server in `ballots` that has the newest data.
 
     That is the last primary, unless it is absent or has provably lost writes. Otherwise, it is the
-    server with the highest (epoch, offset).
+    server with the highest (epoch, offset). Return None if the last primary cannot be told from a
+    copy of its volume.
     """
     highest = max(ballots, key=lambda key: ballots[key].rank)
     rivals = [one for one in ballots.values() if one.epoch == ballots[highest].epoch]
-    for key, last in ballots.items():
-        if last.has_led and last in rivals:
-            # The primary has lost writes if it is now below an offset that it is known to have
-            # saved (`confirmed`). A replica's own offset is weaker proof, because an offset read
-            # from disk is only a lower bound. It counts only if that replica has lost nothing and
-            # the primary's AOF is not durable.
-            proven = max(
-                one.offset if one.is_current and not last.is_durable else one.confirmed
-                for one in rivals
-            )
-            if proven <= last.offset:
-                return key
-    return highest
+    # A server that has started from a copy of the primary's volume also claims to have led.
+    leaders = [key for key, one in ballots.items() if one.has_led and one in rivals]
+    if len(leaders) > 1 and named not in leaders:
+        return None
+    if not leaders:
+        return highest
+    leader = named if named in leaders else leaders[0]
+    last = ballots[leader]
+    # The primary has lost writes if it is now below an offset that it is known to have saved
+    # (`confirmed`). A replica's own offset is weaker proof, because an offset read from disk is
+    # only a lower bound. It counts only if that replica has lost nothing and the primary's AOF is
+    # not durable.
+    proven = max(
+        one.offset if one.is_current and not last.is_durable else one.confirmed for one in rivals
+    )
+    return leader if proven <= last.offset else highest

@@ -165,6 +165,8 @@ class Elector:
         The result is a copy of `stored`, the state read from disk, updated to the current position
         `at`. If the server may have lost writes, the position from disk is kept instead.
         """
+        if self._offer is not None and self._offer.epoch == stored.epoch:
+            stored = replace(stored, has_led=False)  # it has a copy of its primary's volume
         if not self.is_current(at):
             return replace(stored, promised=self.promised, is_current=Rule.ABSTAIN in SKIPPED)
         is_stored = stored.epoch == self.epoch

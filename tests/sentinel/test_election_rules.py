@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from replication.election.ballot import Ballot, Mode, choose
+from replication.election.ballot import Ballot, Mode, choose, may_still_serve
 from replication.election.rules import SKIPPED, Rule
 from tests.sentinel.electors import Trio
 from tests.support.soak import scaled
@@ -164,6 +164,10 @@ EMPTY, RESTORED = Ballot(3), Ballot(3, has_keys=True)
         (RESTORED, RESTORED, RESTORED, "a"),
         (EMPTY, RESTORED, RESTORED, None),
         (RESTORED, STORED, STORED, None),
+        # Some volumes are copies of the primary's.
+        (LAST, replace(LAST, offset=114), STORED, "a"),
+        (LAST, replace(LAST, offset=150, confirmed=101), STORED, "b"),
+        (STORED, LAST, LAST, None),
         # One volume comes from another group.
         (replace(LAST, group=1), replace(LAST, group=2, epoch=99), replace(STORED, group=1), "a"),
         (replace(LAST, group=2, epoch=99), replace(LAST, group=1), replace(STORED, group=1), None),
@@ -174,6 +178,19 @@ EMPTY, RESTORED = Ballot(3), Ballot(3, has_keys=True)
 def test_the_winner(a, b, c, winner):
     ballots = {name: one for name, one in zip("abc", (a, b, c), strict=True) if one}
     assert choose(ballots, "a") == winner
+
+
+def test_a_copy_of_the_primarys_volume_loses_to_it_in_any_order():
+    for order in "abc", "bac", "cba":
+        assert choose({name: STORED if name == "c" else LAST for name in order}, "a") == "a"
+
+
+def test_a_copy_of_the_primarys_volume_does_not_end_its_lease():
+    a, b, c = Trio().nodes
+    b.led = b.stored_epoch = a.led
+    assert may_still_serve([b.promise(2), c.promise(2)])
+    assert may_still_serve([LAST, replace(CURRENT, is_chosen=True)])
+    assert not may_still_serve([a.promise(2), c.promise(2)])
 
 
 def test_a_stored_promise_binds_a_restarted_node_and_a_mere_vote_does_not():

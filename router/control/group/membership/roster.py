@@ -160,6 +160,7 @@ class Roster:
         info = await self._queries.info(primary, "replication")
         if info is None or info.get("master_replid") != replid:
             return False
+        await self._tracker.disown(info.get("member_id"))
         theirs = Identity.parse(info)
         if theirs and theirs.group:
             await self._adopt(theirs.group)

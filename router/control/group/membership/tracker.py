@@ -59,6 +59,7 @@ class Tracker:
         self._record = self._stored or Record()
         # Whoever changes one of these two must call `save`.
         self.group, self.promised = self._record.group, self._record.promised
+        self._id = self._record.id  # differs from the record's until `disown` has been stored
         self._writing = asyncio.Lock()
         self._files_at_start = self._sizes(self._rewriter.place.path)
         self._position: Position | None = None
@@ -268,7 +269,20 @@ class Tracker:
             is_outdated = self._stored is None or self._stored.promised not in (NONE, self.promised)
             return not is_outdated or await self._forget()
 
+    async def disown(self, primary_id: str | None) -> None:
+        """Take a new member ID if this replica has `primary_id`, that of its primary.
+
+        Its volume is then a copy, so what that says about having led is true of another server.
+        """
+        if primary_id == self._id:
+            logger.info("This member has a copy of its primary's volume, and takes a new ID")
+            self._id = Record().id
+            await self.save()
+            self._on_change()
+
     async def _write(self, record: Record) -> bool:
+        if record.id != self._id:
+            record = replace(record, id=self._id, led=0, boot="", fsynced=False)
         record = replace(record, monitors=self._monitors, group=self.group, promised=self.promised)
         path = self._path
         try:

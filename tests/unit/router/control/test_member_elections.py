@@ -155,3 +155,12 @@ def test_a_member_with_its_volume_needs_only_a_majority():
     del member.votes[SENTINELS[1]]
     member.survey()
     assert member.would_follow(1)
+
+
+def test_the_guarantee_is_inactive_while_a_replica_has_the_primarys_id():
+    member = Member()
+    member.infos[SERVERS[0]]["role"] = "master"
+    member.infos[SERVERS[1]] |= {"role": "slave", "member_id": "1"}
+    assert "server:2 has a copy of the primary's volume" in member.survey()
+    member.infos[SERVERS[1]]["member_id"] = "3"  # a copy of a replica's volume claims nothing
+    assert member.survey() is None

@@ -120,3 +120,20 @@ def test_the_group_id_and_the_promise_are_stored_or_else_forgotten(directory, mo
         assert (await opened(directory)).promised == NONE
 
     asyncio.run(scenario())
+
+
+def test_a_replica_with_its_primarys_id_forgets_that_it_has_led(directory):
+    async def scenario():
+        tracker = await opened(directory)
+        tracker._config["appendonly"] = False
+        await tracker._store(copied := tracker._record_with(STORED, has_led=True), STORED, {})
+        await tracker.disown("another")
+        assert (tracker.led, dict(tracker.fields)["member_id"]) == (7, "member")
+        await tracker.disown("member")
+        assert (await opened(directory)).led == 0
+        await tracker._store(copied, STORED, {})  # a checkpoint that was already in flight
+        tracker = await opened(directory)
+        assert (tracker.led, tracker.position) == (0, STORED)
+        assert dict(tracker.fields)["member_id"] != "member"
+
+    asyncio.run(scenario())
