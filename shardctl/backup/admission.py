@@ -12,6 +12,7 @@ from typing import Final
 
 import xxhash
 
+from replication.election.identity import Identity
 from shardctl.backup.catalog import Catalog
 from shardctl.backup.link import REFUSALS
 from shardctl.backup.objects import GROUP, Branch
@@ -46,6 +47,35 @@ def default_group(client: Client, target: Target) -> str:
         return f"{settings['sentinel-group']} at {settings['sentinel-addresses']}"
     is_local = target.path or target.host in ("127.0.0.1", "::1", "localhost")
     return f"{socket.gethostname()}:{target.path or target.port}" if is_local else str(target)
+
+
+def group_alias(info: dict[str, str]) -> str:
+    """Return a second name for the server's Sentinel group, or "" if the group has no ID.
+
+    This name outlasts the replacement of members, while `default_group` outlasts a restore.
+    """
+    identity = Identity.parse(info)
+    return f"group ID {identity.group}" if identity and identity.group else ""
+
+
+def has_same_sentinels(store: Store, groups: set[str], group: str) -> bool:
+    """Return whether one of `groups` has the name and most of the sentinels of `group`.
+
+    `group` comes from `default_group`. This recognizes a backup that records no group ID, after
+    sentinel-addresses has been reordered or a member replaced.
+    """
+    name, _, addresses = group.rpartition(" at ")
+    ours = set(addresses.lower().split())
+    for one in groups if name else ():
+        their_name, _, addresses = _name_in(store, one).rpartition(" at ")
+        theirs = set(addresses.lower().split())
+        if their_name == name and 2 * len(ours & theirs) > max(len(ours), len(theirs)):
+            return True
+    return False
+
+
+def _name_in(store: Store, group_object: str) -> str:
+    return b"".join(store.read(group_object)).decode(errors="replace")
 
 
 def shares_history(client: Client, info: dict[str, str], catalog: Catalog) -> bool:
@@ -92,7 +122,7 @@ def has_outlived(store: Store, branch: Branch, stopping: threading.Event) -> boo
 
 
 def refusal(store: Store, groups: set[str], reason: str = "") -> ArchiveError:
-    other = b"".join(store.read(min(groups))).decode(errors="replace")
+    other = _name_in(store, min(groups))
     return ArchiveError(
         f"{store} holds the backup of another group{reason}. Choose another destination, "
         f"or pass --group '{other}' if this server has replaced that one"

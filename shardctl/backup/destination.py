@@ -57,6 +57,7 @@ class Destination:
         self.stored_ms = 0  # time of the latest restorable state; 0 if unknown
         self.audited_until = 0.0  # monotonic time until which the last audit is trusted
         self.group = ""  # the name that identifies the backed-up server (see admission.py)
+        self.alias = ""  # a second name for it, if it has one
         self.replid = ""  # the last stream's replication ID
         self.groups: set[str] | None = None  # the store's group-* objects; None until it is listed
         self.listing_tried = threading.Event()
@@ -97,10 +98,16 @@ class Destination:
         Call this only once the server has sent data, so that a refused sync leaves nothing behind.
         Raises StoreError if another backup process is claiming the same empty store.
         """
-        group, known = self.group, self.groups
-        name = admission.group_object(group)
+        if self._claim_as(self.group):
+            self.spool.set_group(admission.group_object(self.group))
+        if self.alias:
+            self._claim_as(self.alias)
+
+    def _claim_as(self, group: str) -> bool:
+        """Record the name `group` in the store, if that is due. Return whether it was."""
+        name, known = admission.group_object(group), self.groups
         if known is None or self.is_provisional or name in known:
-            return
+            return False
 
         def rivals() -> set[str]:
             return set() if known else set(self.store.names(GROUP)) - {name}
@@ -113,7 +120,7 @@ class Destination:
             self.groups = None  # list the store again, to see what the other process stored
             raise StoreError(f"another follower has just claimed {self.store}")
         self.groups = known | {name}
-        self.spool.set_group(name)
+        return True
 
     def check_store(self) -> None:
         if self.groups is None:
@@ -179,7 +186,8 @@ class Destination:
         self._is_vanished = is_volume and not has_group and self._listed.isdisjoint(listing)
         # The group object is the oldest, so an S3 lifecycle rule deletes it first. Recreate it.
         if not has_group and not self._is_vanished:
-            put_text(self.store, admission.group_object(self.group), self.group, spool.path)
+            for group in filter(None, (self.group, self.alias)):
+                put_text(self.store, admission.group_object(group), group, spool.path)
         with self.lock:
             for entry in self._uploaded:
                 catalog.add(entry)

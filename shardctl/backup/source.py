@@ -54,7 +54,9 @@ class Source:
             now, info = read_position(client)
             if info.get(STANDING_FIELD) == Standing.DETACHED:
                 raise ConnectionError(f"the sentinels do not name {client.target} as the primary")
-            self._destination.group = self._admit(client, info)
+            alias = "" if self._group_name else admission.group_alias(info)
+            self._destination.group = self._admit(client, info, alias)
+            self._destination.alias = alias
         self.current, self.observed = client.target, (asked, now)
         return client.target, now, info
 
@@ -92,11 +94,11 @@ class Source:
             return identity.group == self._group_id and info[STANDING_FIELD] != Standing.DETACHED
         return replica in self._attached  # it did not leave while the server was running
 
-    def _admit(self, client: Client, info: dict[str, str]) -> str:
+    def _admit(self, client: Client, info: dict[str, str], alias: str) -> str:
         """Raise ArchiveError if the existing backup belongs to another server.
 
         Otherwise return the name that identifies this server in the backup: the --group option,
-        else its Sentinel group, else its address.
+        else its Sentinel group, else its address. The backup may also know it as `alias`.
         """
         destination = self._destination
         group = self._group_name or admission.default_group(client, self.target)
@@ -110,6 +112,10 @@ class Source:
             raise StoreError(f"{destination.store} is needed to check the group of {client.target}")
         if name in groups:
             destination.spool.set_group(name)
+            return group
+        if alias and admission.group_object(alias) in groups:
+            return group
+        if not self._group_name and admission.has_same_sentinels(destination.store, groups, group):
             return group
         catalog = destination.copy_received()
         # A backup made under another name must have the server's replication ID. For a promoted
