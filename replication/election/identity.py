@@ -40,6 +40,7 @@ class Identity:
     sentinels: tuple[str, ...] = ()  # tag(group name, ID) of each of its sentinels that answered
     servers: tuple[str, ...] = ()  # tag(run ID) of each of its sentinel-servers, or SILENT
     addresses: str = ""  # the tag of sentinel-servers itself
+    databases: int = 0  # its `databases` directive, or 0 if unknown
 
     @classmethod
     def parse(cls, info: Mapping[str, str]) -> Identity | None:
@@ -51,14 +52,15 @@ class Identity:
             tuple(filter(None, parts.get(name, "").split("+"))) for name in ("sentinels", "servers")
         )
         group = "" if info[ID_FIELD] == NO_ID else info[ID_FIELD]
-        return cls(group, sentinels, servers, parts.get("addresses", ""))
+        databases = int(text) if (text := parts.get("databases", "")[:10]).isdecimal() else 0
+        return cls(group, sentinels, servers, parts.get("addresses", ""), databases)
 
     @property
     def fields(self) -> list[tuple[str, str]]:
         members = f"servers={'+'.join(self.servers)},sentinels={'+'.join(self.sentinels)}"
         return [
             (ID_FIELD, self.group or NO_ID),
-            (MEMBERS_FIELD, f"{members},addresses={self.addresses}"),
+            (MEMBERS_FIELD, f"{members},addresses={self.addresses},databases={self.databases}"),
         ]
 
     def lists(self, run_id: str) -> bool:

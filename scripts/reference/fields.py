@@ -116,7 +116,7 @@ SOMETIMES = {
         "member_id": "A group member's ID, which changes if it loses its volume.",
         "member_position": "[How recent](../availability.md#comparing-positions) its data is.",
         "group_id": "The [ID of its group](../availability.md#members), or `none`.",
-        "group_members": "Digests that identify its listed servers and sentinels.",
+        "group_members": "Digests of its listed servers and sentinels, and its `databases`.",
         "group_standing": (
             "`member`; `detached` on a primary that the sentinels have not confirmed; or `alone` "
             "on the last server, after `shardctl accept-loss`."

@@ -112,6 +112,7 @@ class Replication:
         self.loaded_at: Position | None = None  # the position of the files loaded at startup
         self.is_leaving = False  # this server is in a sentinel group, and is shutting down
         self.is_isolated = False  # cut off from the sentinel group, so primary-port is closed
+        self.has_extra_databases = False  # every other member of its group has fewer
         self.awaits_port = False  # primary-port has yet to open for the first time
         self.is_blank = True  # this replica has no keys, and has not synced with its primary
         self._counting: asyncio.Task[None] | None = None
@@ -135,8 +136,8 @@ class Replication:
 
     @property
     def is_electable(self) -> bool:
-        awaits_sync = self._has_sentinels and self._awaits_sync and not self.is_nominated
-        return not (awaits_sync or self.is_failing)
+        is_barred = (self._has_sentinels and self._awaits_sync) or self.has_extra_databases
+        return (self.is_nominated or not is_barred) and not self.is_failing
 
     @property
     def is_failing(self) -> bool:

@@ -132,6 +132,7 @@ class Elections:
     def _ballot(self, status: Status) -> Ballot:
         config, replication, position = self._config, self._replication, self._tracker.position
         is_fit = not (replication.is_failing or self._supervisor.plan.health.fault)
+        is_fit &= not replication.has_extra_databases
         stored = Ballot(
             members=len(config["sentinel-servers"].split()),
             mode=self._mode or Mode.DECIDING,

@@ -117,8 +117,12 @@ def why_inactive(settings: Settings, survey: Survey, mode: Mode) -> str | None:
     for address, info in survey.others.items():
         if (theirs := Identity.parse(info)) and survey.identity.has_other_members(theirs):
             return f"{_name(address)} has other sentinel-servers"
+        if theirs and theirs.databases not in (0, own := settings["databases"]):
+            return f"{_name(address)} has {theirs.databases} databases instead of {own}"
     primaries = {x.get("member_id") for x in survey.servers.values() if x.get("role") == "master"}
     for address, info in survey.servers.items():
+        if "master_link_stopped" in info:
+            return f"{_name(address)} has stopped replicating: see its master_link_error"
         if info.get("role") == "slave" and info.get("member_id") in primaries:
             return f"{_name(address)} has a copy of the primary's volume, and has not synced yet"
     # An election waits for the old primary's lease, but no longer than down-after-milliseconds.

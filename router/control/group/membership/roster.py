@@ -60,7 +60,7 @@ class Roster:
             is_member = info and not own.is_foreign(Identity.parse(info))
             servers.append(tag(info.get("run_id", "")) if info and is_member else SILENT)
         addresses = tag(*sorted(self._config["sentinel-servers"].lower().split()))
-        return Identity(own.group, sentinels, tuple(servers), addresses)
+        return Identity(own.group, sentinels, tuple(servers), addresses, self._config["databases"])
 
     @property
     def fields(self) -> list[tuple[str, str]]:
@@ -106,10 +106,23 @@ class Roster:
         is_new = address in self.listed and address not in self._servers
         if is_new and await queries.is_announced(address):  # behind NAT, it cannot reach itself
             self._servers[address] = {"run_id": queries.run_id}
-        if self.identity != before:
+        if self._review_databases() or self.identity != before:
             self._on_change()
         if address in self._answering:
             await asyncio.sleep(POLL_SECONDS - URGENT_POLL_SECONDS)
+
+    def _review_databases(self) -> bool:
+        """Note whether all other members have fewer databases. Return whether that has changed.
+
+        If this server were their primary, one write to an extra database would stop them all. A
+        pair is exempt, because it has no other server to fail over to.
+        """
+        own, replication = self._config["databases"], self._replication
+        identities = (Identity.parse(self._servers.get(at, {})) for at in self.listed)
+        fewer = sum(0 < one.databases < own for one in identities if one)
+        before = replication.has_extra_databases
+        replication.has_extra_databases = fewer >= max(len(self.listed) - 1, 2)
+        return replication.has_extra_databases != before
 
     async def _ask(self, address: Address) -> bool:
         """Record who is at `address`, a listed server or sentinel. Return whether it answered."""

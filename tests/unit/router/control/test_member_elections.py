@@ -5,6 +5,7 @@ from, and whether writes acknowledged under `min-sync-replicas` would survive a 
 """
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -164,3 +165,37 @@ def test_the_guarantee_is_inactive_while_a_replica_has_the_primarys_id():
     assert "server:2 has a copy of the primary's volume" in member.survey()
     member.infos[SERVERS[1]]["member_id"] = "3"  # a copy of a replica's volume claims nothing
     assert member.survey() is None
+
+
+def test_the_guarantee_is_inactive_while_a_link_is_stopped():
+    member = Member()
+    member.infos[SERVERS[2]]["master_link_stopped"] = "1"
+    assert "server:3 has stopped replicating" in member.survey()
+    assert member.elections.is_binding
+    del member.infos[SERVERS[2]]["master_link_stopped"]
+    assert member.survey() is None
+
+
+@pytest.mark.parametrize(
+    ("others", "is_active", "priority"),
+    [
+        ((16, 16), True, 100),
+        ((0, 0), True, 100),  # an earlier release does not say
+        ((8, 16), False, 100),
+        ((32, 32), False, 100),
+        ((8, 8), False, 0),
+    ],
+)
+def test_members_that_differ_in_databases(others, is_active, priority):
+    member = Member()
+    roster, replication = member.elections._roster, member.replication
+    vars(replication).update(has_extra_databases=False, is_failing=False, is_blank=False)
+    vars(member.tracker).update(position=None, has_all_acknowledged_writes=False)
+    for at, databases in zip(SERVERS, (16, *others), strict=True):
+        member.infos[at] |= replace(roster.identity, databases=databases).fields
+    roster._servers = member.infos
+    roster._review_databases()
+    reason = member.survey()
+    assert reason is None if is_active else "databases instead of 16" in reason
+    assert member.elections.is_binding
+    assert member.elections._ballot(Status()).priority == priority
