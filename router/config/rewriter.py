@@ -33,7 +33,9 @@ FILE_MODE: Final = 0o644
 UNCHANGED: Final = -1
 
 
-def rewrite_file(path: str, directives: Iterable[tuple[str, Rewritten]]) -> None:
+def rewrite_file(
+    path: str, directives: Iterable[tuple[str, Rewritten]], *, keeps_unknown: bool = False
+) -> None:
     """Atomically rewrite the file with these directives, creating it if it is missing.
 
     After a crash, the path holds either the complete old file or the new one. Raises OSError.
@@ -42,13 +44,16 @@ def rewrite_file(path: str, directives: Iterable[tuple[str, Rewritten]]) -> None
         old = text_of(normalized(Path(path).read_bytes()))
     except FileNotFoundError:
         old = ""
-    replace_file(path, bytes_of(rewritten(old, directives)))
+    replace_file(path, bytes_of(rewritten(old, directives, keeps_unknown=keeps_unknown)))
 
 
-def rewritten(old: str, directives: Iterable[tuple[str, Rewritten]]) -> str:
+def rewritten(
+    old: str, directives: Iterable[tuple[str, Rewritten]], *, keeps_unknown: bool = False
+) -> str:
     """Return the config file text `old`, updated for CONFIG REWRITE. O(lines + directives)
 
     `directives` has (name, new lines) pairs. Directives that it does not name keep their old lines.
+    With `keeps_unknown`, so do unrecognized ones, which may be meant for the next release.
     """
     lines: list[str] = []
     places: dict[str, deque[int]] = {}  # directive -> its lines in the file
@@ -65,7 +70,7 @@ def rewritten(old: str, directives: Iterable[tuple[str, Rewritten]]) -> str:
         name = words[0].lower() if words else ""
         directive = lookup(name)
         if directive is None and name not in LINES_ONLY and name not in WITHOUT_EFFECT:
-            lines.append(NOT_UNDERSTOOD + line)
+            lines.append(line if keeps_unknown else NOT_UNDERSTOOD + line)
             continue
         lines.append(line)
         places.setdefault(directive.name if directive else name, deque()).append(number)

@@ -348,6 +348,16 @@ class Config:
         written = self.values.keys() - self.options - skipped
         self.loaded |= {name: self.requested(name) for name in written}
 
+    def rewrite_role(self) -> None:
+        """Write `replicaof` to the config file, and leave the other lines alone. Raises OSError."""
+        if self.has_temporary_link:
+            return
+        name = "replicaof"
+        lines = BY_NAME[name].kind.rewrite(name, self.requested(name), "")
+        rewrite_file(self.file, [(name, lines)], keeps_unknown=True)
+        if name not in self.options:
+            self.loaded[name] = self.requested(name)
+
     def _unwritten(self, directive: Directive) -> Any:
         """Return the value at which CONFIG REWRITE may omit this directive: normally its default.
 

@@ -109,31 +109,42 @@ class Configurator:
                     return
             await self.scheduler.wait_for(Resource.DATASET)  # without blocking other CONFIG SETs
 
-    async def rewrite_file(self, all_values: bool = False) -> None:
+    async def rewrite_file(self, all_values: bool = False, *, by_sentinel: bool = False) -> None:
         """Run CONFIG REWRITE. Raises CommandError if it fails, or if there is no config file.
 
         With `all_values`, also write the directives that have their default values.
+
+        In a sentinel group, a rewrite `by_sentinel` stores only the role. Sentinels send one at
+        each failover, even that of a restart, and it must not erase an operator's pending edits.
         """
-        config, acl, sharing = self.config, self.acl, self.users.sharing
-        if not config.file:
+        if not self.config.file:
             raise CommandError(b"ERR The server is running without a config file")
         try:
-            async with self.users.writing_files():
-                # If there is an ACL file, users are stored there instead of in the config file.
-                lines = [] if config["aclfile"] else map(text_of, acl.lines())
-                # Use copies, as other clients may change the config and users during the write.
-                copied, definitions = copy.deepcopy(config), acl.definitions()
-                checksum = "" if sharing is None else sharing.state.sign_rewrite()
-                await CONFIG_DISK.run(copied.rewrite, all_values, list(lines), checksum)
-                config.loaded = copied.loaded
-                if not config["aclfile"]:
-                    acl.loaded = definitions
-            self.rewriter.place.keep_start()
+            if by_sentinel and self.users.sharing is not None:
+                copied = copy.deepcopy(self.config)
+                await CONFIG_DISK.run(copied.rewrite_role)
+                self.config.loaded["replicaof"] = copied.loaded["replicaof"]
+            else:
+                await self._rewrite_all(all_values)
         except OSError as error:
             logger.warning("CONFIG REWRITE failed: %s", error.strerror)
             reason = (error.strerror or str(error)).encode("utf-8", "surrogateescape")
             raise CommandError(b"ERR Rewriting config file: %s" % reason) from None
         logger.info("CONFIG REWRITE executed with success.")
+
+    async def _rewrite_all(self, all_values: bool) -> None:
+        config, acl, sharing = self.config, self.acl, self.users.sharing
+        async with self.users.writing_files():
+            # If there is an ACL file, users are stored there instead of in the config file.
+            lines = [] if config["aclfile"] else map(text_of, acl.lines())
+            # Use copies, as other clients may change the config and users during the write.
+            copied, definitions = copy.deepcopy(config), acl.definitions()
+            checksum = "" if sharing is None else sharing.state.sign_rewrite()
+            await CONFIG_DISK.run(copied.rewrite, all_values, list(lines), checksum)
+            config.loaded = copied.loaded
+            if not config["aclfile"]:
+                acl.loaded = definitions
+        self.rewriter.place.keep_start()
 
     async def reload_certificates(self) -> None:
         """Make every process reload the TLS files. Raises TlsError if they are invalid."""

@@ -77,7 +77,8 @@ async def config_resetstat(
 @admin_command("CONFIG|REWRITE", arity=2, flags=ADMIN, **ALL_NODES)
 async def config_rewrite(call: Call, configurator: Configurator) -> None:
     """Write the current values to the configuration file."""
-    await configurator.rewrite_file()
+    by_sentinel = (call.caller.get("name") or b"").startswith(b"sentinel-")
+    await configurator.rewrite_file(by_sentinel=by_sentinel)
     call.reply.ok()
 
 

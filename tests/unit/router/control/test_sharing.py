@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+from dataclasses import fields
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
@@ -15,11 +16,14 @@ from persistence.files.layout import SHARED_FILE
 from protocol.errors import CommandError
 from router.acl.users import Acl
 from router.command_line import read_command_line
+from router.control import configurator
 from router.control.admin import Call
+from router.control.commands.config import config_rewrite
 from router.control.commands.sharing import shardis_share
 from router.control.group.membership.queries import LoginError, QueryError
 from router.control.group.shared_config import ledger, sharing
 from router.control.group.shared_config.applier import Applier
+from router.control.user_changes import UserChanges
 from router.table import full_table
 
 TABLE = full_table()
@@ -323,3 +327,29 @@ def test_after_a_rename_only_a_grant_by_name_allows_share(renamed):
         asyncio.run(shardis_share(Call(CALLER, args, MagicMock()), *parts))
     asyncio.run(shardis_share(Call({"id": 1, "user": b"repl"}, args, reply := MagicMock()), *parts))
     assert json.loads(reply.bulk.call_args[0][0])["is_stored"]
+
+
+@pytest.mark.parametrize("name", [b"sentinel-0123abcd-cmd", b"", b"admin"])
+def test_a_sentinels_rewrite_stores_the_role_and_keeps_an_operators_edits(monkeypatch, name):
+    disk = SimpleNamespace(run=AsyncMock(side_effect=lambda job, *args: job(*args)))
+    monkeypatch.setattr(configurator, "CONFIG_DISK", disk)
+    one = Member({}, 1, FILE + "maxmemory 100mb\n")
+    Path(SHARED_FILE).write_text(one.state.encode())
+    edited = FILE + "maxmemory 200mb\nuser rescue on >rescue\ndatabases 32\n"
+    Path("member.conf").write_text(edited + "of-the-next-release yes\n")
+    one.config.commit({"replicaof": "127.0.0.1 2"})
+    parts = {field.name: MagicMock() for field in fields(configurator.Configurator)}
+    parts |= {"config": one.config, "acl": one.acl, "users": UserChanges(None, one.sharing)}
+    call = Call({"name": name}, [], MagicMock())
+    asyncio.run(config_rewrite(call, configurator.Configurator(**parts)))
+    text = Path("member.conf").read_text()
+    assert "\nreplicaof 127.0.0.1 2\n" in text
+    assert one.config.loaded["replicaof"] == "127.0.0.1 2"
+    if name.startswith(b"sentinel-"):
+        assert text.startswith(edited + "of-the-next-release yes\n")
+        restarted = Member({}, 1, text.replace("of-the-next-release yes", "")).state
+        restarted.commit_edits()
+        assert restarted.ledger.entries["set maxmemory"].value == str(200 << 20)
+        assert "user rescue exists" in restarted.ledger.entries
+    else:
+        assert "maxmemory 100mb" in text
