@@ -573,6 +573,11 @@ class BeginBlock(Op[Literal["begin-admin-block"]]):
     names: list[str]
 
 
+# Share the changes that this client's EXEC has made with the sentinel group. -> an error, or b""
+class ConfirmBlock(Op[Literal["confirm-block"]]):
+    client: int
+
+
 class SectionsRequest(Op[Literal["info"]]):  # -> router.common.info.Sections
     sections: list[str]
     since: int  # the stats must not be older than this time, in monotonic ns
@@ -678,7 +683,7 @@ class Event(
 
 
 Recovering = Recover | RecoveryResult | Together
-_Sessions = RunAdmin | BeginBlock | SectionsRequest | FindClient
+_Sessions = RunAdmin | BeginBlock | ConfirmBlock | SectionsRequest | FindClient
 _Keys = SlotSamples | MoveKeys | OthersKeys | Relay | Flushed | AofProblem
 _Replication = ReportStatus | Switch | SnapshotRequest | AdmitPrimary | Notices | ResyncRequest
 ToRouter = Startup | Event | Broken | Recovering | _Sessions | _Keys | _Replication

@@ -47,6 +47,8 @@ class Requests:
                 return supervisor.to_its_end(self.blocks.begin(child, message["names"]))
             case "end-admin-block":
                 self.blocks.end(child)
+            case "confirm-block" if parts.sharing is not None:
+                return supervisor.to_its_end(parts.sharing.confirm_block(message["client"]))
             case "resync":
                 return supervisor.to_its_end(parts.resync.answer(child, message))
             case "admit-primary" if parts.member is not None:

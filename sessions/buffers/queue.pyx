@@ -81,6 +81,11 @@ cdef class CommandQueue:
         cdef uint32_t at
         return {self.header(at).id for at in range(self.count)}
 
+    def count_of(self, ids):
+        """The number of commands that have one of these IDs. O(commands)"""
+        cdef uint32_t at
+        return len([at for at in range(self.count) if self.header(at).id in ids])
+
     def update_slots(self):
         """Compute the commands' slots again, after the key groups have changed. O(commands)"""
         cdef const char *raw = self.raw.data

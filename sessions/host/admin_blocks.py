@@ -23,6 +23,17 @@ ABOUT_THE_CALLER: Final = frozenset({"WAIT", "WAITAOF"})
 
 Some clients add such a command to every MULTI block.
 """
+SHARED_CHANGES: Final = frozenset(
+    {"ACL|SETUSER", "ACL|DELUSER", "ACL|LOAD", "CONFIG|SET", "FT.CONFIG"}
+    | {"SCRIPT|LOAD", "SCRIPT|FLUSH"}
+)
+"""The commands that may change what the servers of a sentinel group share."""
+SHARED_CHANGES_MAX: Final = 500
+"""The limit for one EXEC. It pauses even the sentinels, so a long one would cause a failover."""
+TOO_MANY_CHANGES: Final = (
+    b"In a group, a transaction may have at most %d commands that change users, settings or "
+    b"scripts. Split it, or send them without MULTI" % SHARED_CHANGES_MAX
+)
 
 
 class Grant(TypedDict):
@@ -39,11 +50,15 @@ async def isolated(
     """Wrap an EXEC, and pause all other clients during it if it contains admin commands.
 
     Raises CommandError if the router rejects the EXEC, and Readmit if the EXEC must be retried.
+    In a sentinel group, also raises CommandError if too few members store the EXEC's changes.
     """
     names = _admin_commands(session) - ABOUT_THE_CALLER
     if not names or router is None:
         yield
         return
+    if (changes := _count_shared_changes(session)) > SHARED_CHANGES_MAX:
+        session.discard()
+        raise CommandError(ABORTED + TOO_MANY_CHANGES)
     task = asyncio.current_task()
     clients.admin_blocks.add(task)
     try:
@@ -59,6 +74,17 @@ async def isolated(
         yield
     finally:
         router.notify({"op": "end-admin-block"})
+        # Even a failed EXEC may have made changes.
+        error = changes and await router.request({"op": "confirm-block", "client": session.id})
+    if error:
+        raise CommandError(error)
+
+
+def _count_shared_changes(session: Session) -> int:
+    if not session.settings.get("sentinel-group"):
+        return 0
+    queue, by_id = session.waiting, session.table.by_id
+    return queue.count_of({id for id in queue.ids() if by_id[id].name in SHARED_CHANGES})
 
 
 def _admin_commands(session: Session) -> set[str]:

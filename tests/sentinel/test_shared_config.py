@@ -12,6 +12,7 @@ import threading
 import pytest
 
 from persistence.files.layout import SHARED_FILE
+from sessions.host.admin_blocks import SHARED_CHANGES_MAX
 from tests.sentinel.fleet import Fleet
 from tests.sentinel.groups import Group, wipe
 from tests.support import certificates, processes
@@ -82,6 +83,11 @@ def test_changes_reach_every_member_and_survive_failures(fleet):
     with a.client() as client:
         block = [["MULTI"], ["SCRIPT", "LOAD", "return(2)"], ["ACL", "SETUSER", "x"], ["EXEC"]]
         script = client.pipeline(block)[-1].split()[2].decode()
+        assert b.ask(f"EVALSHA {script} 0") == "2"
+        loads = [["SCRIPT", "LOAD", "return(2)"]] * SHARED_CHANGES_MAX
+        assert client.pipeline([["MULTI"], *loads, ["EXEC"]])[-1].count(b"$40") == len(loads)
+        refusal = client.pipeline([["MULTI"], ["SCRIPT", "FLUSH"], *loads, ["EXEC"]])[-1]
+        assert refusal.startswith(b"-EXECABORT")
     assert b.ask("CONFIG GET replica-priority")[1] == "100"
     assert b.ask("ACL SETUSER limited on nopass +@all -config") == "OK"
     with b.client() as client:

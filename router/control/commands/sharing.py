@@ -66,7 +66,7 @@ async def script_load(call: Call, supervisor: Supervisor, sharing: Sharing | Non
     if error:
         raise CommandError(error)
     if not sharing.has_confirmed(SCRIPT + digest.decode()):
-        async with sharing.change({"id": call.caller["id"]}, is_script=True):
+        async with sharing.change(_without_user(call), is_script=True):
             sharing.state.record_script(digest.decode(), text_of(call.args[2]))
     call.reply.bulk(digest)
 
@@ -76,9 +76,13 @@ async def script_flush(call: Call, sharing: Sharing | None) -> None:
     assert sharing is not None
     if [word.upper() for word in call.args[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise CommandError(b"ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    async with sharing.change({"id": call.caller["id"]}, is_script=True):
+    async with sharing.change(_without_user(call), is_script=True):
         sharing.state.record_flush()
     call.reply.ok()
+
+
+def _without_user(call: Call) -> Caller:
+    return {"id": call.caller["id"], "exec": call.in_exec}
 
 
 def routed_to_group(table: CommandTable) -> CommandTable:

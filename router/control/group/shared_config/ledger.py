@@ -119,8 +119,9 @@ class Ledger:
         Users that a config or ACL file still defines are left out, as their deletion must never be
         forgotten.
         """
-        users = self.newest_first(USER)
-        return [(one.stamp, key.split(" ")[1]) for key, one in users if one.value == EXPENDABLE]
+        found = [(one.stamp, key) for key, one in self.entries.items() if one.value == EXPENDABLE]
+        found.sort(reverse=True)
+        return [(stamp, key.split(" ")[1]) for stamp, key in found if key.startswith(USER)]
 
     def put(self, key: str, value: str) -> None:
         """Set `key` to `value`, with a timestamp later than any that this ledger has seen.

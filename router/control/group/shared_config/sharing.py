@@ -12,6 +12,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -62,6 +63,8 @@ TURN_POLL_SECONDS: Final = 0.005
 TURN_SECONDS_MAX: Final = 2 * CLAIM_SECONDS
 EXEC_TURN_SECONDS_MAX: Final = 2.0
 """How long a change waits for those on other members. In EXEC, it blocks all clients meanwhile."""
+BLOCK_SECONDS_MAX: Final = 600.0
+"""When an EXEC whose end was never reported is forgotten."""
 NEED_CHECKS: Final = frozenset({"maxclients", "save"})
 """Shared settings that are applied only once the server is running.
 
@@ -76,12 +79,30 @@ UNCONFIRMED: Final = (
     b"NOREPLICAS The change is in effect on this member, but two members have not stored it. "
     b"Retry it"
 )
+EXEC_UNCONFIRMED: Final = (
+    b"NOREPLICAS The transaction has run, but two members have not stored its changes to users, "
+    b"settings or scripts. Retry only those"
+)
 REJECTED: Final = (
     b"NOREPLICAS This member may be out of date, because the others reject its masterauth"
 )
 REVOKED: Final = b"TRYAGAIN The group has just changed this connection's user"
 BUSY: Final = b"TRYAGAIN Another member of the group is changing the shared configuration"
 MALFORMED: Final = b"ERR Invalid request"
+
+
+@dataclass(slots=True)
+class Block:
+    """The changes of one EXEC, which pauses all other clients, including the sentinels.
+
+    They therefore take one turn together, and are stored and sent after the pause.
+    """
+
+    began_at: float = field(default_factory=time.monotonic)
+    turns: contextlib.AsyncExitStack = field(default_factory=contextlib.AsyncExitStack)
+    # A turn's sync round or its error reply, by whether the turn has a claim.
+    rounds: dict[bool, int | bytes] = field(default_factory=dict)
+    is_strict: bool = False  # two members must store the changes
 
 
 class Sharing:
@@ -105,6 +126,7 @@ class Sharing:
         self._is_informed = False  # this member has fetched the changes made while it was down
         self._joined_in = 0  # the first exchange round after this member got a role, or 0
         self._changes = 0  # the number of changes in flight
+        self._blocks: dict[int, Block] = {}  # by client ID
         self._stored: tuple[Path, object] | None = None
         self._store_error = ""
         self._claims = Claims(time.monotonic)
@@ -190,6 +212,7 @@ class Sharing:
                 if listed := self._config["sentinel-servers"]:  # a member may have been replaced
                     self.peers.set_addresses(endpoints_of(listed))
                 if time.monotonic() >= next_round:
+                    await self._drop_abandoned_blocks()
                     await self._apply(0)
                     await self._store()
                     self.peers.begin_round()
@@ -388,6 +411,47 @@ class Sharing:
             if seconds is not None:
                 self.peers.begin_round()
 
+    async def _turn_in(
+        self, block: Block, is_enough: Callable[[int], bool], seconds: float | None
+    ) -> int:
+        """Like `_turn`, but once for all changes of an EXEC. Raises CommandError."""
+        has_claim = seconds is not None
+        if has_claim not in block.rounds:
+            try:
+                turn = self._turn(is_enough, seconds)
+                block.rounds[has_claim] = await block.turns.enter_async_context(turn)
+            except CommandError as error:
+                block.rounds[has_claim] = error.message
+        if isinstance(result := block.rounds[has_claim], bytes):
+            raise CommandError(result)
+        return result
+
+    async def confirm_block(self, caller: int) -> bytes:
+        """Store and send the changes of a client's finished EXEC. Return an error reply, or b""."""
+        if (block := self._blocks.pop(caller, None)) is None:
+            return b""
+        async with block.turns:
+            self._changes += 1
+            try:
+                round = await self._spread(caller, block.is_strict)
+            finally:
+                self._changes -= 1
+        is_missing = block.is_strict and self._copies(round) < 2 and self._needs_quorum(False)
+        return EXEC_UNCONFIRMED if is_missing else b""
+
+    async def _drop_abandoned_blocks(self) -> None:
+        """Forget the EXECs whose process has died. `run` sends their changes."""
+        for caller, block in list(self._blocks.items()):
+            if time.monotonic() > block.began_at + BLOCK_SECONDS_MAX:
+                self._blocks.pop(caller, None)
+                await block.turns.aclose()
+
+    async def _spread(self, caller: int, is_strict: bool) -> int:
+        """Apply, store and send this server's changes. Return the sync round."""
+        await self._apply(caller)
+        await self._store()
+        return await self.peers.run_round(lambda at: not is_strict or self._copies(at) > 1)
+
     @asynccontextmanager
     async def change(
         self,
@@ -401,16 +465,24 @@ class Sharing:
 
         On entry, fetch the other servers' changes. On exit, send them the command's change. Raises
         CommandError if too few servers reply, or if the fetched changes revoke the caller's login.
+        In an EXEC, only the first change fetches, and `confirm_block` sends them all.
         """
-        state, peers, caller, user = self.state, self.peers, client["id"], client.get("user", b"")
+        state, caller, user = self.state, client["id"], client.get("user", b"")
         before, was_informed = state.facets(user), self._is_informed
         is_override = bool(settings) and scopes.OVERRIDES.issuperset(settings)
         needs_quorum = partial(self._needs_quorum, is_script)
-        seconds = EXEC_TURN_SECONDS_MAX if client.get("exec") else TURN_SECONDS_MAX
+        block = self._blocks.setdefault(caller, Block()) if client.get("exec") else None
+        limit = EXEC_TURN_SECONDS_MAX if block else TURN_SECONDS_MAX
         # Scripts and overrides replace whole entries, so they cannot lose another change.
-        async with self._turn(
-            lambda at: not needs_quorum() or self._is_current(at),
-            None if is_script or is_override else seconds,
+        seconds = None if is_script or is_override else limit
+
+        def is_enough(round: int) -> bool:
+            return not needs_quorum() or self._is_current(round)
+
+        async with (
+            contextlib.nullcontext(await self._turn_in(block, is_enough, seconds))
+            if block
+            else self._turn(is_enough, seconds)
         ) as round:
             after = state.facets(user)
             if users.loses_access(before, after) or (before != after and not was_informed):
@@ -431,17 +503,21 @@ class Sharing:
                         await self._replace_login(passwords)
                     if state.login != login or not was_valid or set(settings) & set(scopes.LOGIN):
                         state.record_login()
-                    await self._applier.close_revoked_sessions(caller)
-                    await self._apply(caller)
-                    await self._store()
+                    if not is_script:
+                        await self._applier.close_revoked_sessions(caller)
                     is_strict &= not is_cut_off
-                    round = await peers.run_round(lambda at: not is_strict or self._copies(at) > 1)
+                    if block:
+                        block.is_strict |= is_strict
+                        if state.due.flush:  # the EXEC's later commands must see it
+                            await self._apply(caller)
+                        return
+                    round = await self._spread(caller, is_strict)
             finally:
                 self._changes -= 1
         if self._copies(round) < 2:
             if is_strict and needs_quorum():
                 raise CommandError(UNCONFIRMED)
-        elif not client.get("exec"):  # waiting in EXEC would block all clients, even sentinels
+        else:
             with command_waits():
                 await self._outlast_primary(round, stamp)
 

@@ -262,9 +262,12 @@ class SharedState:
         Call this right after the command. Deleted users are recorded even if `names` omits them.
         """
         self.commit_edits()
-        known, acl = users.users_in(self.ledger), self._acl
-        in_files = self._users_in_files()
-        for raw in sorted({*names, *(self._definitions.keys() - acl.users.keys())}):
+        acl, in_files = self._acl, self._users_in_files()
+        changed = sorted({*names, *(self._definitions.keys() - acl.users.keys())})
+        prefix = users.key_of(text_of(changed[0]), "") if len(changed) == 1 else USER
+        entries = self.ledger.entries.items()
+        known = users.by_user((key, one.value) for key, one in entries if key.startswith(prefix))
+        for raw in changed:
             name, before = text_of(raw), users.facets_of(self._definitions.pop(raw, None))
             if raw in acl.users:
                 self._definitions[raw] = acl.users[raw].definition()

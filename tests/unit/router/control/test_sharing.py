@@ -353,3 +353,31 @@ def test_a_sentinels_rewrite_stores_the_role_and_keeps_an_operators_edits(monkey
         assert "user rescue exists" in restarted.ledger.entries
     else:
         assert "maxmemory 100mb" in text
+
+
+@pytest.mark.parametrize("fault", [None, "before", "during"])
+def test_the_changes_of_an_exec_share_one_turn_and_one_write(monkeypatch, fault):
+    async def main():
+        monkeypatch.setitem(CALLER, "exec", True)
+        _, a, b, c = await group(STRICT)
+        first, write = a.sharing.peers.round, sharing.CONFIG_DISK.run
+        write.reset_mock()
+        if fault == "before":
+            a.network = {}
+        for number in range(20):
+            with pytest.raises(CommandError) if fault == "before" else contextlib.nullcontext():
+                await a.set_user(f"u{number}", "on >pass")
+                async with a.sharing.change(CALLER, is_script=True):
+                    a.state.record_script(str(number), f"return {number}")
+        assert a.sharing.peers.round - first <= 2
+        assert not write.called
+        if fault == "during":
+            a.network = {}
+        error = await a.sharing.confirm_block(CALLER["id"])
+        assert error == (sharing.EXEC_UNCONFIRMED if fault == "during" else b"")
+        assert len(a.acl.users) == (1 if fault == "before" else 21)
+        for one in b, c:
+            assert (len(one.acl.users), len(one.state.scripts)) == ((1, 0) if fault else (21, 20))
+        assert a.sharing._claims.own is None
+
+    asyncio.run(main())
