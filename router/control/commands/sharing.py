@@ -7,6 +7,7 @@ router, so that they reach all servers.
 from __future__ import annotations
 
 from dataclasses import replace
+from hashlib import sha1
 from typing import TYPE_CHECKING, Final
 
 from actors.ipc.messages import Caller, LoadScripts
@@ -58,6 +59,10 @@ def _may_run(config: Config, acl: Acl, caller: Caller, args: tuple[bytes, ...]) 
 async def script_load(call: Call, supervisor: Supervisor, sharing: Sharing | None) -> None:
     """Cache a script on all servers of the sentinel group, and return its SHA1. O(its length)"""
     assert sharing is not None
+    digest = sha1(call.args[2], usedforsecurity=False).hexdigest().encode()
+    if sharing.has_loaded(SCRIPT + digest.decode()):
+        call.reply.bulk(digest)
+        return
     request: LoadScripts = {"op": "load-scripts", "flush": False, "texts": [call.args[2]]}
     answers = list(filter(None, await supervisor.ask(supervisor.shards, request)))
     if not answers:

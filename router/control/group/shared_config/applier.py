@@ -121,6 +121,14 @@ class Applier:
         self._state.note_applied(settings)
         return ""
 
+    def has_applied(self, key: str) -> bool:
+        """Whether every shard has the script with this ledger key."""
+        due, shards = self._state.due, self._supervisor.shards
+        if due.flush or key in due.scripts or self._scripts_lock.locked():
+            return False
+        is_current = all(one.ready and (one.index, one.epoch) in self._shards for one in shards)
+        return is_current and key in self._state.ledger.entries
+
     async def apply_scripts(self) -> None:
         """Send script changes to the shards, or all scripts if a shard is new or has restarted."""
         async with self._scripts_lock:

@@ -58,8 +58,26 @@ class Entry(NamedTuple):
 Entries = dict[str, Entry]
 
 
+class Encoded(NamedTuple):
+    """What is computed once for an entry, since its value may be a long script."""
+
+    entry: Entry
+    text: bytes  # the key and the entry, as a member of a JSON object
+    hashed: Entry  # the entry with a hash in place of its value
+
+
 def fingerprint(value: object) -> str:
-    return sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
+    return _hash(json.dumps(value, sort_keys=True).encode())
+
+
+def _hash(data: bytes) -> str:
+    return sha256(data).hexdigest()[:32]
+
+
+def _encode(key: str, entry: Entry) -> Encoded:
+    value = json.dumps(entry.value).encode()
+    text = b"%b: [%d, %b]" % (json.dumps(key).encode(), entry.stamp, value)
+    return Encoded(entry, text, Entry(entry.stamp, _hash(value)))
 
 
 def is_valid_key(key: str) -> bool:
@@ -94,6 +112,7 @@ class Ledger:
         self.entries: Entries = {}
         self.highest = WEAK
         self._digest = ""
+        self._encoded: dict[str, Encoded] = {}
         self.merge(entries)
 
     def copy(self) -> Ledger:
@@ -101,8 +120,20 @@ class Ledger:
 
     @property
     def digest(self) -> str:
-        self._digest = self._digest or fingerprint(self.entries)
+        self._digest = self._digest or _hash(self.encode())
         return self._digest
+
+    def encode(self) -> bytes:
+        """Return the entries as `json.dumps` would with sorted keys. Every release hashes that."""
+        return b"{%b}" % b", ".join([one.text for _, one in sorted(self._encode_new().items())])
+
+    def _encode_new(self) -> dict[str, Encoded]:
+        old = self._encoded
+        self._encoded = {
+            key: one if (one := old.get(key)) and one.entry is entry else _encode(key, entry)
+            for key, entry in self.entries.items()
+        }
+        return self._encoded
 
     def settle(self) -> None:
         """Record that all servers of the sentinel group have stored the current entries.
@@ -157,7 +188,7 @@ class Ledger:
 
         Another server passes this to `compare`, to find the entries that differ from its own.
         """
-        return {key: Entry(one.stamp, fingerprint(one.value)) for key, one in self.entries.items()}
+        return {key: one.hashed for key, one in self._encode_new().items()}
 
     def compare(self, theirs: Mapping[str, Entry]) -> tuple[Entries, list[str]]:
         """Compare this server's shared users, settings and scripts with another server's.

@@ -43,9 +43,10 @@ class Record:
     edited_at: int = 0  # the timestamp for the edits that are not shared yet; 0 without any
     checksum: str = ""  # in the config file, as last loaded or written
 
-    def encode(self) -> str:
-        fields = {name: getattr(self, name) for name in self.__slots__}
-        return json.dumps({"format": FORMAT, **fields}) + "\n"
+    def encode(self, entries: str) -> str:
+        """Return the record as JSON, with `entries`, which is JSON already, as its entries."""
+        fields = {name: getattr(self, name) for name in self.__slots__ if name != "entries"}
+        return f'{json.dumps({"format": FORMAT, **fields})[:-1]}, "entries": {entries}}}\n'
 
     @classmethod
     def decode(cls, data: bytes) -> Record:

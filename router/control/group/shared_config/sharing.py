@@ -415,7 +415,7 @@ class Sharing:
         self, block: Block, is_enough: Callable[[int], bool], seconds: float | None
     ) -> int:
         """Like `_turn`, but once for all changes of an EXEC. Raises CommandError."""
-        has_claim = seconds is not None
+        has_claim = seconds is not None or isinstance(block.rounds.get(True), int)
         if has_claim not in block.rounds:
             try:
                 turn = self._turn(is_enough, seconds)
@@ -568,6 +568,10 @@ class Sharing:
         ledger = self.state.ledger
         has_copy = any(one.stored_digest == ledger.digest for one in self._members)
         return key in ledger.entries and has_copy and not (self._store_error or self._changes)
+
+    def has_loaded(self, key: str) -> bool:
+        """Whether loading the script with this ledger key would change nothing."""
+        return self._applier.has_applied(key) and self.has_confirmed(key)
 
     @asynccontextmanager
     async def writing_files(self) -> AsyncIterator[None]:

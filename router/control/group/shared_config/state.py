@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -95,6 +96,8 @@ class SharedState:
         self._definitions = acl.definitions()  # the ACL users as last recorded or applied
         self._adopted: Entries = {}
         self._view: dict[str, str] | None = None
+        self._user_hashes: dict[tuple[str, ...], str] = {}  # by definition
+        self._setting_hashes: dict[str, tuple[object, str]] = {}  # name -> (value, hash)
         self._stale_users: list[str] = []
         if not self._edits and self.accepts(self.login):
             self.ledger.suggest(*_login_entry(self.login))
@@ -251,8 +254,7 @@ class SharedState:
         ]
 
     def encode(self) -> str:
-        self.record.entries = self.ledger.entries
-        return self.record.encode()
+        return self.record.encode(self.ledger.encode().decode())
 
     # Changes made on this member
 
@@ -450,13 +452,21 @@ class SharedState:
         The keys have the form "user NAME" or "set DIRECTIVE".
         """
         if self._view is None:
-            self._view = {
-                USER + text_of(name): fingerprint(users.facets_of(definition))
-                for name, definition in self._definitions.items()
+            old, definitions = self._user_hashes, self._definitions
+            self._user_hashes = hashes = {
+                one: old.get(one) or fingerprint(users.facets_of(one))
+                for one in map(tuple, definitions.values())
             }
+            self._view = {USER + text_of(name): hashes[tuple(x)] for name, x in definitions.items()}
             self._stale_users = self.revoked_in(self._acl.loaded)
         names = SETTINGS | scopes.COMPARED
-        return self._view | {SETTING + name: fingerprint(self.setting(name)) for name in names}
+        return self._view | {SETTING + name: self._setting_hash(name) for name in names}
+
+    def _setting_hash(self, name: str) -> str:
+        value, known = self._config.requested(name), self._setting_hashes.get(name)
+        if known is None or known[0] != value:
+            known = self._setting_hashes[name] = deepcopy(value), fingerprint(self.setting(name))
+        return known[1]
 
     @property
     def stale_users(self) -> list[str]:

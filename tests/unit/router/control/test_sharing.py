@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 from dataclasses import fields
+from hashlib import sha1
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
@@ -19,7 +20,7 @@ from router.command_line import read_command_line
 from router.control import configurator
 from router.control.admin import Call
 from router.control.commands.config import config_rewrite
-from router.control.commands.sharing import shardis_share
+from router.control.commands.sharing import script_load, shardis_share
 from router.control.group.membership.queries import LoginError, QueryError
 from router.control.group.shared_config import ledger, sharing
 from router.control.group.shared_config.applier import Applier
@@ -379,5 +380,49 @@ def test_the_changes_of_an_exec_share_one_turn_and_one_write(monkeypatch, fault)
         for one in b, c:
             assert (len(one.acl.users), len(one.state.scripts)) == ((1, 0) if fault else (21, 20))
         assert a.sharing._claims.own is None
+
+    asyncio.run(main())
+
+
+def test_a_change_encodes_only_its_own_entry_and_hashes_as_earlier_releases_do(monkeypatch):
+    async def main():
+        _, a, b, c = await group()
+        a.state.record_script("1", 'return "é\udc80\n"')
+        await a.set_user("app", "on >pass")
+        monkeypatch.setattr(ledger, "_encode", encode := MagicMock(wraps=ledger._encode))
+        async with a.sharing.change(CALLER, is_script=True):
+            a.state.record_script("0", "return 0")
+        assert [call.args[0] for call in encode.call_args_list] == ["script 0"] * 3
+        a.state.record_flush()
+        await a.set_user("app", "off")
+        for one in a, b, c:
+            entries = one.state.ledger.entries
+            assert one.state.ledger.digest == ledger.fingerprint(entries)
+            hashed = {key: (x.stamp, ledger.fingerprint(x.value)) for key, x in entries.items()}
+            assert one.state.ledger.index() == hashed
+
+    asyncio.run(main())
+
+
+def test_a_known_script_goes_to_the_shards_only_if_one_may_lack_it():
+    async def main():
+        _, a, *_ = await group()
+        shard = SimpleNamespace(index=0, epoch=1, ready=True)
+        a.sharing._applier._supervisor.shards.append(shard)
+        digest = sha1(b"return 1").hexdigest().encode()
+        supervisor = MagicMock(ask=AsyncMock(return_value=[[(digest, b"")]]))
+
+        async def asks():
+            supervisor.ask.reset_mock()
+            call = Call(CALLER, [b"SCRIPT", b"LOAD", b"return 1"], MagicMock())
+            await script_load(call, supervisor, a.sharing)
+            call.reply.bulk.assert_called_once_with(digest)
+            return supervisor.ask.called
+
+        assert [await asks(), await asks()] == [True, False]
+        a.state.record_flush()
+        assert [await asks(), await asks()] == [True, False]
+        shard.epoch += 1
+        assert await asks()
 
     asyncio.run(main())
