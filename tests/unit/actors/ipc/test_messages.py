@@ -38,7 +38,8 @@ topology(nodes,shards,slots,version,workers) unblock(error,id) users(caller?,cha
 """
 TO_ROUTER = """
 admin(args,caller) admit-primary(at?,primary,resync?) begin-admin-block(names) broken(shard)
-cluster-notices(notices) cluster-relay(messages) end-admin-block() feed-due() find-client(id)
+cluster-notices(notices) cluster-relay(messages) confirm-block(client) end-admin-block() feed-due()
+find-client(id)
 flushed(changes) idle-indexes() info(own_since,sections,shards_since,since) libraries() loading()
 locate-replicator() log-lost() log-problem(error) move-keys(keys,replace,source,target)
 others-keys(keys,slot) ready() recover() recovered(debtors,generation,released,serial)
