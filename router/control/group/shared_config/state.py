@@ -92,6 +92,7 @@ class SharedState:
         self.record = stored if stored and self._edits else self._new_record(as_of)
         if self._edits:
             self.record.edited_at = self.record.edited_at or self.ledger.highest + 1
+        self.revocations = 0  # how many changes on this server may have invalidated a login
         self._hinted: list[Login] = []
         self._definitions = acl.definitions()  # the ACL users as last recorded or applied
         self._adopted: Entries = {}
@@ -274,6 +275,7 @@ class SharedState:
             if raw in acl.users:
                 self._definitions[raw] = acl.users[raw].definition()
             after = self.facets(raw)
+            self.revocations += users.loses_access(before, after)
             self._edits = {key for key in self._edits if not key.startswith(users.key_of(name, ""))}
             users.record_change(
                 self.ledger, name, known.get(name, {}), before, after, is_in_file=name in in_files
