@@ -52,6 +52,8 @@ cdef void clear(SharedPage page, int64_t *line) noexcept:
 
 cdef enum:
     BUILD_MASK_WORDS = 32
+    WEIGHTS = 256               # of a shard; databases with the same remainder share one
+    BYTES_PER_KEY = 4096        # so much memory weighs as much as one more key
 
 
 cdef inline int64_t *index_builds(SharedPage page) noexcept:
@@ -61,6 +63,11 @@ cdef inline int64_t *index_builds(SharedPage page) noexcept:
 
 cdef inline int64_t *build_mask(SharedPage page, int shard) noexcept:
     return index_builds(page) + <int>SHARDS_MAX + shard * <int>BUILD_MASK_WORDS
+
+
+cdef inline int64_t *database_weights(SharedPage page, int shard) noexcept:
+    """After the last shard's `build_mask`: a weight for each database, and then their sum."""
+    return build_mask(page, <int>SHARDS_MAX) + shard * (<int>WEIGHTS + 1)
 
 
 cdef inline int64_t *stopped_scripts(SharedPage page) noexcept:
@@ -75,7 +82,8 @@ cdef class SharedPage:
         self.base = NULL
         self.bytes = (<size_t>SHARED_FIELDS * LINE_BYTES
                       + <size_t>(<int>WORKERS_MAX + <int>SHARDS_MAX) * PROCESS_BYTES
-                      + <size_t>SHARDS_MAX * (1 + <int>BUILD_MASK_WORDS) * sizeof(int64_t))
+                      + <size_t>SHARDS_MAX * (1 + <int>BUILD_MASK_WORDS) * sizeof(int64_t)
+                      + <size_t>SHARDS_MAX * (<int>WEIGHTS + 1) * sizeof(int64_t))
         cdef void *base = mmap(NULL, self.bytes, PROT_READ | PROT_WRITE,
                                MAP_SHARED | MAP_ANONYMOUS, -1, 0)
         if base == MAP_FAILED:
@@ -192,6 +200,30 @@ cdef class SharedPage:
         """The sum of a figure over all processes. O(processes)."""
         cdef int at = FIELDS[field]
         return page_sum(self, <ProcessField>at)
+
+    def set_database_sizes(self, int index, sizes):
+        """Publish (database, keys, bytes) for each of a shard's databases that has keys."""
+        self.line(True, index)      # checks the index
+        cdef int64_t weights[<int>WEIGHTS + 1]
+        cdef int64_t keys, used, weight
+        cdef unsigned int database
+        cdef int at
+        memset(weights, 0, sizeof(weights))
+        for database, keys, used in sizes:
+            weight = keys + used // <int>BYTES_PER_KEY
+            weights[database % <int>WEIGHTS] += weight
+            weights[<int>WEIGHTS] += weight
+        for at in range(<int>WEIGHTS + 1):
+            atomic_store(database_weights(self, index) + at, weights[at])
+
+    def database_weight(self, int database):
+        """Estimate the work, in keys, to list or free a database (-1: all of them). O(shards)."""
+        cdef int at = <int>WEIGHTS if database < 0 else database % <int>WEIGHTS
+        cdef int64_t total = 0
+        cdef int i
+        for i in range(page_shards(self)):
+            total += atomic_load(database_weights(self, i) + at)
+        return total
 
     def set_index_builds(self, int index, mask):
         """Publish which search indexes a shard is building (protocol.modules.index_bits). O(1)."""

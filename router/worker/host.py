@@ -380,8 +380,8 @@ class Host(Barriers):
             self.index_builds.fail_if_overdue(session)
             await self.clients.admit()
             shards = Shards(self.services, session)
-            frees = (
-                is_synchronous_flush(shards, command, args) and self.dispatcher.has_large_dataset
+            frees = is_synchronous_flush(shards, command, args) and self.dispatcher.is_large(
+                -1 if command.name == "FLUSHALL" else session.database
             )
             reply = await self._ask_shards(shards, command, args)
         finally:

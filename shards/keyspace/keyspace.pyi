@@ -107,6 +107,7 @@ class Keyspace:
     def watch_expiry(self, threshold_ms: int) -> None: ...  # 0 disables latency tracking
     # Returns the duration in ms of the slowest expiry since the last call, or 0 if none was slow.
     def slowest_expiry(self) -> int: ...
+    def database_sizes(self) -> list[tuple[int, int, int]]: ...  # (database, keys, bytes)
     def keep_indexes(self) -> None: ...  # keep database 0's tables allocated while it is empty
     @property
     def exchanges(

@@ -322,6 +322,17 @@ cdef class Keyspace:
         cdef Database *native = self.store.databases[self.number(database)]
         return native.size if native != NULL else 0
 
+    def database_sizes(self) -> list:
+        """Return (database, keys, bytes) for each database that has keys. O(databases)"""
+        cdef Database *native
+        cdef uint32_t database
+        sizes = []
+        for database in range(self.store.database_count):
+            native = self.store.databases[self.store.physical[database]]
+            if native != NULL and native.size:
+                sizes.append((database, native.size, native.pool.bytes))
+        return sizes
+
     @property
     def total_size(self) -> int:
         """How many keys there are in all databases. O(databases)"""

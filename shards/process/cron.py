@@ -118,6 +118,7 @@ class Cron:
         page, index = self.boot.page, self.boot.index
         page.set_shard(index, "used_memory", used_memory(self.executor))
         page.set_shard(index, "keys", self.keyspace.total_size)
+        page.set_database_sizes(index, self.keyspace.database_sizes())
         page.set_shard(index, "changes", self.keyspace.changes)
         processed = self.runner.commands_processed
         if self.port is not None:

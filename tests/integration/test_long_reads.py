@@ -59,9 +59,12 @@ def test_others_are_served_during_keys_which_ends_with_its_client(server):
         until(lambda: replicas.info(server, "commandstats")["cmdstat_keys"].startswith("calls=1,"))
 
 
-@pytest.mark.parametrize("flush", [("FLUSHALL",), ("FLUSHDB", "SYNC")])
-def test_a_synchronous_flush_replies_once_the_background_thread_is_done(server, flush):
+@pytest.mark.parametrize(
+    ("database", "flush"), [(0, ("FLUSHALL",)), (1, ("FLUSHALL",)), (0, ("FLUSHDB", "SYNC"))]
+)
+def test_a_synchronous_flush_replies_once_the_background_thread_is_done(server, database, flush):
     with server.client() as client:
+        client.call("SELECT", database)
         client.call("CONFIG", "RESETSTAT")
         assert client.call(*flush) == OK
         memory = client.call("INFO", "memory")

@@ -1101,7 +1101,8 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
         return HOLD
     cdef bint is_long = (
         spec.id == batches.table.find(b"KEYS", 4)
-        and (coordinator.orders_all or batches.shard_count == 1) and is_large(batches.page))
+        and (coordinator.orders_all or batches.shard_count == 1)
+        and is_large(batches.page, session.database))
     if is_long and len(coordinator.long_reads) >= LONG_READS_MAX:
         session.state |= STATE_SHARD_FULL
         coordinator.long_waiting.append(session)

@@ -2,5 +2,5 @@
 
 from actors.ipc.page cimport SharedPage
 
-# `page` is None in tests. O(processes)
-cdef bint is_large(SharedPage page) noexcept
+# `database` is -1 for all together. `page` is None in tests. O(shards)
+cdef bint is_large(SharedPage page, int database) except -1

@@ -27,8 +27,7 @@ class WorkerDispatcher(Dispatcher):
     def shard_count(self) -> int: ...
     @property
     def unreachable(self) -> int: ...  # commands refused because their shard was not up
-    @property
-    def has_large_dataset(self) -> bool: ...
+    def is_large(self, database: int) -> bool: ...  # -1: all together
     @property
     def is_full(self) -> bool: ...  # out of memory: denyoom commands are refused
     @property

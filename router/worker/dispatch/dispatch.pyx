@@ -105,9 +105,9 @@ cdef class WorkerDispatcher(WorkerState):
         """Whether commands that need memory are refused."""
         return self.memory_full() != 0
 
-    @property
-    def has_large_dataset(self):
-        return is_large(self.page)
+    def is_large(self, int database):
+        """Whether a database, or with -1 the whole dataset, may take long to flush."""
+        return is_large(self.page, database)
 
     cdef int submit(self, Session session, const CommandSpec *spec, const char *raw,
                     size_t length) except -1:

@@ -49,10 +49,16 @@ cdef inline bint may_await_index(WorkerState worker, const CommandSpec *spec) ex
     return spec.flags & FLAG_READONLY and worker.page is not None and worker.page.index_builds()
 
 
-cdef bint takes_long(WorkerState worker, Session session, const CommandSpec *spec) except -1:
+cdef bint takes_long(WorkerState worker, Session session, const CommandSpec *spec,
+                     const char *raw) except -1:
     """Whether a fan-out should take the cross-shard path, on which only its client waits for it."""
-    return (worker.table.table.by_id[spec.id].name in LONG_COMMANDS
-            and not session.attention & ATTENTION_MULTI and is_large(worker.page))
+    name = worker.table.table.by_id[spec.id].name
+    if name not in LONG_COMMANDS or session.attention & ATTENTION_MULTI:
+        return False
+    cdef const Span *mode = &worker.scan.spans[worker.scan.argc - 1]
+    if name != "KEYS" and mode.length == 5 and raw[mode.offset:mode.offset + 5].upper() == b"ASYNC":
+        return False
+    return is_large(worker.page, -1 if name == "FLUSHALL" else <int>session.database)
 
 
 cdef inline bint may_miss_window(Session session, const CommandSpec *spec, size_t length) noexcept:
@@ -89,7 +95,7 @@ cdef int32_t route(WorkerState worker, Session session, const CommandSpec *spec,
         return session.pinned
     elif spec.place == PLACE_FANOUT and (
             worker.shard_count > 1 or may_await_index(worker, spec)
-            or takes_long(worker, session, spec)):
+            or takes_long(worker, session, spec, raw)):
         return SEVERAL_SHARDS
     elif worker.shard_count > 1 and spec.route_at:
         session.publisher = ANY_PUBLISHER

@@ -100,3 +100,13 @@ def test_another_number_of_processes_counts_in_all_of_them() -> None:
     assert page.shard(0, "used_memory") == 10
     page.resize(1, 1)
     assert page.total("used_memory") == 10
+
+
+def test_each_database_has_its_own_weight():
+    page = SharedPage(1, 2)
+    page.set_database_sizes(0, [(0, 20_000, 0), (3, 1, 8192)])
+    page.set_database_sizes(1, [(0, 5, 0)])
+    assert [page.database_weight(number) for number in (0, 1, 3, -1)] == [20_005, 0, 3, 20_008]
+    page.set_database_sizes(0, [(1, 7, 0)])
+    page.set_database_sizes(1, [])
+    assert [page.database_weight(number) for number in (0, 1, 3, -1)] == [0, 7, 0, 7]

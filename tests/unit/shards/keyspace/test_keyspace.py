@@ -570,3 +570,12 @@ def test_indexes_that_are_kept_cost_no_later_key_anything() -> None:
     idle_memory = keyspace.used_memory
     keyspace.set_string(9, b"key", b"x", expire_ms=NOW_MS + 1000)
     assert abs(keyspace.used_memory - idle_memory) < 32 * 1024
+
+
+def test_database_sizes_follow_a_swap() -> None:
+    keyspace = Keyspace()
+    keyspace.set_string(0, b"large", bytes(5_000_000))
+    keyspace.set_string(1, b"small", b"x")
+    keyspace.swap(0, 2)
+    sizes = [(number, keys, used > 5_000_000) for number, keys, used in keyspace.database_sizes()]
+    assert sizes == [(1, 1, False), (2, 1, True)]

@@ -845,3 +845,28 @@ def test_an_exec_whose_answer_cannot_be_right(rig: Rig, data: bytes) -> None:
     assert rig.broken == [1]
     answer(rig, 0, COMMIT | RUN_MULTI, b":1\r\n")
     assert client.closed
+
+
+@pytest.mark.parametrize(
+    ("database", "command", "is_ordinary"),
+    [
+        (0, "KEYS *", False),
+        (0, "KEYS async", False),
+        (0, "FLUSHDB", False),
+        (0, "FLUSHDB SYNC", False),
+        (0, "FLUSHDB async", True),
+        (1, "KEYS *", True),
+        (1, "FLUSHDB", True),
+        (1, "FLUSHALL", False),
+        (1, "FLUSHALL ASYNC", True),
+    ],
+)
+def test_only_long_work_on_a_large_database_leaves_the_ordinary_path(
+    database: int, command: str, is_ordinary: bool
+) -> None:
+    rig, page = Rig(shards=1), SharedPage(1, 1)
+    page.set_database_sizes(0, [(0, 1, 70_000_000), (1, 1, 100)])
+    rig.dispatcher.set_client_limit(page, False, 0, 0)
+    rig.send(rig.client(), ["SELECT", str(database)], command.split())
+    runs = [run for run in rig.shards[0].runs() if not run.flags & RUN_TRANSACTION]
+    assert [words(run) for run in runs] == [command.encode().split()] * is_ordinary
