@@ -20,6 +20,7 @@ from libc.string cimport memcpy, memset, strlen
 from libc.time cimport CLOCKS_PER_SEC, clock
 
 cdef extern from "<time.h>":
+    const int CLOCK_MONOTONIC_COARSE
     const int CLOCK_THREAD_CPUTIME_ID
 
 cdef extern from "strings.h" nogil:
@@ -81,7 +82,9 @@ cdef enum:
     SPARE_CLASSES = 41              # 1 + SPARE_BYTES_MAX / SPARE_STEP
     SPARE_BYTES_KEPT = 2 << 20      # of all that are kept: garbage is freed all at once
     HOOK_INSTRUCTIONS = 100000      # between two calls of Caller.interrupt
-    DEADLINE_INSTRUCTIONS = 200     # between two checks of a deadline, as each may be a slow call
+    DEADLINE_INSTRUCTIONS = 200     # between two checks of a deadline; each return checks it too
+    LUA_MASKRET = 2
+    LUA_HOOKCOUNT = 3               # in lua_Debug.event
     SCRIPT_CAN_ROLL_BACK = 8        # beside page.ScriptState
     KILL_ROLLBACK = 2               # in PROCESS_KILL, which is 1 for a plain kill
     BUFFER_KEEP_BYTES = 64 << 10
@@ -230,6 +233,12 @@ cdef int panic(lua_State *L) noexcept:
 
 cdef void hook(lua_State *L, lua_Debug *record) noexcept:
     cdef Machine *m = machine(L)
+    if record.event != LUA_HOOKCOUNT:
+        # A function has returned, maybe from a slow library call. The next instruction does the
+        # stopping, because this return may be the last one of a script that has succeeded.
+        if 0 < (<Interpreter>m.owner).caller.deadline_ns <= clock_ns(CLOCK_MONOTONIC_COARSE):
+            lua_sethook(L, hook, LUA_MASKCOUNT, 1)
+        return
     if unlikely(m.registrar != NULL):
         if clock_ns(CLOCK_THREAD_CPUTIME_ID) - m.started_ns > LOAD_NS_MAX:
             lua_sethook(L, hook, LUA_MASKCOUNT, 1)
@@ -241,6 +250,7 @@ cdef void hook(lua_State *L, lua_Debug *record) noexcept:
         m.ended = True
         lua_sethook(L, hook, LUA_MASKCOUNT, 1)      # until nothing of it is left
         end_script(L)
+    install_hook(L, (<Interpreter>m.owner).hook_step)
 
 
 cdef bint is_interrupt_due(Interpreter interpreter) noexcept:
@@ -252,9 +262,14 @@ cdef bint is_interrupt_due(Interpreter interpreter) noexcept:
         clock_ns(CLOCK_MONOTONIC) >= interpreter.caller.deadline_ns)
 
 
+cdef void install_hook(lua_State *L, int step) noexcept:
+    cdef int returns = LUA_MASKRET if step == DEADLINE_INSTRUCTIONS else 0
+    lua_sethook(L, hook, <int>LUA_MASKCOUNT | returns, step)
+
+
 cdef void reset_hook(Interpreter interpreter, int step) noexcept:
     interpreter.hook_step = step
-    lua_sethook(interpreter.machine.state, hook, LUA_MASKCOUNT, step)
+    install_hook(interpreter.machine.state, step)
 
 
 cdef bint interrupted(Machine *m) noexcept:

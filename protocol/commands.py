@@ -111,6 +111,43 @@ def is_reversible(command: Command) -> bool:
     return command.name == "INFO" or (command.place is Place.SHARD and command.name != "MIGRATE")
 
 
+_INSPECTIONS = {
+    "": "COMMAND ECHO LASTSAVE LOLWUT PING ROLE TIME WAIT WAITAOF",
+    "ACL|": "CAT DRYRUN GENPASS GETUSER LIST USERS WHOAMI",
+    "CLIENT|": "GETNAME GETREDIR ID INFO LIST TRACKINGINFO",
+    "CLUSTER|": "COUNT-FAILURE-REPORTS COUNTKEYSINSLOT GETKEYSINSLOT GETSLOTMIGRATIONS INFO "
+    "KEYSLOT LINKS MYID MYSHARDID NODES REPLICAS SHARDS SLAVES SLOT-STATS SLOTS",
+    "COMMAND|": "COUNT DOCS GETKEYS GETKEYSANDFLAGS INFO LIST",
+    "CONFIG|": "GET",
+    "FUNCTION|": "STATS",
+    "LATENCY|": "DOCTOR GRAPH HISTOGRAM HISTORY LATEST",
+    "MEMORY|": "BIGKEYS DOCTOR MALLOC-STATS PURGE STATS",
+    "MODULE|": "LIST",
+    "OBJECT|": "HOTKEYS",
+    "SCRIPT|": "EXISTS SHOW",
+    "SHARDIS|": "KEY-GROUPS MOVES RESTARTS SHARDS SLOT-KEYS UPGRADE-STATUS",
+    "SLOWLOG|": "GET LEN",
+}
+INSPECTIONS = frozenset(
+    container + name for container, names in _INSPECTIONS.items() for name in names.split()
+)
+"""Commands that change nothing, but run outside the shards or lack the READONLY flag."""
+
+
+def allows_rollback(command: Command) -> bool:
+    """Whether a script can be stopped and rolled back after it, or its EXEC, has run a command.
+
+    Unlike `is_reversible`, which also decides what is locked, this depends only on what the command
+    changes. A rollback restores the selected database, and UNWATCH does nothing in an EXEC.
+    """
+    return (
+        is_reversible(command)
+        or command.name in INSPECTIONS
+        or command.name in ("SELECT", "UNWATCH")
+        or command.name.endswith("|HELP")
+    )
+
+
 class CommandTable:
     """All commands, by name and by ID.
 

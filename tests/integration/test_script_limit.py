@@ -12,7 +12,7 @@ import pytest
 
 from bench.macro.cases import PLACEHOLDER, wire
 from bench.macro.every_command import COMMANDS
-from protocol.commands import F
+from protocol.commands import INSPECTIONS, F, allows_rollback
 from router.table import full_table
 from shards.execution.scripts.scripts import ShardScripts
 from tests.support import durable, replicas
@@ -63,6 +63,10 @@ def client(server: Shardis) -> Iterator[RespClient]:
 def stopped(script: str, cause: str = f"exceeded script-time-limit ({LIMIT_MS} ms)") -> bytes:
     name = hashlib.sha1(script.encode()).hexdigest()
     return f"-ERR Script {name} {cause} and was rolled back. Nothing was changed.\r\n".encode()
+
+
+def cpu_loop(seconds: float) -> str:
+    return f" local began = os.clock() while os.clock() < began + {seconds} do end"
 
 
 def await_unkillable(client: RespClient) -> bytes:
@@ -227,6 +231,48 @@ def test_a_script_that_has_called_migrate_runs_to_its_end(server, client):
         assert client.call("EVAL", WRITE + migrate + SPIN, 1, A) == b"$-1\r\n"
     assert client.call("LLEN", A) == b":1\r\n"
     until(lambda: "cannot be rolled back: MIGRATE cannot be undone" in server.log())
+
+
+@pytest.mark.parametrize("call", ["WAIT 0 0", "LASTSAVE", "MEMORY STATS", "SLOWLOG LEN"])
+def test_a_command_that_changes_nothing_leaves_a_script_stoppable(client, call):
+    client.call("CONFIG", "SET", "script-time-limit", 200)
+    script = WRITE + "redis.call(unpack(ARGV))" + cpu_loop(1)
+    reply = client.call("EVAL", script, 1, A, *call.split())
+    assert reply == stopped(script, "exceeded script-time-limit (200 ms)")
+    assert client.call("EXISTS", A) == b":0\r\n"
+
+
+@pytest.mark.parametrize("first", ["UNWATCH", "WAIT 0 0", "CLIENT ID", "CONFIG GET hz"])
+def test_a_script_is_stoppable_after_a_command_of_its_exec_that_changes_nothing(client, first):
+    script = WRITE + cpu_loop(1)
+    block = [("WATCH", B), ("MULTI",), first.split(), ("INCR", B), ("EVAL", script, 1, A)]
+    assert client.pipeline([*block, ("EXEC",)])[-1].endswith(b":1\r\n" + stopped(script))
+    assert client.call("EXISTS", A) == b":0\r\n"
+
+
+def test_only_commands_that_change_nothing_allow_a_rollback():
+    table = full_table()
+    assert all(allows_rollback(table[name]) for name in INSPECTIONS)
+    changes = "MIGRATE", "SLOWLOG|RESET", "CLIENT|SETNAME", "CONFIG|SET", "ACL|LOG", "SCRIPT|FLUSH"
+    assert not any(allows_rollback(table[name]) for name in changes)
+
+
+@pytest.mark.parametrize(
+    "call", ["cjson.decode(text)", "text:gsub('%d', 'x')", "pcall(cjson.decode, broken)"]
+)
+@pytest.mark.parametrize("body", ["work()", "coroutine.wrap(work)()"])
+def test_the_limit_is_checked_after_a_library_call(call, body):
+    """The script takes too few instructions for a periodic check to stop it."""
+    shard = Shard()
+    scripts = ShardScripts(shard.executor.runner, 1 << 28)
+    scripts.join(shard.executor)
+    scripts.limit_ms = 1
+    script = f"""local text, broken = ARGV[1], ARGV[2]
+        local function work() for n = 1, 15 do {call} end end {body}"""
+    text = str(list(range(200_000)))
+    assert b"exceeded script-time-limit" in shard.call("EVAL", script, 0, text, text[:-1])
+    scripts.limit_ms = 0
+    assert shard.call("EVAL", "return cjson.decode('7')", 0) == b":7\r\n"
 
 
 def test_a_script_with_too_large_an_undo_log_runs_to_its_end(caplog):

@@ -8,12 +8,11 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Any, Final, TypeVar
 
-from protocol.commands import Command, F, Response, is_reversible
+from protocol.commands import Command, F, Response, allows_rollback, is_reversible
 from protocol.instants import LOCK_WAIT_MS_MAX, instant_us
 from protocol.merges import merge
 from protocol.run_flags import NO_TOUCH, PLAIN
 from protocol.slots import SLOTS, key_slot
-from protocol.strategies import Local
 from protocol.table import NativeTable
 from protocol.timestamps import wall_time
 from router.worker.transactions.announcements import announce, needs_announcement
@@ -195,8 +194,7 @@ class Shards(Caller):
                 self.needs.require(None)
             self.transaction.oom_error = None
             self.may_guess = False
-            is_stateless = isinstance(command.cross, Local) and command.cross.stateless
-            if not is_stateless and command.name != "SELECT":
+            if not allows_rollback(command):
                 self.irreversible = command
             while self.denied:  # the command may be ACL LOG
                 self.session.accounts.denials.log(self.denied.pop(0))

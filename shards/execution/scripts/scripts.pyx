@@ -16,7 +16,7 @@ import logging
 
 from lua.held_log import HeldLog
 from lua.session import ScriptSession
-from protocol.commands import F, Place, is_reversible
+from protocol.commands import F, Place, allows_rollback
 from protocol.errors import CROSS_SLOT, INTERNAL_ERROR, CommandError
 from protocol.probes import UNKNOWN_SCRIPT
 from sessions.cluster.routes import script_error
@@ -187,7 +187,7 @@ cdef class ShardScripts(Caller):
         self.hold_line = self._hold_line
         self.speculated = {}
         self.how = bytes([HOW.get(command.name, 0) for command in runner.table.table.by_id])
-        self.reversible = bytes([is_reversible(command) for command in runner.table.table.by_id])
+        self.reversible = bytes(map(allows_rollback, runner.table.table.by_id))
         self.stopped = {}
         self.undo_bytes_max = UNDO_BYTES_MAX
         runner.shard.scripts = <void *>self
