@@ -8,7 +8,7 @@ slots, and using each slot's key count evens out the number of keys.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -42,11 +42,12 @@ def make_plan(
     weights: Sequence[float],
     *,
     striped: bool = False,
+    pinned: Container[int] = (),
 ) -> Plan:
     """Plan slot moves from overloaded shards to underloaded ones. O(slots + shards^2)
 
     `owners` and `loads` give each slot's shard and load. `weights` gives each shard's relative
-    share of the total load. A shard with weight 0 loses all its slots.
+    share of the total load. A shard with weight 0 loses all its slots. `pinned` slots stay.
 
     By default, the plan tries to keep each shard's slots contiguous. With `striped`, it moves small
     blocks from all over the slot space, so that any large range stays spread over the shards.
@@ -69,6 +70,8 @@ def make_plan(
         order.sort(key=lambda slot: slot // STRIPE_SLOTS * GOLDEN_RATIO % 1)
     gaps: dict[int, list[int]] = {}  # by source, the empty slots since its last loaded one
     for slot in order:
+        if slot in pinned:
+            continue
         source, load = owners[slot], loads[slot]
         empties = weights[source] == 0
         if not load and not empties:

@@ -39,6 +39,8 @@ class Line:
         reply = asyncio.run_coroutine_threadsafe(asked, self._loop).result()
         return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else reply
 
+    call_patiently = call
+
 
 async def moves(request: Request, session: Session) -> Response:
     """List the slot migrations since the server started, newest first."""
@@ -73,11 +75,13 @@ def _planned(client: Client, by: str) -> dict[str, Any]:
 
 async def move(request: Request, session: Session) -> Response:
     """Start the slot migrations listed in the request body, and return their IDs."""
+    from shardctl.sharding.rebalance import as_range  # deferred: it imports click
+
     wanted = (await body_of(request)).get("moves")
     if not isinstance(wanted, list) or not all(isinstance(one, dict) for one in wanted):
         raise HTTPException(400, "Expected a list of moves.")
     numbers = [
-        await session.call("SHARDIS", "MOVE", str(one.get("to")), str(one.get("slots")))
+        await session.call("SHARDIS", "MOVE", str(one.get("to")), as_range(str(one.get("slots"))))
         for one in wanted
     ]
     return JSONResponse({"ids": numbers})

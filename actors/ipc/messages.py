@@ -384,6 +384,7 @@ class MeasureSlots(Op[Literal["slots-measure"]]):
     bytes: int
     largest: int
     streams: bool
+    pieces: bool
 
 
 class ShardMemory(TypedDict):  # the reply to "slots-memory", in bytes

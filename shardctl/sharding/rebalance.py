@@ -14,7 +14,7 @@ import click
 from cluster.balance import Plan, make_plan
 from shardctl.common import render
 from shardctl.common.admin import call_admin
-from shardctl.common.client import Client, Target
+from shardctl.common.client import Client, ServerError, Target
 from shardctl.common.key_slots import SLOTS
 from shardctl.common.nodes import is_node
 from shardctl.common.options import print_json, refuse, server_command
@@ -28,7 +28,8 @@ EMPTY_SLOT_LOAD: Final = 2.0**-20
 """The load assumed for every slot of an empty cluster, so that its slot counts get balanced."""
 SAMPLED_SECONDS: Final = 3.0
 """How long the shards sample before their per-slot estimates are usable."""
-ESTIMATES: Final = {"memory": "memory", "operations": "ops_per_sec"}  # fields of INFO slotstats
+TOO_OLD: Final = "ERR this server cannot measure its slots' memory. Upgrade it, or balance by keys"
+SHARDIS_ONLY: Final = ("memory", "operations")
 
 
 def named(slots: Sequence[int]) -> str:
@@ -40,6 +41,11 @@ def named(slots: Sequence[int]) -> str:
         else:
             ranges.append([slot, slot])
     return ",".join(f"{first}-{last}" if first < last else str(first) for first, last in ranges)
+
+
+def as_range(slots: str) -> str:
+    """Write a single slot as a range, since SHARDIS MOVE takes a bare one as consent to a stall."""
+    return f"{slots}-{slots}" if slots.isdecimal() else slots
 
 
 def parse_weights(texts: Sequence[str], shards: int) -> list[float]:
@@ -70,11 +76,18 @@ def take_loads(client: Client, by: str) -> list[float]:
         return list(json.loads(call_admin(client, "SLOT-KEYS")))
     if by == "slots":
         return [1.0] * SLOTS
+    if by == "memory":
+        try:
+            return list(json.loads(client.call_patiently("SHARDIS", "SLOT-MEMORY")))
+        except ServerError as error:
+            if str(error).startswith("ERR unknown"):
+                raise ServerError(TOO_OLD) from None
+            raise
     client.call("INFO", "slotstats")  # makes the shards start sampling
     time.sleep(SAMPLED_SECONDS)
     loads = [0.0] * SLOTS
     for name, value in parse_info(client.call("INFO", "slotstats")).items():
-        loads[int(name.removeprefix("slot_"))] += parse_fields(value)[ESTIMATES[by]]
+        loads[int(name.removeprefix("slot_"))] += parse_fields(value)["ops_per_sec"]
     return loads
 
 
@@ -141,7 +154,7 @@ def take_cluster_plan(
             ) from None
     shares = parse_weights(numbered, len(primaries.nodes))
     for node, client in zip(primaries.nodes, primaries.clients, strict=True):
-        if by in ESTIMATES and "shardis_version" not in client.call("INFO", "server"):
+        if by in SHARDIS_ONLY and "shardis_version" not in client.call("INFO", "server"):
             refuse(f"{node.address} is not a shardis server. Balance by keys or slots instead")
     measure = count_keys if by == "keys" else partial(take_loads, by=by)
     with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
@@ -227,7 +240,7 @@ def rebalance(
         plan = take_plan(client, by, weights, threshold)
         if not approved(plan):
             return
-        wanted = [(named(slots), to) for slots, _, to in plan.moves]
+        wanted = [(as_range(named(slots)), to) for slots, _, to in plan.moves]
         found = run(client, wanted, pace(max_rate, pipeline), quiet=as_json)
     report(found, as_json)
 

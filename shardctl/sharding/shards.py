@@ -25,7 +25,8 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
 
     "add" starts NUMBER shards (default: 1) and moves slots to them. "remove" moves the slots off
     shard NUMBER (default: the last), and the last shard takes over its number. The server stays
-    online. Ctrl-C cancels the remaining moves; a shard that still owns slots is kept.
+    online. Ctrl-C cancels the remaining moves; a shard that still owns slots is kept. The exit
+    code is 1 unless all the moves finish.
     """
     with Client(target) as client:
         if action is None:
@@ -60,7 +61,8 @@ def shards(target: Target, as_json: bool, action: str | None, number: int | None
             click.echo("Run 'shardctl config rewrite' to save this shard count in the config file.")
         else:
             click.echo(f"To keep this count, start the server with --shards {found['shards']}.")
-    click.get_current_context().exit(0 if found["shards"] == wanted else EXIT_NO)
+    has_moved = not found["error"] and all(job["state"] == "done" for job in moved)
+    click.get_current_context().exit(0 if has_moved and found["shards"] == wanted else EXIT_NO)
 
 
 def _has_config_file(client: Client) -> bool:

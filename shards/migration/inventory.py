@@ -31,7 +31,7 @@ async def measure_slots(runner: Runner, message: MeasureSlots) -> list[list[int]
     left, until = message["bytes"], time.perf_counter() + STEP_SECONDS
     for slot in message["slots"]:
         size = documents = element = whole = 0
-        for step in measure_slot(runner.keyspace, slot, message["streams"]):
+        for step in measure_slot(runner.keyspace, slot, message["streams"], message["pieces"]):
             size, documents = size + step[0], documents + step[1]
             element, whole = max(element, step[2]), max(whole, step[3])
             if size > message["largest"]:

@@ -13,6 +13,7 @@ from tests.integration.test_memory_limit import MIB, counted, info, limit
 from tests.integration.test_resident_memory import without_asan
 from tests.support.moving import PATIENCE_SECONDS, move
 from tests.support.patience import until
+from tests.support.shardctl import shardctl
 from tests.support.slots import slot
 from tests.unit.shards.migration.test_large_module_values import VALUES
 
@@ -92,6 +93,23 @@ def test_a_slot_that_would_stall_stays_until_it_is_moved_by_itself(own_server):
         assert (grown["shards"], grown["error"]) == (2, "")
         assert advice in grown["problem"]
         assert client.call("LLEN", "a") == b":1\r\n"
+
+
+def test_shardctl_neither_forces_a_planned_move_nor_hides_its_refusal(own_server):
+    server = own_server(shards=1, workers=1)
+    last = next(key for n in range(1 << 20) if slot(key := b"%d" % n) == 16383)
+    with server.client(PATIENCE_SECONDS) as client:
+        client.call("RPUSH", last, *range(1000), "x" * (17 * MIB))
+        client.call("SETRANGE", "b", 17 * MIB, "x")
+        added = shardctl(server, "shards", "add")
+        assert (added.returncode, "shardctl move 16383" in added.stderr) == (1, True)
+        done = shardctl(server, "rebalance", "--by", "memory", "--yes")
+        assert (done.returncode, "shardctl move 16383" in done.stderr) == (1, True)
+        assert shardctl(server, "move", 16383, "--to", 1).returncode == 0
+        plan = json.loads(shardctl(server, "rebalance", "--by", "memory", "--json").stdout)
+        assert plan["before"] == pytest.approx([17 * MIB] * 2, rel=0.1)
+        refused = resize(client, 1)
+        assert (refused["shards"], refused["moves"]) == (2, [])
 
 
 def test_module_values_that_moved_in_pieces_are_in_the_aof(own_server):

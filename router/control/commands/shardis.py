@@ -51,6 +51,8 @@ HELP: Final = (
     b"    Cancel a move. Slots that have already moved stay on their new shard.",
     b"SLOT-KEYS",
     b"    Return the key count of every slot as JSON.",
+    b"SLOT-MEMORY",
+    b"    Measure the memory of every slot's keys, and return the bytes as JSON.",
     b"SHARDS",
     b"    Return the shard count and the progress of a resize as JSON.",
     b"REMOVE-SHARD <shard>",
@@ -94,7 +96,8 @@ async def shardis_move(call: Call, moves: SlotMover, reshaper: Reshaper) -> None
         raise CommandError(SYNTAX) from None
     shard = _integer(call.args[2])
     await reshaper.before_placing(slots, shard, in_exec=call.in_exec)
-    call.reply.integer(moves.begin(slots, shard, **pace).id)
+    # A bare slot number accepts a stall. Planners send ranges, even of one slot.
+    call.reply.integer(moves.begin(slots, shard, is_forced=call.args[3].isdigit(), **pace).id)
 
 
 @admin_command("SHARDIS|MOVES", arity=2, flags=DATA)
@@ -113,6 +116,12 @@ async def shardis_cancel_move(call: Call, moves: SlotMover) -> None:
 async def shardis_slot_keys(call: Call, moves: SlotMover) -> None:
     """Return the key count of every slot as JSON."""
     _reply_json(call.reply, await moves.keys())
+
+
+@admin_command("SHARDIS|SLOT-MEMORY", arity=2, flags=DATA)
+async def shardis_slot_memory(call: Call, moves: SlotMover) -> None:
+    """Measure the memory of every slot's keys, and return the bytes as JSON. O(keys)"""
+    _reply_json(call.reply, await moves.memory())
 
 
 @admin_command("SHARDIS|SHARDS", arity=2, flags=DATA)

@@ -364,7 +364,6 @@ class Resizer:
         self._jobs = [self._moves.begin(slots, to) for slots, _, to in plan.moves]
         for job in self._jobs:
             job.budget, job.is_automatic = self._budget, self._budget is not None
-            job.is_forced = False
         while any(job.is_under_way for job in self._jobs):
             await self._rest(LOOK_SECONDS)
         if any(job.state == "cancelled" for job in self._jobs):

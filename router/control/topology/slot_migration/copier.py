@@ -39,7 +39,7 @@ EMPTIED: Final = "a database was flushed or swapped"
 
 
 def _require_small_pieces(found: dict[str, Any]) -> None:
-    """Raise Immovable if the source has met a huge element, which an average size can hide."""
+    """Raise Immovable if the source has met a huge piece that measuring did not find."""
     if "oversized" in found:
         slot, size = found["oversized"]
         raise Immovable([slot], too_slow(slot, size))

@@ -39,6 +39,9 @@ RESERVE_SHARE: Final = 0.02
 """This share of the container's or machine's memory is left to the clients."""
 COPY_FACTOR: Final = 1.25
 """The resident memory that a copy may need, per byte of data."""
+PIECE_FACTOR: Final = 6
+"""What it needs in addition, per byte that is copied in one step: both shards and the AOF buffer
+such a piece whole, several times over."""
 WAIT_SECONDS_MAX: Final = 5.0
 WAIT_SECONDS: Final = 0.1
 """How long to wait for memory to become free, and how often to check."""
@@ -79,8 +82,13 @@ class SlotSize(NamedTuple):
 
     total: int
     documents: int  # of the keys that a search index could cover
-    element: int  # the largest average element of a collection
+    element: int  # the largest piece of a collection: a few elements, or a stream's groups
     whole: int  # the largest value that cannot be copied in pieces
+
+    @property
+    def buffers(self) -> int:
+        """The temporary memory that it takes to copy the largest piece."""
+        return max(self.element, self.whole) * PIECE_FACTOR
 
 
 @dataclass(slots=True)
@@ -177,6 +185,7 @@ class Limits:
             bytes=total,
             largest=total if is_optional else NO_LIMIT,
             streams=not is_optional,
+            pieces=True,
         )
         return [SlotSize(*sizes) for sizes in await ask(giver, request)]
 
@@ -189,9 +198,9 @@ class Limits:
                 f"not enough memory to copy slot {slot}, which has {_megabytes(size.total)}; raise "
                 "transit-memory-budget or maxmemory"
             )
-        if size.total * COPY_FACTOR > spare:
+        if (needed := int(size.total * COPY_FACTOR) + size.buffers) > spare:
             return (
-                f"not enough free memory to copy slot {slot}, which has {_megabytes(size.total)}; "
+                f"not enough free memory to copy slot {slot}, which needs {_megabytes(needed)}; "
                 "raise the container's memory limit, or delete keys"
             )
         if not is_forced and (size.element > ELEMENT_BYTES_MAX or size.whole > WHOLE_BYTES_MAX):
@@ -227,8 +236,10 @@ class Limits:
         room = min(self._transit_room(is_automatic=False), job.bytes_max or NO_LIMIT)
         room = max(min(room, int(spare_memory() / COPY_FACTOR)), 0)
         sizes = await self._measure(giver, slots, room, is_optional=True)
+        total, buffers = sum(size.total for size in sizes), max(size.buffers for size in sizes)
         return (
-            sum(size.total for size in sizes) <= room
+            total <= room
+            and total * COPY_FACTOR + buffers <= max(spare_memory(), 0)
             and sum(size.documents for size in sizes) <= _documents_max(memory)
             and all(max(size.element, size.whole) <= OPTIONAL_STEP_BYTES_MAX for size in sizes)
         )
@@ -255,11 +266,12 @@ class Limits:
         if self._used > SMALL_SHARD_BYTES:
             bytes_max = min(bytes_max, max(int(self._used * BATCH_SHARE), BATCH_BYTES_MIN))
         sizes = await self._measure(giver, slots, bytes_max)
-        count = total = documents = 0
+        count = total = documents = buffers = 0
         for slot, size in zip(slots, sizes, strict=False):
             why = self._obstacle(slot, size, room, spare, is_forced=job.is_forced)
-            documents += size.documents
-            if count and (why or total + size.total > bytes_max or documents > documents_max):
+            documents, buffers = documents + size.documents, max(buffers, size.buffers)
+            is_full = total + size.total > min(bytes_max, (spare - buffers) / COPY_FACTOR)
+            if count and (why or is_full or documents > documents_max):
                 break
             if why:
                 raise Immovable([slot], why)

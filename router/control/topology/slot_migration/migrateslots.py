@@ -70,7 +70,8 @@ class Migrations:
         found: list[Migration] = []
         try:
             for source, ranges, target, shard in wanted:
-                job = self._moves.begin(slots_in(ranges), shard)
+                slots = slots_in(ranges)
+                job = self._moves.begin(slots, shard, is_forced=len(slots) == 1)
                 name = os.urandom(20).hex().encode()
                 found.insert(0, Migration(name, source, target, ranges, job, time.time()))
         except MoveError:

@@ -36,6 +36,7 @@ class Job:
     bytes: int = 0
     pauses: list[float] = field(default_factory=list)  # the length of each pause, in seconds
     longest_wait: float = 0.0  # for a reply from the source or the target, in seconds
+    early_wait: float = 0.0  # the same, before anything was copied
     started: float = 0.0  # monotonic
     ended: float = 0.0
     has_ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -48,7 +49,8 @@ class Job:
     @property
     def longest_pause(self) -> float:
         """The longest time that clients waited, for a cutover or for a busy shard, in seconds."""
-        return max([self.longest_wait, *self.pauses])
+        # A job that has copied nothing gave the shards no work, unless they met an immovable slot.
+        return max([self.longest_wait, self.early_wait if self.immovable else 0.0, *self.pauses])
 
     @property
     def only_left_slots(self) -> bool:

@@ -35,7 +35,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Final
 
-from actors.ipc.messages import CountKeys, LeaveSlots
+from actors.ipc.messages import CountKeys, LeaveSlots, MeasureSlots
 from protocol.knobs import knob
 from protocol.slots import SLOTS
 from router.common.log import logger
@@ -59,8 +59,10 @@ from router.control.topology.slot_migration.copier import Copier
 from router.control.topology.slot_migration.cutover import Cutover
 from router.control.topology.slot_migration.limits import (
     ELEMENT_BYTES_MAX,
+    NO_LIMIT,
     SMALL_SHARD_BYTES,
     Limits,
+    SlotSize,
     is_memory_critical,
 )
 from router.control.topology.slot_migration.move_job import Job
@@ -129,6 +131,29 @@ class SlotMover:
         found = await self._counts(shards, database)
         return [sum(counts) for counts in zip(*found, strict=True)] or [0] * SLOTS
 
+    async def memory(self) -> list[int]:
+        """Measure the bytes of each slot's keys, in short steps. Raises MoveError. O(keys)"""
+        owners, found = self.owners, [0] * SLOTS
+
+        async def measure(shard: Child) -> None:
+            slots = [slot for slot, owner in enumerate(owners) if owner == shard.index]
+            request = MeasureSlots(
+                op="slots-measure",
+                slots=slots,
+                bytes=NO_LIMIT,
+                largest=NO_LIMIT,
+                streams=True,
+                pieces=False,
+            )
+            for slot, sizes in zip(slots, await ask(shard, request), strict=True):
+                found[slot] = SlotSize(*sizes).total
+
+        try:
+            await asyncio.gather(*(measure(one) for one in self._supervisor.shards if one.joined))
+        except Lost as reason:
+            raise MoveError(str(reason)) from None
+        return found
+
     async def _counts(self, shards: Sequence[Child], database: int | None) -> list[array[int]]:
         """Return the key count of every slot, as one array for each shard that answers.
 
@@ -145,11 +170,12 @@ class SlotMover:
         *,
         bytes_per_second: int = 0,
         keys_at_once: int = 0,
+        is_forced: bool = False,
     ) -> Job:
         """Queue a job that moves `slots` to shard `target`, and return it. Raises MoveError.
 
         `bytes_per_second` limits the copy's rate, and `keys_at_once` roughly limits the keys per
-        step. For both, 0 means no limit.
+        step. For both, 0 means no limit. `is_forced` lifts the limit on stalls.
         """
         shards = self._supervisor.shards
         if not (0 <= target < len(shards) and shards[target].joined):
@@ -158,7 +184,6 @@ class SlotMover:
             raise MoveError(f"shard {target} is being removed")
         wanted = sorted(set(slots))
         self.require_movable(wanted)
-        is_single = len(wanted) == 1
         if len(self._waiting) >= WAITING_MAX:
             raise MoveError(f"{WAITING_MAX} moves are already queued; wait for them or cancel some")
         owners = self.owners
@@ -166,7 +191,7 @@ class SlotMover:
         self._count += 1
         job = Job(self._count, wanted, target, len(wanted))
         job.bytes_per_second, job.keys_at_once = bytes_per_second, keys_at_once
-        job.is_forced = is_single
+        job.is_forced = is_forced
         ended = [job for job in self.jobs if job.has_ended.is_set()]
         for old in ended[: max(len(self.jobs) + 1 - JOBS_KEPT, 0)]:
             self.jobs.remove(old)
@@ -187,12 +212,16 @@ class SlotMover:
                     "SETSLOT NODE first"
                 )
 
-    async def bring(self, slots: Iterable[int], target: int, *, is_automatic: bool = False) -> None:
-        """Move these slots to a shard, and wait until they arrive. Raises MoveError."""
-        job = self.begin(slots, target)
-        if is_automatic:
-            job.is_automatic, job.is_forced = True, False
+    async def bring(self, slots: Sequence[int], target: int, *, is_automatic: bool = False) -> None:
+        """Move these slots to a shard, and wait until they arrive.
+
+        Raises MoveError, which is Immovable if all the other slots have moved.
+        """
+        job = self.begin(slots, target, is_forced=len(slots) == 1 and not is_automatic)
+        job.is_automatic = is_automatic
         await job.has_ended.wait()
+        if job.only_left_slots:
+            raise Immovable(job.slots, job.error)
         if job.state != "done":
             raise MoveError(job.error or job.state)
 
@@ -352,10 +381,14 @@ class SlotMover:
         async def time_reply(shard: Child) -> None:
             while True:
                 began = clock()
-                with contextlib.suppress(Lost, MoveError):
-                    await ask(shard, {"op": "heartbeat"})
-                    if job.bytes:  # otherwise the move has given the shards no work
+                try:
+                    with contextlib.suppress(Lost, MoveError):
+                        await ask(shard, {"op": "heartbeat"})
+                finally:  # the batch may end with the very step that delays this reply
+                    if job.bytes:
                         job.longest_wait = max(job.longest_wait, clock() - began)
+                    else:
+                        job.early_wait = max(job.early_wait, clock() - began)
                 await asyncio.sleep(PROBE_SECONDS)
 
         async def check_memory() -> None:

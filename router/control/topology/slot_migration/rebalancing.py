@@ -23,7 +23,7 @@ from protocol.slots import SLOTS
 from router.common.log import logger
 from router.config import Config
 from router.control.supervisor.supervisor import Supervisor
-from router.control.topology.retry import MoveError
+from router.control.topology.retry import Immovable, MoveError
 from router.control.topology.slot_migration.mover import SLOTS_AT_ONCE, SlotMover
 
 LOOK_SECONDS_MAX: Final = 5.0
@@ -36,8 +36,11 @@ LEFT: Final = 0.25
 """Rebalancing stops when the imbalance falls to this fraction of the threshold."""
 LEAST: Final = {"keys": 1000, "memory": 1 << 20, "operations": 1000}
 """The minimum load on the fullest shard. Below it, rebalancing gains nothing."""
-ESTIMATES: Final = {"memory": 1, "operations": 2}  # indexes into a match of the SLOT regex
-SLOT: Final = re.compile(rb"slot_(\d+):keys=\d+,memory=(\d+),ops_per_sec=([\d.]+)")
+MEASURED_SECONDS: Final = 60.0
+"""Measuring the slots' memory visits every key, so the steps of a rebalance reuse it this long."""
+PINNED_SECONDS: Final = 600.0
+"""How long the plans leave out a slot that could not move."""
+SLOT: Final = re.compile(rb"slot_(\d+):keys=\d+,memory=\d+,ops_per_sec=([\d.]+)")
 
 
 @dataclass(slots=True)
@@ -94,6 +97,9 @@ class Rebalancing:
         self._moves = moves
         self._hysteresis = Hysteresis()
         self._moved = 0  # slots moved at the last check
+        self._pinned: dict[int, float] = {}  # until when, by slot
+        self._sizes: list[int] = []  # of the slots, in bytes
+        self._measured_at = 0.0
 
     async def run(self) -> None:
         """Periodically compare the shards' loads, and move slots if needed. Runs forever."""
@@ -122,11 +128,18 @@ class Rebalancing:
 
         `measure` is "keys", "memory" or "operations". Raises MoveError.
         """
-        loads = await self._loads(measure)
-        owners = self._moves.owners
-        shares = [0.0] * len(self._supervisor.shards)
-        for owner, load in zip(owners, loads, strict=True):
-            shares[owner] += load
+        self._pinned = {slot: until for slot, until in self._pinned.items() if until > now}
+        loads: Sequence[float] = ()
+        if measure == "memory" and not self._hysteresis.is_active:  # the totals cost nothing
+            page, self._sizes = self._supervisor.plan.page, []
+            shares = [
+                float(page.shard(one.index, "used_memory")) for one in self._supervisor.shards
+            ]
+        else:
+            loads = await self._loads(measure, now)
+            shares = [0.0] * len(self._supervisor.shards)
+            for owner, load in zip(self._moves.owners, loads, strict=True):
+                shares[owner] += load
         fullest = max(shares)
         if fullest < LEAST[measure]:
             self._hysteresis.forget()
@@ -135,7 +148,7 @@ class Rebalancing:
         threshold = self._config["auto-rebalance-threshold"] / 100
         found = 0
         if self._hysteresis.judge(now, skew, threshold, self._config["auto-rebalance-delay"]):
-            found = await self._move_some(owners, loads, len(shares))
+            found = await self._move_some(loads or await self._loads(measure, now), now)
         if bool(found) != bool(self._moved):
             text = "Rebalancing %s: the most loaded shard is %.0f%% over its share of %s"
             logger.info(text, "started" if found else "finished", skew * 100, measure)
@@ -143,27 +156,38 @@ class Rebalancing:
         if not found and self._hysteresis.is_active:  # no move would help
             self._hysteresis.forget()
 
-    async def _move_some(self, owners: Sequence[int], loads: Sequence[float], shards: int) -> int:
-        """Move one small batch of slots to even out the shards' loads, and return how many moved.
+    async def _move_some(self, loads: Sequence[float], now: float) -> int:
+        """Move one small batch of slots to even out the shards' loads, and return its size.
 
-        `owners` and `loads` are indexed by slot, and `shards` is the shard count. Raises MoveError.
+        `loads` is indexed by slot. Raises MoveError.
         """
-        for slots, _, target in make_plan(owners, loads, [1.0] * shards).moves:
+        if not self._all_are_up():  # a resize may have begun while the loads were measured
+            return 0
+        weights = [1.0] * len(self._supervisor.shards)
+        plan = make_plan(self._moves.owners, loads, weights, pinned=self._pinned)
+        for slots, _, target in plan.moves:
             some = [
                 slot for slot in last_of(slots, loads) if not self._moves.ownership.is_open(slot)
             ]
             if some:
-                await self._moves.bring(some, target, is_automatic=True)
+                try:
+                    await self._moves.bring(some, target, is_automatic=True)
+                except Immovable as error:  # the mover has logged it
+                    self._pinned.update(dict.fromkeys(error.slots, now + PINNED_SECONDS))
                 return len(some)
         return 0
 
-    async def _loads(self, measure: str) -> list[float]:
-        """Return each slot's load, by `measure`: "keys", "memory" or "operations". O(slots)"""
+    async def _loads(self, measure: str, now: float) -> Sequence[float]:
+        """Return each slot's load, by `measure`: "keys", "memory" or "operations"."""
         if measure == "keys":
             return [float(keys) for keys in await self._moves.keys()]
+        if measure == "memory":
+            if not self._sizes or now - self._measured_at > MEASURED_SECONDS:
+                self._sizes, self._measured_at = await self._moves.memory(), now
+            return self._sizes
         loads = [0.0] * SLOTS
         request: Survey = {"op": "survey", "slots": True}
         for answer in await self._supervisor.ask(self._supervisor.shards, request):
             for figures in SLOT.findall(answer["slots"] if answer else b""):
-                loads[int(figures[0])] += float(figures[ESTIMATES[measure]])
+                loads[int(figures[0])] += float(figures[1])
         return loads

@@ -132,11 +132,25 @@ def test_a_slot_that_cannot_move_is_found_before_it_is_copied(rig, size, reason)
 
 def test_only_an_operator_moves_a_slot_beyond_the_usual_limits(rig):
     rig.sizes[0] = [200 * MB, 0, 0, 200 * MB]
-    rig.job.is_forced = True
+    rig.job.is_forced, rig.spare = True, 2 * USED
     assert rig.fit() == 1
     rig.job.is_automatic = True
     with pytest.raises(Immovable, match="transit-memory-budget"):
         rig.fit()
+
+
+@pytest.mark.parametrize("size", [[100 * MB, 0, 100 * MB, 0], [100 * MB, 0, 0, 100 * MB]])
+def test_a_value_copied_in_one_step_needs_seven_times_its_size(rig, size):
+    rig.sizes[0], rig.job.is_forced, rig.spare = size, True, 700 * MB
+    with pytest.raises(Immovable, match="free memory"):
+        rig.fit()
+    rig.spare = 750 * MB
+    assert rig.fit() == 1
+
+
+def test_a_batch_leaves_room_for_its_largest_piece(rig):
+    rig.sizes[0], rig.spare = [10 * MB, 0, 10 * MB, 0], 80 * MB
+    assert rig.fit() == 7
 
 
 def test_indexes_must_not_outgrow_maxmemory(rig):

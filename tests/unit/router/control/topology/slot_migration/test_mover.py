@@ -52,6 +52,24 @@ def test_moves_that_wait_are_known_however_many(monkeypatch: pytest.MonkeyPatch)
     asyncio.run(wish())
 
 
+def test_a_stall_before_a_refusal_is_reported() -> None:
+    async def probe() -> Job:
+        wishes = Idle()
+        job = wishes.begin([1], 1)
+        with patch.object(mover, "ask", lambda *_: asyncio.Event().wait()):
+            task = asyncio.ensure_future(wishes._probe(job, wishes._supervisor.shards))
+            await asyncio.sleep(0.01)
+            task.cancel()
+            await asyncio.wait([task])
+        return job
+
+    job = asyncio.run(probe())
+    assert not job.is_forced
+    assert job.longest_pause == 0
+    job.immovable[1] = "too large"
+    assert job.longest_pause > 0
+
+
 def test_no_shard_goes_while_a_slot_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """No shard is removed while a slot is being migrated manually.
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from protocol.slots import SLOTS
+from router.control.topology.retry import Immovable
 from router.control.topology.slot_migration.rebalancing import (
     LOADED_AT_ONCE,
     Hysteresis,
@@ -33,20 +34,36 @@ class Moves:
         self.ownership = SimpleNamespace(is_open=lambda slot: False)
         self.counts = keys
         self.steps: list[int] = []
+        self.immovable: set[int] = set()
+        self.refusals = self.measurements = 0
+
+    async def memory(self) -> list[int]:
+        self.measurements += 1
+        return self.counts
+
+    def used(self, shard: int, _: str) -> int:
+        return sum(n for owner, n in zip(self.owners, self.counts, strict=True) if owner == shard)
 
     async def keys(self) -> list[int]:
         return self.counts
 
     async def bring(self, slots: list[int], target: int, *, is_automatic: bool) -> None:
         assert is_automatic
-        for slot in slots:
+        for slot in set(slots) - self.immovable:
             self.owners[slot] = target
         self.steps.append(len(slots))
+        if left := self.immovable.intersection(slots):
+            self.refusals += 1
+            raise Immovable(sorted(left), "too large")
 
 
 def rebalancing(moves: Moves, shards: int) -> Any:
     config: Any = {"auto-rebalance-threshold": 20, "auto-rebalance-delay": 60}
-    supervisor: Any = SimpleNamespace(shards=[None] * shards)
+    up = {"ready": True, "is_stuck": False, "joined": True, "leaving": False}
+    supervisor: Any = SimpleNamespace(
+        shards=[SimpleNamespace(index=index, **up) for index in range(shards)],
+        plan=SimpleNamespace(page=SimpleNamespace(shard=moves.used)),
+    )
     return Rebalancing(config, supervisor, moves)  # type: ignore[arg-type]
 
 
@@ -84,6 +101,20 @@ def test_a_slot_that_has_most_of_it_does_not_move_back_and_forth() -> None:
     asyncio.run(run())
     assert moves.owners[0] == 0
     assert sum(moves.steps) <= SLOTS // 2
+
+
+def test_memory_is_measured_once_and_balanced_around_an_immovable_slot() -> None:
+    moves = Moves([0] * SLOTS, [1 << 20] * 30 + [28 << 20] + [0] * (SLOTS - 31))
+    moves.immovable = {30}
+    policy = rebalancing(moves, 2)
+
+    async def run() -> None:
+        for now in range(0, 200, 10):
+            await policy.look("memory", now)
+
+    asyncio.run(run())
+    assert moves.used(0, "") == moves.used(1, "")
+    assert (moves.refusals, moves.measurements) == (1, 1)
 
 
 def test_slots_without_load_come_along() -> None:

@@ -1,0 +1,59 @@
+"""Measuring a slot finds the largest piece of its collections, however small their average."""
+
+from __future__ import annotations
+
+import pytest
+
+from persistence.migration.parcel import pack
+from protocol.slots import key_slot
+from shards.migration.sizing import measure_slot
+from tests.support.sides import Pair
+
+LARGE = "x" * (3 << 20)
+ADD = {
+    "list": lambda text: ("RPUSH", "k", text),
+    "set": lambda text: ("SADD", "k", text),
+    "hash": lambda text: ("HSET", "k", text[:9], text),
+    "zset": lambda text: ("ZADD", "k", 1, text),
+    "stream": lambda text: ("XADD", "k", "*", "f", text),
+}
+
+
+def steps(side):
+    return measure_slot(side.shard.keyspace, key_slot(b"k"), pieces=True)
+
+
+def largest(side):
+    return max(step[2] for step in steps(side))
+
+
+@pytest.mark.parametrize("kind", ADD)
+def test_one_large_element_among_small_ones(kind):
+    side = Pair().source
+    for number in range(5000):
+        side.call(*ADD[kind](f"e{number}"))
+    assert largest(side) < 100
+    side.call(*ADD[kind](LARGE))
+    assert largest(side) == pytest.approx(len(LARGE), rel=0.01)
+
+
+@pytest.mark.parametrize("change", [("DEL", "k"), ("SET", "k", 1), ("BF.RESERVE", "k", 0.1, 9)])
+def test_a_key_may_be_replaced_while_it_is_searched(change):
+    side = Pair().source
+    side.call("SADD", "k", LARGE, *range(20_000))
+    search = steps(side)
+    next(search), next(search)
+    side.call("DEL", "k")
+    side.call(*change)
+    assert list(search) == [(0, 0, 0, 0)]
+
+
+def test_the_pending_entries_of_a_stream_are_one_piece():
+    side = Pair().source
+    for _ in range(1000):
+        side.call("XADD", "k", "*", "f", 1)
+    for group in range(50):
+        side.call("XGROUP", "CREATE", "k", group, 0)
+        side.call("XREADGROUP", "GROUP", group, "c", "STREAMS", "k", ">")
+    packed = pack(side.shard.executor.runner.context, b"k", 0)
+    assert largest(side) == pytest.approx(len(packed), rel=0.05)
