@@ -262,7 +262,7 @@ def test_shardctl_adds_and_removes(own_server: Start) -> None:
     server = own_server(shards=1, workers=1)
     done = shardctl(server, "shards", "add", 2)
     assert (done.returncode, done.stdout[:9]) == (0, "3 shards;"), done
-    assert "config rewrite" in done.stdout
+    assert "start the server with --shards 3" in done.stdout
     assert shardctl(server, "shards", "remove", 3).returncode == 4
     done = shardctl(server, "shards", "remove", 0)
     assert (done.returncode, done.stdout[:9]) == (0, "2 shards;"), done
