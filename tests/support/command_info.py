@@ -37,6 +37,7 @@ BEYOND_72 = frozenset(
             "SHARDIS|MIGRATE-FROM",
             "SHARDIS|REGROUP",
             "SHARDIS|SET-KEY-GROUPS",
+            "SHARDIS|SLOT-MEMORY",
             *(f"SHARDIS|{name}" for name in ALIASES),
         ),
     }
