@@ -11,11 +11,11 @@ import shutil
 import pytest
 
 from bench.backup_week import Recorder
-from shardctl.backup import admission, compaction, destination, follower, receiver, segmenter
-from shardctl.backup.objects import Mark
-from shardctl.backup.point_in_time import Dataset
-from shardctl.backup.reader import Archive
-from shardctl.backup.stores import ArchiveError, DirectoryStore, StoreError, open_store
+from shardctl.archive import admission, compaction, destination, follower, receiver, segmenter
+from shardctl.archive.objects import Mark
+from shardctl.archive.reader import Archive
+from shardctl.archive.stores import ArchiveError, DirectoryStore, StoreError, open_store
+from shardctl.storage.point_in_time import Dataset
 from tests.integration.test_released import FOLDER, untar
 from tests.support.backups import covered_second, following, run
 from tests.support.durable import ours, started

@@ -9,11 +9,11 @@ import threading
 
 import pytest
 
-from shardctl.backup import upload_queue
-from shardctl.backup.link import Link
-from shardctl.backup.point_in_time import Dataset
-from shardctl.backup.reader import Archive
-from shardctl.backup.stores import ArchiveError, open_store
+from shardctl.archive import upload_queue
+from shardctl.archive.link import Link
+from shardctl.archive.reader import Archive
+from shardctl.archive.stores import ArchiveError, open_store
+from shardctl.storage.point_in_time import Dataset
 from tests.support.backups import covered_second, following, run
 from tests.support.patience import until
 from tests.support.replicas import await_info, await_sync, call, follow, full_syncs, info
@@ -96,7 +96,7 @@ def test_a_flush_is_undone_and_restored_from_the_archive_and_from_the_aof(start,
 def test_a_follower_is_no_replica_and_survives_kills_and_outages(
     start, archive, keys_at, tmp_path, caplog
 ):
-    caplog.set_level("INFO", "shardctl.backup")
+    caplog.set_level("INFO", "shardctl.archive")
     server = start("--repl-backlog-size", "16kb")
     assert "backup_age_seconds" not in info(server)
     words = command(server, "backup", "--follow", archive, "--spool", tmp_path)

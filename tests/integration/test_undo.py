@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from protocol.requests import encode
-from shardctl.backup.objects import Branch, Mark, compress_object, segment_stem, snapshot_stem
+from shardctl.archive.objects import Branch, Mark, compress_object, segment_stem, snapshot_stem
 from shardctl.lifecycle.demo import SERVER, Demo
 from shardctl.storage.aof_import import aof_files, load
 from shardctl.undo import staging, values, writer

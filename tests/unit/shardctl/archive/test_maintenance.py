@@ -12,17 +12,17 @@ import pytest
 
 from bench.backup_week import PING, MemoryStore, Recorder
 from protocol.requests import encode
-from shardctl.backup import compaction, index
-from shardctl.backup.audit import AuditedStore, last_restorable
-from shardctl.backup.catalog import Catalog
-from shardctl.backup.compaction import Compactor
-from shardctl.backup.continuous import _problems
-from shardctl.backup.objects import PACKS, Branch, Mark, parse, put_text, unpack
-from shardctl.backup.reader import Archive
-from shardctl.backup.retention import prune
-from shardctl.backup.retention_setting import RetentionSetting
-from shardctl.backup.segmenter import IDLE_SECONDS_MAX, Segmenter
-from shardctl.backup.stores import ArchiveError, StoreError
+from shardctl.archive import compaction, index
+from shardctl.archive.audit import AuditedStore, last_restorable
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.compaction import Compactor
+from shardctl.archive.objects import PACKS, Branch, Mark, parse, put_text, unpack
+from shardctl.archive.reader import Archive
+from shardctl.archive.retention import prune
+from shardctl.archive.retention_setting import RetentionSetting
+from shardctl.archive.segmenter import IDLE_SECONDS_MAX, Segmenter
+from shardctl.archive.stores import ArchiveError, StoreError
+from shardctl.storage.continuous import _problems
 from tests.support.backups import all_marks
 from tests.support.soak import scaled
 

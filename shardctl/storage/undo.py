@@ -20,9 +20,9 @@ from shardctl.common.quantities import TIME, Duration
 from shardctl.storage.remote import failing_as, scratch_directory
 
 if TYPE_CHECKING:
-    from shardctl.backup.objects import Mark
-    from shardctl.backup.point_in_time import Dataset
-    from shardctl.backup.reader import Archive
+    from shardctl.archive.objects import Mark
+    from shardctl.archive.reader import Archive
+    from shardctl.storage.point_in_time import Dataset
     from shardctl.undo.operation import Result
     from shardctl.undo.plan import Policy
 
@@ -129,8 +129,8 @@ def undo(
 
 
 def _list(source: Path | str, as_json: bool) -> None:
-    from shardctl.backup.objects import format_time
-    from shardctl.backup.point_in_time import recent_archive
+    from shardctl.archive.objects import format_time
+    from shardctl.storage.point_in_time import recent_archive
     from shardctl.undo.flushes import list_flushes
 
     with failing_as("Listing"):
@@ -154,10 +154,10 @@ def _load(
     flush: str | None,
     wait: float,
 ) -> Dataset:
-    from shardctl.backup.link import read_mark
-    from shardctl.backup.point_in_time import Dataset, is_archive
-    from shardctl.backup.reader import Archive
-    from shardctl.backup.stores import open_store
+    from shardctl.archive.link import read_mark
+    from shardctl.archive.reader import Archive
+    from shardctl.archive.stores import open_store
+    from shardctl.storage.point_in_time import Dataset, is_archive
     from shardctl.undo.flushes import mark_after
 
     with Client(target) as client:
@@ -299,7 +299,7 @@ def _catch_up(source: Path | str, now: Mark, second: int | None, wait: float) ->
     If `second` is None, wait for `now`, the server's current replication position. Exit with an
     error after `wait` seconds. A `wait` of 0 accepts the backup as it is.
     """
-    from shardctl.backup.point_in_time import await_archive
+    from shardctl.storage.point_in_time import await_archive
 
     def is_ready(archive: Archive) -> bool:
         last = archive.latest

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from shardctl.backup import index
-from shardctl.backup.catalog import Catalog
-from shardctl.backup.objects import (
+from shardctl.archive import index
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.objects import (
     EXPIRED,
     MARK_SECONDS_MAX,
     PACKS,
@@ -21,8 +21,8 @@ from shardctl.backup.objects import (
     read_segment,
     stream_order,
 )
-from shardctl.backup.segmenter import IDLE_SECONDS_MAX
-from shardctl.backup.stores import ArchiveError, CorruptError, MissingError, Store, in_parallel
+from shardctl.archive.segmenter import IDLE_SECONDS_MAX
+from shardctl.archive.stores import ArchiveError, CorruptError, MissingError, Store, in_parallel
 
 
 @dataclass(slots=True)

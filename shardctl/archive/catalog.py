@@ -19,7 +19,7 @@ from itertools import chain
 
 from sortedcontainers import SortedList
 
-from shardctl.backup.objects import Branch, Ended, Entry, Mark, Segment, Snapshot
+from shardctl.archive.objects import Branch, Ended, Entry, Mark, Segment, Snapshot
 
 
 class Catalog:

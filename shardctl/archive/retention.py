@@ -19,9 +19,9 @@ from pathlib import Path
 
 from sortedcontainers import SortedList
 
-from shardctl.backup import index
-from shardctl.backup.catalog import Catalog, merge_range
-from shardctl.backup.objects import (
+from shardctl.archive import index
+from shardctl.archive.catalog import Catalog, merge_range
+from shardctl.archive.objects import (
     EXPIRED,
     FORGET,
     Entry,
@@ -35,9 +35,9 @@ from shardctl.backup.objects import (
     stream_order,
     verify,
 )
-from shardctl.backup.stores import CorruptError, Store, in_parallel
+from shardctl.archive.stores import CorruptError, Store, in_parallel
 
-_log = logging.getLogger("shardctl.backup")
+_log = logging.getLogger("shardctl.archive")
 
 
 Verdicts = dict[tuple[str, str], bool]

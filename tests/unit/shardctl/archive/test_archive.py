@@ -12,10 +12,10 @@ from collections import deque
 import pytest
 
 from protocol.requests import encode
-from shardctl.backup.catalog import Catalog
-from shardctl.backup.compaction import Compactor
-from shardctl.backup.follower import Follower
-from shardctl.backup.objects import (
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.compaction import Compactor
+from shardctl.archive.follower import Follower
+from shardctl.archive.objects import (
     Branch,
     Mark,
     Segment,
@@ -26,14 +26,14 @@ from shardctl.backup.objects import (
     snapshot_stem,
     unpack,
 )
-from shardctl.backup.reader import Archive
-from shardctl.backup.rebuild import write_commands
-from shardctl.backup.receiver import has_stalled
-from shardctl.backup.retention import prune
-from shardctl.backup.segmenter import Segmenter
-from shardctl.backup.stores import ArchiveError, DirectoryStore
-from shardctl.backup.upload_queue import SpoolFull, UploadQueue
-from shardctl.undo.command import _catch_up
+from shardctl.archive.reader import Archive
+from shardctl.archive.rebuild import write_commands
+from shardctl.archive.receiver import has_stalled
+from shardctl.archive.retention import prune
+from shardctl.archive.segmenter import Segmenter
+from shardctl.archive.stores import ArchiveError, DirectoryStore
+from shardctl.archive.upload_queue import SpoolFull, UploadQueue
+from shardctl.storage.undo import _catch_up
 from tests.support.backups import all_marks, following, run
 from tests.support.patience import until
 from tests.support.servers import free_port

@@ -14,10 +14,10 @@ import click
 
 from persistence.aof import manifest as manifests
 from protocol.requests import encode
-from shardctl.backup.objects import BRANCH, GROUP, SEGMENT, SNAPSHOT, Mark, format_time
-from shardctl.backup.reader import Archive
-from shardctl.backup.rebuild import Point, rebuild
-from shardctl.backup.stores import ArchiveError, open_store
+from shardctl.archive.objects import BRANCH, GROUP, SEGMENT, SNAPSHOT, Mark, format_time
+from shardctl.archive.reader import Archive
+from shardctl.archive.rebuild import Point, rebuild
+from shardctl.archive.stores import ArchiveError, open_store
 from shardctl.common.escaping import printable
 from shardctl.storage.aof_flush import rebuild_before_flush
 from shardctl.storage.aof_import import load

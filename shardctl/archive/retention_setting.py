@@ -9,14 +9,14 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from shardctl.backup.objects import GROUP, put_text
-from shardctl.backup.stores import Store, StoreError
+from shardctl.archive.objects import GROUP, put_text
+from shardctl.archive.stores import Store, StoreError
 from shardctl.common.quantities import format_duration
 
 DEFAULT_SECONDS: Final = 7 * 86_400
 NAME: Final = re.compile(r"retention-(\d+)-([1-9]\d*)")
 
-_log = logging.getLogger("shardctl.backup")
+_log = logging.getLogger("shardctl.archive")
 
 
 class RetentionSetting:

@@ -21,18 +21,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from shardctl.backup.destination import SLOW_RETRY_SECONDS, Destination
-from shardctl.backup.link import POLL_SECONDS, REFUSALS
-from shardctl.backup.receiver import Receiver
-from shardctl.backup.source import Source
-from shardctl.backup.stores import ArchiveError, Store, StoreError
-from shardctl.backup.upload_queue import UploadQueue
+from shardctl.archive.destination import SLOW_RETRY_SECONDS, Destination
+from shardctl.archive.link import POLL_SECONDS, REFUSALS
+from shardctl.archive.receiver import Receiver
+from shardctl.archive.source import Source
+from shardctl.archive.stores import ArchiveError, Store, StoreError
+from shardctl.archive.upload_queue import UploadQueue
 from shardctl.common.client import CLIENT_ERRORS, ServerError, Target
 
 RETRY_SECONDS: Final = 0.5
 STOP_SECONDS_MAX: Final = 10.0
 
-_log = logging.getLogger("shardctl.backup")
+_log = logging.getLogger("shardctl.archive")
 
 
 @dataclass(frozen=True, slots=True)

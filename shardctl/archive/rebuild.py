@@ -17,9 +17,9 @@ from persistence.files.rdb_header import read_fields
 from protocol.errors import ProtocolError
 from protocol.requests import encode
 from protocol.resp import Scanner
-from shardctl.backup.objects import Mark, Snapshot, format_time, unpack
-from shardctl.backup.reader import Archive
-from shardctl.backup.stores import CHUNK_BYTES, ArchiveError, StoreError
+from shardctl.archive.objects import Mark, Snapshot, format_time, unpack
+from shardctl.archive.reader import Archive
+from shardctl.archive.stores import CHUNK_BYTES, ArchiveError, StoreError
 
 FLUSHES: Final = (b"FLUSHALL", b"FLUSHDB")
 NOT_WRITES: Final = (b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH")

@@ -16,8 +16,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final
 
-from shardctl.backup import index
-from shardctl.backup.objects import (
+from shardctl.archive import index
+from shardctl.archive.objects import (
     MARK_SECONDS_MAX,
     PACKS,
     Mark,
@@ -27,7 +27,7 @@ from shardctl.backup.objects import (
     read_segment,
     upload,
 )
-from shardctl.backup.stores import CorruptError, MissingError, Store, in_parallel
+from shardctl.archive.stores import CorruptError, MissingError, Store, in_parallel
 
 FRESH_SEGMENTS_MAX: Final = 30
 PACK_BYTES_MAX: Final = 16 << 20
@@ -36,7 +36,7 @@ PACK_SECONDS_MAX: Final = 3600
 ROUND_SEGMENTS_MAX: Final = 20_000
 ROUND_BYTES_MAX: Final = 1 << 30
 
-_log = logging.getLogger("shardctl.backup")
+_log = logging.getLogger("shardctl.archive")
 
 
 class Compactor:

@@ -6,11 +6,11 @@ import logging
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
-from shardctl.backup.catalog import Catalog
-from shardctl.backup.objects import PACKS, Entry, Mark, Segment, parse, stream_order, verify
-from shardctl.backup.stores import CorruptError, MissingError, Store, in_parallel
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.objects import PACKS, Entry, Mark, Segment, parse, stream_order, verify
+from shardctl.archive.stores import CorruptError, MissingError, Store, in_parallel
 
-_log = logging.getLogger("shardctl.backup")
+_log = logging.getLogger("shardctl.archive")
 
 
 class AuditedStore:

@@ -14,12 +14,12 @@ from collections import deque
 from pathlib import Path
 from typing import Final
 
-from shardctl.backup import admission, index
-from shardctl.backup.audit import AuditedStore, last_restorable
-from shardctl.backup.catalog import Catalog
-from shardctl.backup.compaction import Compactor
-from shardctl.backup.link import POLL_SECONDS
-from shardctl.backup.objects import (
+from shardctl.archive import admission, index
+from shardctl.archive.audit import AuditedStore, last_restorable
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.compaction import Compactor
+from shardctl.archive.link import POLL_SECONDS
+from shardctl.archive.objects import (
     GROUP,
     MARK_SECONDS_MAX,
     Branch,
@@ -31,10 +31,10 @@ from shardctl.backup.objects import (
     parse,
     put_text,
 )
-from shardctl.backup.retention import Verdicts, prune
-from shardctl.backup.retention_setting import RetentionSetting
-from shardctl.backup.stores import PARTIAL, S3, ArchiveError, Store, StoreError
-from shardctl.backup.upload_queue import UploadQueue
+from shardctl.archive.retention import Verdicts, prune
+from shardctl.archive.retention_setting import RetentionSetting
+from shardctl.archive.stores import PARTIAL, S3, ArchiveError, Store, StoreError
+from shardctl.archive.upload_queue import UploadQueue
 
 SLOW_RETRY_SECONDS: Final = 60.0
 PRUNE_SECONDS: Final = 3600.0
@@ -43,7 +43,7 @@ AUDIT_PAUSE_FACTOR: Final = 20
 """The pause between audits is at least this many times as long as listing the store took."""
 NOTHING_STORED: Final = -1
 
-_log = logging.getLogger("shardctl.backup")
+_log = logging.getLogger("shardctl.archive")
 
 
 class Destination:

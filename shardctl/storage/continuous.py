@@ -10,9 +10,9 @@ from pathlib import Path
 
 import click
 
-from shardctl.backup.follower import Follower, Options
-from shardctl.backup.index import INDEX, list_all
-from shardctl.backup.objects import (
+from shardctl.archive.follower import Follower, Options
+from shardctl.archive.index import INDEX, list_all
+from shardctl.archive.objects import (
     FORGET,
     MARK_SECONDS_MAX,
     PACKS,
@@ -21,8 +21,8 @@ from shardctl.backup.objects import (
     put_text,
     verify,
 )
-from shardctl.backup.reader import Archive
-from shardctl.backup.stores import (
+from shardctl.archive.reader import Archive
+from shardctl.archive.stores import (
     ArchiveError,
     CorruptError,
     MissingError,
@@ -36,7 +36,7 @@ from shardctl.storage.remote import local_backup, scratch_directory
 
 def follow(destination: Path | str, target: Target, options: Options) -> None:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    logging.getLogger("shardctl.backup").setLevel(logging.INFO)
+    logging.getLogger("shardctl.archive").setLevel(logging.INFO)
     if isinstance(destination, Path) and _has_manifest(destination):
         raise ArchiveError(f"{destination} holds a server's data or a plain backup")
     if target.tls:
@@ -82,7 +82,7 @@ def list_times(source: Path | str, as_json: bool) -> None:
 
 
 def verify_backup(source: Path | str, second: int | None, as_json: bool) -> None:
-    from shardctl.backup.point_in_time import Dataset, is_archive
+    from shardctl.storage.point_in_time import Dataset, is_archive
 
     if second is not None or is_archive(source):
         archive = Archive(open_store(source), use_index=second is not None)

@@ -11,10 +11,10 @@ from dataclasses import replace
 from threading import Event
 from typing import Final
 
-from shardctl.backup.catalog import Catalog
-from shardctl.backup.destination import AUDIT_SECONDS, Destination, has_hole
-from shardctl.backup.link import POLL_SECONDS, Link, read_position
-from shardctl.backup.objects import (
+from shardctl.archive.catalog import Catalog
+from shardctl.archive.destination import AUDIT_SECONDS, Destination, has_hole
+from shardctl.archive.link import POLL_SECONDS, Link, read_position
+from shardctl.archive.objects import (
     MARK_SECONDS_MAX,
     Branch,
     Ended,
@@ -23,10 +23,10 @@ from shardctl.backup.objects import (
     format_time,
     snapshot_stem,
 )
-from shardctl.backup.segmenter import Segmenter
-from shardctl.backup.source import Source, branch_of
-from shardctl.backup.stores import ArchiveError
-from shardctl.backup.upload_queue import SNAPSHOT_SHARE, SpoolFull
+from shardctl.archive.segmenter import Segmenter
+from shardctl.archive.source import Source, branch_of
+from shardctl.archive.stores import ArchiveError
+from shardctl.archive.upload_queue import SNAPSHOT_SHARE, SpoolFull
 from shardctl.common.client import CLIENT_ERRORS, Client
 
 ACK_SECONDS: Final = 0.5
@@ -39,7 +39,7 @@ DRAIN_SECONDS_MAX: Final = 3.0
 """How long a stopping follower keeps reading the writes made before the stop request."""
 GETACK_END: Final = b"GETACK\r\n$1\r\n*\r\n"
 
-_log = logging.getLogger("shardctl.backup")
+_log = logging.getLogger("shardctl.archive")
 
 
 class Receiver:

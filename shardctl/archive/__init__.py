@@ -1,4 +1,4 @@
-"""Implements `shardctl backup` and `restore`. Most modules serve the continuous backup (--follow).
+"""Implements continuous backup (`shardctl backup --follow`).
 
 The backup process connects to a server as a replica would. It copies the snapshots and the
 replication stream to a directory or to S3. The code uses these terms:
