@@ -10,7 +10,7 @@ from shardctl.archive.catalog import Catalog
 from shardctl.archive.objects import PACKS, Entry, Mark, Segment, parse, stream_order, verify
 from shardctl.archive.stores import CorruptError, MissingError, Store, in_parallel
 
-_log = logging.getLogger("shardctl.archive")
+_log = logging.getLogger("shardctl.backup")
 
 
 class AuditedStore:

@@ -36,7 +36,7 @@ PACK_SECONDS_MAX: Final = 3600
 ROUND_SEGMENTS_MAX: Final = 20_000
 ROUND_BYTES_MAX: Final = 1 << 30
 
-_log = logging.getLogger("shardctl.archive")
+_log = logging.getLogger("shardctl.backup")
 
 
 class Compactor:

@@ -43,7 +43,7 @@ AUDIT_PAUSE_FACTOR: Final = 20
 """The pause between audits is at least this many times as long as listing the store took."""
 NOTHING_STORED: Final = -1
 
-_log = logging.getLogger("shardctl.archive")
+_log = logging.getLogger("shardctl.backup")
 
 
 class Destination:

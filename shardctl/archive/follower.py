@@ -32,7 +32,7 @@ from shardctl.common.client import CLIENT_ERRORS, ServerError, Target
 RETRY_SECONDS: Final = 0.5
 STOP_SECONDS_MAX: Final = 10.0
 
-_log = logging.getLogger("shardctl.archive")
+_log = logging.getLogger("shardctl.backup")
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,7 @@ DRAIN_SECONDS_MAX: Final = 3.0
 """How long a stopping follower keeps reading the writes made before the stop request."""
 GETACK_END: Final = b"GETACK\r\n$1\r\n*\r\n"
 
-_log = logging.getLogger("shardctl.archive")
+_log = logging.getLogger("shardctl.backup")
 
 
 class Receiver:

@@ -37,7 +37,7 @@ from shardctl.archive.objects import (
 )
 from shardctl.archive.stores import CorruptError, Store, in_parallel
 
-_log = logging.getLogger("shardctl.archive")
+_log = logging.getLogger("shardctl.backup")
 
 
 Verdicts = dict[tuple[str, str], bool]

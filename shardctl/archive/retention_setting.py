@@ -16,7 +16,7 @@ from shardctl.common.quantities import format_duration
 DEFAULT_SECONDS: Final = 7 * 86_400
 NAME: Final = re.compile(r"retention-(\d+)-([1-9]\d*)")
 
-_log = logging.getLogger("shardctl.archive")
+_log = logging.getLogger("shardctl.backup")
 
 
 class RetentionSetting:

@@ -36,7 +36,7 @@ from shardctl.storage.remote import local_backup, scratch_directory
 
 def follow(destination: Path | str, target: Target, options: Options) -> None:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    logging.getLogger("shardctl.archive").setLevel(logging.INFO)
+    logging.getLogger("shardctl.backup").setLevel(logging.INFO)
     if isinstance(destination, Path) and _has_manifest(destination):
         raise ArchiveError(f"{destination} holds a server's data or a plain backup")
     if target.tls:

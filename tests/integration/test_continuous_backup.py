@@ -96,7 +96,7 @@ def test_a_flush_is_undone_and_restored_from_the_archive_and_from_the_aof(start,
 def test_a_follower_is_no_replica_and_survives_kills_and_outages(
     start, archive, keys_at, tmp_path, caplog
 ):
-    caplog.set_level("INFO", "shardctl.archive")
+    caplog.set_level("INFO", "shardctl.backup")
     server = start("--repl-backlog-size", "16kb")
     assert "backup_age_seconds" not in info(server)
     words = command(server, "backup", "--follow", archive, "--spool", tmp_path)
