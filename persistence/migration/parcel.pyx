@@ -202,6 +202,7 @@ def lend(ctx, bytes key not None, database=None, stream_bytes_min=None):
         if sender is not None:
             return stream(lent, sender, entry, 1)
     elif (live and stream_bytes_min is not None and not has_parts(entry)
+          and not has_tables(entry_type(entry))
           and store_entry_footprint(keyspace.store, entry) >= stream_bytes_min):
         sender = new_sender(entry_type(entry), entry_pointer(entry))
         if sender is not None:
