@@ -194,7 +194,7 @@ def test_retention_outlasts_a_restart_and_a_failing_compaction(
     monkeypatch.setattr(compaction.Compactor, "is_due", lambda *_: True)
     monkeypatch.setattr(compaction.Compactor, "run", refuse)
     monkeypatch.setattr(
-        destination, "prune", lambda store, now, seconds, _: applied.append(seconds)
+        destination, "prune", lambda store, now, seconds, *_: applied.append(seconds)
     )
     for retention in (30 * 86_400, None):
         applied.clear()

@@ -44,6 +44,7 @@ SETTINGS: dict[str, Any] = {
     "aof-use-rdb-preamble": True,
     "aof-timestamp-enabled": False,
     "rdbchecksum": True,
+    "rdb-version-check": "strict",
 }
 
 
