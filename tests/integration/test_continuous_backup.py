@@ -222,6 +222,8 @@ def test_a_follower_ahead_of_the_new_primary_branches(start, archive, keys_at, t
         send(old, "SET lost 1")
         abandoned = covered_second(archive)
         old.kill()
+    # Outside a group, only the operator can tell this successor from a detached replica.
+    with following(address, archive, tmp_path):
         await_info(new, backup_followers=1)
         assert keys_at(covered_second(archive)) == {"shared", "new"}
     assert (full_syncs(new), len(list(archive.glob("snapshot-*")))) == (2, 1)
