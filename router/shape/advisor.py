@@ -26,6 +26,8 @@ A trial takes MERGE_TICKS too, without those of light load.
 """
 REST_TICKS: Final = 30
 """Ticks without sampling after a veto."""
+REQUESTS_MIN: Final = 8
+"""A smaller sample says nothing about hot keys, so it is kept and extended."""
 REQUESTS_MAX: Final = 4096
 
 
@@ -71,7 +73,7 @@ class Advisor:
             return policy.advise_quiet(self.machine)
         self._loads.append(load)
         self._requests += sample.requests
-        if len(self._loads) < SPLIT_TICKS:
+        if len(self._loads) < SPLIT_TICKS or len(self._requests) < REQUESTS_MIN:
             return None
         stride = len(self._requests) // REQUESTS_MAX + 1
         sample = replace(sample, requests=self._requests[::stride])
@@ -93,7 +95,8 @@ class Advisor:
 
     def _forget(self) -> None:
         self._loads.clear()
-        self._requests = []
+        if len(self._requests) >= REQUESTS_MIN:
+            self._requests = []
 
     def _advise_several(self, load: Load, now: float) -> Advice:
         shards, history = load.shards, self.history

@@ -23,7 +23,7 @@ from router.shape.traffic import Kind, Sample
 
 SATURATED_PERCENT: Final = knob("shape-saturated-percent", 70, lowest=1)
 """A shard that uses this much of a CPU is near its limit."""
-WORK_SHARE_MIN: Final = 0.1
+WORK_PERCENT_MIN: Final = knob("shape-work-percent", 10, lowest=0)
 """With less of its time in commands, a shard is busy with background work such as indexing."""
 IDLE_CPUS_MIN: Final = 0.5
 LIGHT_PERCENT: Final = knob("shape-light-percent", 15, lowest=1)
@@ -75,7 +75,7 @@ def is_light(load: Load) -> bool:
 def usable_shards(machine: Machine, load: Load) -> int:
     """Return the most shards that `load` could keep busy: no more than it has, unless saturated."""
     is_saturated = 100 * load.shard_time >= SATURATED_PERCENT * load.shards
-    is_working = load.work >= WORK_SHARE_MIN * load.shard_time
+    is_working = 100 * load.work >= WORK_PERCENT_MIN * load.shard_time
     if not (is_saturated and is_working and machine.cpus - load.cpu_time >= IDLE_CPUS_MIN):
         return load.shards
     fed = math.ceil(HEADROOM * machine.workers * load.shard_time / max(load.worker_time, 0.01))

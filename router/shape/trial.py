@@ -27,7 +27,7 @@ ALIKE: Final = 1.5
 """Two loads are alike if their mixes of commands differ by less than this factor."""
 SHARE_NOISE: Final = 0.01
 
-HOLD_SECONDS: Final = 300
+HOLD_SECONDS: Final = knob("shape-hold-seconds", 300, lowest=0)
 FAILED_HOLD_SECONDS: Final = 3600
 """The least wait before the next split: after any merge, and after a failed trial."""
 BACKOFF: Final = 4

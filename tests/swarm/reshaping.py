@@ -16,7 +16,10 @@ from tests.swarm.nodes import PROGRESS_SECONDS, Node, until
 from tests.swarm.storage import restored_from_follower
 from tests.swarm.topologies import Group, Standalone
 
-EAGER_POLICY = "shape-tick-ms=100,shape-saturated-percent=1,shape-gain-percent=0"
+EAGER_POLICY = (
+    "shape-tick-ms=100,shape-saturated-percent=1,shape-work-percent=0,shape-gain-percent=0,"
+    "shape-hold-seconds=0"
+)
 INTERRUPTIONS = (faults.full_disk, faults.full_disk, faults.kill_shard, faults.kill_router)
 
 

@@ -56,6 +56,14 @@ def test_bursts_change_nothing_and_a_steady_load_splits():
     assert server.shards == 11
 
 
+def test_a_split_waits_for_a_sample_of_several_requests():
+    server = Server()
+    server.run(2 * SPLIT_TICKS, BUSY, traffic=sample())
+    assert (server.changes, server.samples) == ([], 2 * SPLIT_TICKS)
+    server.run(1, BUSY)
+    assert server.shards == 11
+
+
 def test_a_split_that_pays_is_kept_through_quiet_times():
     server = Server()
     for load in FASTER, IDLE, replace(COSTLIER, commands=1000), FASTER:
