@@ -58,7 +58,7 @@ def test_a_stall_before_a_refusal_is_reported() -> None:
         job = wishes.begin([1], 1)
         with patch.object(mover, "ask", lambda *_: asyncio.Event().wait()):
             task = asyncio.ensure_future(wishes._probe(job, wishes._supervisor.shards))
-            await asyncio.sleep(0.01)
+            await asyncio.wait([task], timeout=0.01)  # the shard never answers
             task.cancel()
             await asyncio.wait([task])
         return job
