@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 
 import pytest
 
+from tests.sentinel.fleet import PATIENCE_SECONDS
 from tests.sentinel.recorded_group import Group, connect
+from tests.support.patience import attempts
 from tests.support.processes import stopped
 from tests.support.replicas import info
 from tests.support.resp_client import encode
@@ -54,6 +57,26 @@ def test_a_stall_that_ends_as_the_failover_begins_loses_nothing(group):
         finally:
             for one in pid:
                 os.kill(one, signal.SIGCONT)
+
+
+def test_a_router_that_learns_of_the_failover_too_late_loses_nothing(group):
+    primary = group.primary()
+    shards = group.pid_of(primary, "shard0"), group.pid_of(primary, "shard1")
+    assert primary.ask("CONFIG SET worker-stuck-timeout 600 health-grace-period 600") == "OK"
+
+    def suspicions():
+        return sum(one.log(100_000).count("+sdown master") for one in group.sentinels)
+
+    before = suspicions()
+    with group.writing(), contextlib.ExitStack() as router:
+        with stopped(shards[0]), stopped(shards[1]):
+            for _ in attempts(PATIENCE_SECONDS, group.logs, pause_seconds=0.01):
+                if suspicions() > before:
+                    break
+            router.enter_context(stopped(primary.pids()[0]))
+            replaced(group, primary)
+        group.until(lambda: primary.ask("EXISTS a b"))  # so the writes in flight have finished
+    assert group.primary().ask("CONFIG SET health-grace-period 5") == "OK"
 
 
 def test_a_short_stall_only_delays_writes(group):

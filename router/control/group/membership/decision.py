@@ -5,6 +5,7 @@ This module does no I/O, and no decision depends on a timeout.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -34,6 +35,7 @@ class View:
     link_down_ms_max: int
     replicas: Mapping[Address, bool]  # True unless this sentinel considers the replica down
     primary_silence_ms: int  # time since the primary's last valid reply to PING
+    down_in_ms: float = math.inf  # until this sentinel considers a silent primary down
 
     @classmethod
     def of(cls, id: str, group: Fields, primary: Address, replicas: Sequence[Fields]) -> View:
@@ -42,19 +44,20 @@ class View:
         `group` is its reply to SENTINEL MASTER, `primary` to GET-MASTER-ADDR-BY-NAME, and
         `replicas` to SENTINEL REPLICAS. Raises KeyError or ValueError if a reply is malformed.
         """
-        patience_ms = LINK_DOWN_FACTOR * int(group["down-after-milliseconds"])
+        down_after_ms = int(group["down-after-milliseconds"])
         return cls(
             id,
             int(group["config-epoch"]),
             # Not from `group`: during a failover, that can pair the new epoch with the old address.
             primary,
             group.get("failover-state", ""),
-            patience_ms + int(group.get("s-down-time", 0)),
+            LINK_DOWN_FACTOR * down_after_ms + int(group.get("s-down-time", 0)),
             {
                 (one["ip"], int(one["port"])): "s_down" not in one["flags"].split(",")
                 for one in replicas
             },
             int(group["last-ok-ping-reply"]),
+            down_after_ms - int(group.get("last-ping-sent", 0)),
         )
 
 

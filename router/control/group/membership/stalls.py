@@ -10,6 +10,7 @@ until the sentinels confirm that it is still the primary.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -29,6 +30,11 @@ STALL_SECONDS: Final = 1.0
 """A delay counts as a stall after this long, well below any usable down-after-milliseconds."""
 DOUBT_SECONDS_MAX: Final = 3.0
 """How long after a stall to wait for a sentinel that still has not heard from this server."""
+NOTICE_SECONDS: Final = 0.5
+"""How long before a failover can begin the writes in flight are abandoned.
+
+News of the failover can come too late: if the stall ends first, they are acknowledged.
+"""
 
 
 @dataclass(eq=False, repr=False)
@@ -48,6 +54,8 @@ class StallFence:
 
     def __post_init__(self) -> None:
         self._ran_at = self._flowed_at = self._stalled_at = time.monotonic()
+        self._down_at = math.inf  # when a sentinel will consider this server down, if still stalled
+        self._gave_up = False  # on the writes in flight, because that time was near
         self._replicas = 0  # the number of connected replicas at the last check
         self._is_checking = False  # `run` is calling `check`, which will end any pause
         self._confirming: asyncio.Task[None] | None = None
@@ -85,6 +93,9 @@ class StallFence:
         if cause:
             self._stalled_at = now
             self._close(cause)
+            if now > self._down_at - NOTICE_SECONDS and not (self._pause.holds or self._gave_up):
+                self._gave_up = True
+                self._supervisor.plan.health.abandon_writes()
         elif not (is_guarded and self._is_confirming):
             self._open()
         if self._pause.is_fenced:
@@ -134,6 +145,7 @@ class StallFence:
             self._confirming = asyncio.ensure_future(self._confirm(self._ask))
 
     def _open(self) -> None:
+        self._down_at, self._gave_up = math.inf, False
         if self._confirming is not None:
             self._confirming.cancel()
             self._confirming = None
@@ -165,6 +177,9 @@ class StallFence:
             standing = await ask()
             if self._replication.primary is not None:
                 break
+            # With min-sync-replicas, no reply is sent before a replica has the write.
+            if standing.down_in_ms < math.inf and not self._config.values.get("min-sync-replicas"):
+                self._down_at = asked_at + standing.down_in_ms / 1000
             if standing.is_contested:
                 if not self._pause.holds:  # a planned FAILOVER replicates the writes in flight
                     self._abandon_writes()

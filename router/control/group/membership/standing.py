@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final, NamedTuple
 
 from router.control.group.membership.decision import named_primary
@@ -20,6 +21,7 @@ class Standing(NamedTuple):
     is_heard: bool = True  # each sentinel that answered got a recent PING reply from the primary
     is_contested: bool = False  # a failover is in progress, or has replaced this server
     successor: Address | None = None  # the replica that was promoted in this server's place
+    down_in_ms: float = math.inf  # until the first sentinel considers this server down
 
 
 class StandingQuery:
@@ -59,4 +61,7 @@ class StandingQuery:
         if any(view.stage and view.primary != self._own for view in views):
             return Standing(is_contested=True)
         # If this server is cut off from all sentinels, min-replicas-to-write must stop its writes.
-        return Standing(all(view.primary_silence_ms <= HEALTHY_SILENCE_MS_MAX for view in views))
+        return Standing(
+            all(view.primary_silence_ms <= HEALTHY_SILENCE_MS_MAX for view in views),
+            down_in_ms=min((view.down_in_ms for view in views), default=math.inf),
+        )

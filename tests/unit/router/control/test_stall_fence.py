@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -67,6 +68,20 @@ def test_writes_stay_paused_if_a_hung_disk_recovers_during_the_failover():
         primary.health.fault = ""
         primary.fence.check()
         await primary.assert_fenced_until_confirmed()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("down_in_ms", "is_abandoned"), [(3_600_000, False), (400, True)])
+def test_writes_in_flight_are_abandoned_before_a_failover_can_begin(down_in_ms, is_abandoned):
+    async def scenario():
+        primary = Primary()
+        primary.standing = Standing(down_in_ms=down_in_ms)
+        primary.health.fault, primary.health.abandon_writes = "Shard 0 is down", Mock()
+        primary.fence.check()
+        await primary.asked.get()
+        primary.fence.check()
+        assert primary.health.abandon_writes.called == is_abandoned
 
     asyncio.run(scenario())
 
