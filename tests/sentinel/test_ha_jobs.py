@@ -29,6 +29,7 @@ from tests.support.shardctl import command
 
 pytestmark = [pytest.mark.distributed, pytest.mark.timeout(900)]
 LIBRARIES = "rq", "bullmq"
+RQ_BACKLOG_MAX = 20  # RQ forks for each job, so on a slow machine the producer would outrun it
 
 
 class Application(contextlib.ExitStack):
@@ -68,6 +69,8 @@ class Application(contextlib.ExitStack):
             queue = rq.Queue(connection=client)
             for name in itertools.takewhile(lambda _: not self._stop.wait(0.2), itertools.count()):
                 try:
+                    if len(queue) >= RQ_BACKLOG_MAX and not (self.folder / "hold").exists():
+                        continue
                     queue.enqueue(rq_jobs.record, str(self.folder), str(name))
                 except redis.RedisError as error:
                     log.write(f"refused {name} {error!r}\n")
