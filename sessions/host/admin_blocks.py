@@ -28,7 +28,7 @@ SHARED_CHANGES: Final = frozenset(
     | {"SCRIPT|LOAD", "SCRIPT|FLUSH"}
 )
 """The commands that may change what the servers of a sentinel group share."""
-SHARED_CHANGES_MAX: Final = 500
+SHARED_CHANGES_MAX: Final = 100
 """The limit for one EXEC. It pauses even the sentinels, so a long one would cause a failover."""
 TOO_MANY_CHANGES: Final = (
     b"In a group, a transaction may have at most %d commands that change users, settings or "

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import math
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
@@ -64,8 +63,6 @@ TURN_POLL_SECONDS: Final = 0.005
 TURN_SECONDS_MAX: Final = 2 * CLAIM_SECONDS
 EXEC_TURN_SECONDS_MAX: Final = 2.0
 """How long a change waits for those on other members. In EXEC, it blocks all clients meanwhile."""
-EXEC_CHANGES_SECONDS_MAX: Final = 2.0
-"""How long an EXEC may go on making changes once it has its turn. Longer risks a failover."""
 BLOCK_SECONDS_MAX: Final = 600.0
 """When an EXEC whose end was never reported is forgotten."""
 NEED_CHECKS: Final = frozenset({"maxclients", "save"})
@@ -91,9 +88,6 @@ REJECTED: Final = (
 )
 REVOKED: Final = b"TRYAGAIN The group has just changed this connection's user"
 BUSY: Final = b"TRYAGAIN Another member of the group is changing the shared configuration"
-TOO_LONG: Final = (
-    b"TRYAGAIN This transaction has paused the group for too long. Send this change without MULTI"
-)
 MALFORMED: Final = b"ERR Invalid request"
 
 
@@ -108,7 +102,6 @@ class Block:
     turns: contextlib.AsyncExitStack = field(default_factory=contextlib.AsyncExitStack)
     # A turn's sync round or its error reply, by whether the turn has a claim.
     rounds: dict[bool, int | bytes] = field(default_factory=dict)
-    deadline: float = math.inf  # for its changes
     is_strict: bool = False  # two members must store the changes
 
 
@@ -422,8 +415,6 @@ class Sharing:
         self, block: Block, is_enough: Callable[[int], bool], seconds: float | None
     ) -> int:
         """Like `_turn`, but once for all changes of an EXEC. Raises CommandError."""
-        if time.monotonic() > block.deadline:
-            raise CommandError(TOO_LONG)
         has_claim = seconds is not None or isinstance(block.rounds.get(True), int)
         if has_claim not in block.rounds:
             try:
@@ -431,7 +422,6 @@ class Sharing:
                 block.rounds[has_claim] = await block.turns.enter_async_context(turn)
             except CommandError as error:
                 block.rounds[has_claim] = error.message
-            block.deadline = min(block.deadline, time.monotonic() + EXEC_CHANGES_SECONDS_MAX)
         if isinstance(result := block.rounds[has_claim], bytes):
             raise CommandError(result)
         return result

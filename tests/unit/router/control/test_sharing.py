@@ -360,7 +360,6 @@ def test_a_sentinels_rewrite_stores_the_role_and_keeps_an_operators_edits(monkey
 def test_the_changes_of_an_exec_share_one_turn_and_one_write(monkeypatch, fault):
     async def main():
         monkeypatch.setitem(CALLER, "exec", True)
-        monkeypatch.setattr(sharing, "EXEC_CHANGES_SECONDS_MAX", 3600)
         _, a, b, c = await group(STRICT)
         first, write = a.sharing.peers.round, sharing.CONFIG_DISK.run
         write.reset_mock()
@@ -381,21 +380,6 @@ def test_the_changes_of_an_exec_share_one_turn_and_one_write(monkeypatch, fault)
         for one in b, c:
             assert (len(one.acl.users), len(one.state.scripts)) == ((1, 0) if fault else (21, 20))
         assert a.sharing._claims.own is None
-
-    asyncio.run(main())
-
-
-def test_an_exec_that_takes_too_long_makes_no_more_changes(monkeypatch):
-    async def main():
-        monkeypatch.setitem(CALLER, "exec", True)
-        monkeypatch.setattr(sharing, "EXEC_CHANGES_SECONDS_MAX", -1)
-        _, a, b, _ = await group(STRICT)
-        await a.set_user("first", "on")
-        with pytest.raises(CommandError, match="without MULTI"):
-            await a.set_user("second", "on")
-        assert await a.sharing.confirm_block(CALLER["id"]) == b""
-        await a.set_user("third", "on")
-        assert (b"first" in b.acl.users, b"second" in a.acl.users) == (True, False)
 
     asyncio.run(main())
 
