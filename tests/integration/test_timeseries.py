@@ -405,3 +405,22 @@ def test_a_replica_learns_that_a_peer_has_expired_before_the_rules_change(own_se
         run(client, f"TS.CREATERULE new {FAR} AGGREGATION max 10; TS.MADD new 1 7 new 11 1")
         await_sync(primary, replica)
         assert samples(reader, FAR) == [(0, 7)]
+
+
+def test_a_replica_batches_pipelined_reads_and_still_refuses_writes(own_server):
+    primary = own_server(shards=1, extra=("--repl-diskless-sync-delay", "0"))
+    replica = own_server(shards=2)
+    reads = [["TS.INFO", SOURCE], ["TS.GET", FAR, "LATEST"]] * 100
+
+    def messages():
+        return int(re.search(rb"link_messages:(\d+)", ask(reader, "INFO", "batching"))[1])
+
+    with primary.client() as client, replica.client() as reader:
+        link(client)
+        ask(client, "TS.ADD", SOURCE, 1, 5)
+        follow(replica, primary)
+        before = messages()
+        *replies, refusal, last = reader.pipeline([*reads, ["TS.ADD", SOURCE, 11, 1], reads[1]])
+        assert messages() - before < len(reads)
+        assert refusal.startswith(b"-READONLY")
+        assert {*replies[1::2], last} == {client.call(*reads[1])}
