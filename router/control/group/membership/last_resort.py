@@ -32,6 +32,7 @@ class LastResort:
     async def take_over(self) -> bool:
         """Become the primary if no other server of the group is left. Return whether it did."""
         replication, queries = self._replication, self._queries
+        await replication.status(drain=False)
         if self._is_connected:
             return False
         views = list((await queries.views()).values())
@@ -69,7 +70,9 @@ class LastResort:
         replication = self._replication
         if replication.primary is None:
             return bool(replication.replicator.status.good_replicas)
-        return replication.is_link_up
+        # A link to a machine that has vanished stays up until repl-timeout.
+        silence = time.monotonic() - replication.replicator.status.link.last_io
+        return replication.is_link_up and silence <= CONFIRM_SECONDS
 
     async def _announce(self, epoch: int) -> None:
         """Tell the sentinels to name this server, until one has. That one tells the rest."""
