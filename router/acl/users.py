@@ -123,9 +123,9 @@ class Acl:
         permissions.assign([selector.compile(self.catalog) for selector in user.selectors])
         return permissions
 
-    def shows_key_names(self, name: bytes) -> bool:
+    def shows_key_names(self, name: bytes | None) -> bool:
         """Return whether the user `name` exists and may see text that comes from key names."""
-        user = self.users.get(name)
+        user = None if name is None else self.users.get(name)
         return user is not None and may_see_key_names(self._permissions(user))
 
     def permits(self, name: bytes, call: Sequence[bytes]) -> bool:

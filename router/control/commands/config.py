@@ -43,7 +43,7 @@ HELP = (
 async def config_get(call: Call, config: Config, acl: Acl) -> None:
     """Return the current values of the directives that match the patterns."""
     found, groups = config.matching(call.args[2:]), active_groups()
-    if groups.learned and (call.in_exec or not acl.shows_key_names(call.caller["user"])):
+    if groups.learned and (call.in_exec or not acl.shows_key_names(call.caller.get("user"))):
         shown = bytes_of(str(groups.with_learned(())))
         found = {name: shown if name.lower() == KEY_GROUP else text for name, text in found.items()}
     write_value(call.reply, found)

@@ -20,7 +20,7 @@ async def info(call: Call, components: Components) -> None:
     """Return statistics about the server and its processes."""
     chosen, acl = chosen_sections(call.args[1:]), components.acl
     # Omit key names inside EXEC or a script too, where the real user may be unknown.
-    names_keys = not call.in_exec and acl.shows_key_names(call.caller["user"])
+    names_keys = not call.in_exec and acl.shows_key_names(call.caller.get("user"))
     if not names_keys:
         chosen -= NAMES_KEYS
     stats, replication, drain = components.stats, components.replication, not call.in_exec

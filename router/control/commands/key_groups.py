@@ -60,7 +60,7 @@ async def shardis_key_groups(
     It includes the rules in effect, the rules that the next start will use, and the disk space
     needed to convert the data files.
     """
-    if active_groups().learned and not acl.shows_key_names(call.caller["user"]):
+    if active_groups().learned and not acl.shows_key_names(call.caller.get("user")):
         raise CommandError(b"NOPERM learned key groups need permission to SCAN and read all keys")
     used = supervisor.plan.page.total("used_memory")  # the data files are rarely larger than this
     directory, needed = Path(config["dir"]), used
