@@ -78,7 +78,7 @@ def test_a_writer_that_outruns_its_replica_is_slowed_down(pair, name, replies):
     data = b"".join(encode(name, f"k{number}", b"x" * 1000) for number in range(count))
     with bystander(primary), primary.client(60) as client, ThreadPoolExecutor() as threads:
         client.send(encode("CLIENT", "REPLY", replies))
-        sending = threads.submit(client.send, data + encode("CLIENT", "REPLY", "ON"))
+        sending = threads.submit(client.send, data + encode("CLIENT", "REPLY", "ON"), receive=False)
         reading = threads.submit(client.read_replies, count + 2 if replies == "ON" else 1)
         while not reading.done():
             ahead = int(info(primary)["master_repl_offset"])
