@@ -200,7 +200,8 @@ def epoch_order(run):
     a = run.primary
     with a.cut_from(*run.replicas):
         with connect(a.host) as client, contextlib.suppress(OSError):
-            client.send(encode("SET", "tail", bytes(2 << 20)))
+            # Flow control would stop reading a large request.
+            client.send(encode("EVAL", "redis.call('SET', 'tail', ('x'):rep(2 ^ 21))", 0))
             client.read_reply()
         b = run.group.settle(without=a)
         run.clients.await_writes(20)
@@ -260,7 +261,8 @@ def remember(run):
     3. B must keep its promise. Otherwise it acknowledges new writes from A, which C lacks.
     """
     a, (b, c) = run.primary, run.replicas
-    c.ask_sentinel("SET", "main", "quorum", 3)  # so that B's sentinel leads
+    for one in a, c:  # so that only B's sentinel leads, also when the promotion is late
+        one.ask_sentinel("SET", "main", "quorum", 4)
     for one in a, b, c:
         one.ask_sentinel("SET", "main", "failover-timeout", 60_000)
     with contextlib.ExitStack() as delay:

@@ -132,3 +132,32 @@ def concurrent_failovers(run):
         list(pool.map(lambda one: one.ask_sentinel(*words), run.group.machines))
         run.settle()
         run.clients.await_writes()
+
+
+@mistake
+def concurrent_changes(run):
+    """Revoke one command on each member at once. Every revocation that got OK must hold."""
+    machines, commands = run.group.machines, ("-flushall", "-flushdb", "-keys")
+
+    def revoke(machine, command):
+        return machine.ask("ACL", "SETUSER", "app", command)
+
+    def rules():
+        lines = [line for one in machines for line in one.ask("ACL", "LIST")]
+        return [set(line.split()) for line in lines if line.startswith("user app ")]
+
+    for _ in range(5):
+        assert run.any().ask("ACL", "SETUSER", "app", "reset", "+@all") == "OK"
+        with ThreadPoolExecutor(len(machines)) as pool:
+            assert set(pool.map(revoke, machines, commands)) == {"OK"}
+        poll(lambda: [one >= {*commands} for one in rules()] == [True] * 3, what=rules)
+
+
+@mistake
+def bulk_load(run):
+    """Pipe 8 MB into the primary while both replicas have slow links."""
+    writes = [("SET", f"bulk:{number % 100}", bytes(1000)) for number in range(8000)]
+    first, second = run.replicas
+    with first.throttled(), second.throttled(), connect(run.primary.host) as client:
+        assert set(client.pipeline(writes)) == {b"+OK\r\n"}
+        run.clients.await_writes()

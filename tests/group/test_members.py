@@ -17,6 +17,8 @@ def test_a_member_is_replaced_under_a_new_name(tmp_path):
         group, primary, (kept, old) = run.group, run.primary, run.replicas
         old.server.terminate()
         old.sentinel.terminate()
+        run.clients.await_writes()
+        run.clients.errors.pop("no reply", 0)  # requests in flight through the old member's relay
         names = primary.name, kept.name, "d.example"
         lists = {
             "sentinel-servers": " ".join(f"{name}:{PORT}" for name in names),
