@@ -14,12 +14,13 @@ from protocol.claim_part cimport CLAIMS
 from protocol.envelope cimport (
     FORWARDS, INVALIDATIONS, MESSAGE_CLAIM, MESSAGE_FORWARD, MESSAGE_READ, MESSAGE_REPLIES,
     PART_BLOCKED, PART_BULK, PART_DONE, PART_ELSEWHERE, PART_SLOW, PART_UNBLOCKED, ClaimHeader,
-    ForwardHeader, PartHeader, ReadHeader, ReplyHeader, bulk_counted,
+    ForwardHeader, PartHeader, ReadHeader, ReplyHeader,
 )
 from protocol.native cimport likely, unlikely
 from protocol.native_knobs cimport Knob, exceeds, knob
 from protocol.oversize cimport PART_OVERSIZE
 from protocol.part_times cimport SlowCommand, executed_ns, slow_commands, slow_count
+from protocol.reply_pieces cimport unread_bytes
 from router.worker.dispatch.batches cimport ShardState, mark_due
 from router.worker.dispatch.cancellation cimport resolve_unblocks
 from router.worker.dispatch.flushing cimport note_synced, send_batches, send_control
@@ -315,7 +316,7 @@ cdef int receive_bulk(WorkerState worker, int32_t shard, Link link) except -1:
     worker.shards[shard].bulk_due = False
     while link.receive(&message):
         worker.shards[shard].bulk_received += 1
-        worker.shards[shard].bytes_read += bulk_counted(message.size)
+        worker.shards[shard].bytes_read += unread_bytes(message.size)
         key = shard, worker.shards[shard].bulk_received
         waiting = worker.blocks.pop(key, None)
         block = block_new() if waiting is None else <Block *><uintptr_t>waiting

@@ -5,7 +5,7 @@ from protocol.errors import OVERSIZE_REPLY
 
 cimport cython
 from libc.stdint cimport UINT32_MAX, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
-from libc.stdlib cimport malloc
+from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
 from actors.ipc.mailbox cimport Link, release_function, release_memory
@@ -17,14 +17,15 @@ from protocol.envelope cimport (
     BULK_BYTES_MIN, RUN_BULK,
     RUN_ATOMIC, RUN_INTERNAL, RUN_MULTI, RUN_REPLY_OFF, RUN_TRANSACTION, UNREAD_BYTES_MAX,
     ClaimHeader, CommandHeader, ForwardHeader, PartHeader, ReplyHeader, RunHeader,
-    TransactionHeader, bulk_counted,
+    TransactionHeader,
 )
 from protocol.native cimport out_of_memory, unlikely
-from protocol.native_knobs cimport Knob, knob, observed
+from protocol.native_knobs cimport Knob, exceeds, knob, observed
 from protocol.numbers cimport parse_int64
 from protocol.oversize cimport OVERSIZE_BYTES_MIN, PART_OVERSIZE, REPLY_FOR_CLIENT, RUN_FOR_CLIENT
 from protocol.part_times cimport SLOW_COMMANDS_MAX, TIME_UNIT_NS, SlowCommand
 from protocol.reply cimport reply_error, reply_header, reply_null_array
+from protocol.reply_pieces cimport PIECE_BYTES, unread_bytes
 from protocol.table cimport CommandSpec
 from sessions.cluster.gate cimport Gate
 from shards.execution.batch.outgoing cimport Outgoing, Outlet
@@ -41,10 +42,22 @@ from shards.execution.state.watches cimport Watches
 from shards.keyspace.keyspace cimport Blob, Key, blob_release
 from shards.lane.channels cimport Member
 from shards.lane.effects cimport effects_begin, effects_end
+from shards.memory.allocation cimport drop_pages
+
+cdef extern from *:
+    """
+    #define PIECES_DECREMENT(p) __atomic_sub_fetch((p), 1, __ATOMIC_ACQ_REL)
+    """
+    size_t decrement "PIECES_DECREMENT"(size_t *count) noexcept nogil
+
+cdef struct Pieces:                         # of one reply; ZeroMQ's I/O thread releases them
+    char *memory
+    size_t left
 
 cdef enum:
     PART_BYTES_MAX = 1 << 30
     OUT_KEEP_BYTES = 1 << 20
+    PIECES_MIN = 8                          # with fewer, only a long read's reply is split
     NOTABLE_NS = 100_000                    # a command of an EXEC gets its own time from here on
     INVALIDATIONS_UNREAD_MAX = 64 << 20     # with more unread, a worker must flush its caches later
     FORWARDED_BYTES_MAX = 64 << 20          # with more unread, a worker gets no published messages
@@ -235,7 +248,7 @@ cdef int send_bulk(Answers answers, Peer peer, char *data, size_t n, release_fun
                    void *hint) except -1:
     peer.bulk_link.send_owned(data, n, release, hint)
     peer.bulk_sent += 1
-    peer.unread += bulk_counted(n)
+    peer.unread += unread_bytes(n)
     answers.unpolled_bulk.add(peer.outlet.number)
     return 0
 
@@ -257,6 +270,35 @@ cdef void continue_after_bulk(Answers answers, Peer peer, size_t n) noexcept:
     answers.open_part(&answers.run)
 
 
+cdef void release_piece(void *data, void *hint) noexcept nogil:
+    cdef Pieces *pieces = <Pieces *>hint
+    drop_pages(<char *>data, <char *>data + PIECE_BYTES.value)
+    if decrement(&pieces.left) == 0:
+        free(pieces.memory)
+        free(pieces)
+
+
+cdef int send_memory(Answers answers, Peer peer, char *memory, size_t start, size_t n,
+                     bint may_split) except -1:
+    """Send n bytes of an allocation as part of the open run's replies, and then free it."""
+    if not (may_split and exceeds(n // 2, PIECE_BYTES)):
+        send_bulk(answers, peer, memory + start, n, release_memory, memory)
+        continue_after_bulk(answers, peer, n)
+        return 0
+    cdef size_t left, size, count = (n - 1) // PIECE_BYTES.value
+    cdef Pieces *pieces = <Pieces *>malloc(sizeof(Pieces))
+    if pieces == NULL:
+        out_of_memory(sizeof(Pieces))
+    pieces[0] = Pieces(memory, count)
+    for left in range(count, 0, -1):
+        size = PIECE_BYTES.value if left > 1 else n
+        send_bulk(answers, peer, memory + start, size, release_piece, pieces)
+        continue_after_bulk(answers, peer, size)
+        start += size
+        n -= size
+    return 0
+
+
 cdef int append_owned(Answers answers, Buffer *buffer) except -1:
     cdef Peer peer = peer_of(answers, answers.out_link)
     cdef Buffer taken = buffer[0]
@@ -264,9 +306,7 @@ cdef int append_owned(Answers answers, Buffer *buffer) except -1:
         buffer_append(&answers.out, taken.data, taken.used)
         return 0
     buffer[0] = Buffer(NULL, 0, 0)
-    send_bulk(answers, peer, taken.data, taken.used, release_memory, taken.data)
-    continue_after_bulk(answers, peer, taken.used)
-    return 0
+    return send_memory(answers, peer, taken.data, 0, taken.used, True)
 
 
 cdef bint is_oversize(Answers answers, size_t n) except -1:
@@ -320,8 +360,9 @@ cdef int send_large_reply(Answers answers, size_t start) except -1:
         memory = answers.out.data
         answers.out = Buffer(NULL, 0, 0)
         buffer_append(&answers.out, memory, start)
-        send_bulk(answers, peer, memory + start, n, release_memory, memory)
-        continue_after_bulk(answers, peer, n)
+        # A worker would have to join the pieces of a reply to one of its own requests.
+        send_memory(answers, peer, memory, start, n,
+                    n > PIECES_MIN * PIECE_BYTES.value and not answers.run.flags & RUN_INTERNAL)
     else:
         send_bulk_copy(answers, peer, answers.out.data + start, n)
         continue_after_bulk(answers, peer, n)
