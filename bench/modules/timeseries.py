@@ -74,7 +74,9 @@ def linked_workloads() -> Iterator[tuple[str, list[str]]]:
     pairs = ((f"TS.ADD s{n} {time} 1", f"EXPIRE s{n} 900") for time in range(10) for n in names)
     yield "Closing TS.ADD and EXPIRE", [line for pair in pairs for line in pair]
     yield "TS.GET LATEST", [f"TS.GET t{n} LATEST" for n in names] * 10
+    yield "TS.RANGE LATEST", [f"TS.RANGE t{n} 5 + LATEST" for n in names] * 10
     yield "TS.MGET, 1 series", [f"TS.MGET FILTER id=s{n}" for n in names] * 5
+    yield "TS.DELETERULE", [f"TS.DELETERULE s{n} t{n}" for n in names]
 
 
 def cost(server: Server, lines: list[str]) -> tuple[float, float]:

@@ -182,6 +182,26 @@ def test_pipelined_expires_and_reads_equal_those_of_one_shard(server_pool):
     assert results[0] == results[1]
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_pipelined_rule_changes_and_ranges_equal_those_of_one_shard(server_pool, seed):
+    draw, keys = Random(seed), [f"series{n}" for n in range(12)]
+    commands = [["FLUSHALL"], ["SET", "text", 1], *(["TS.CREATE", key] for key in keys)]
+    for time in range(0, 70, 7):
+        pairs = [draw.choices([*keys, "text", "missing"], k=2) for _ in range(12)]
+        commands += [["TS.CREATERULE", *pair, "AGGREGATION", "sum", 10] for pair in pairs]
+        commands += [["TS.ADD", key, time, 1, "ON_DUPLICATE", "SUM"] for key in keys]
+        commands += [
+            [draw.choice(["TS.RANGE", "TS.REVRANGE"]), key, 0, 99, "LATEST"] for key in keys
+        ]
+        commands += [["TS.DELETERULE", *pair] for pair in draw.choices(pairs, k=8)]
+        commands += [["DEL", key := draw.choice(keys)], ["TS.CREATE", key]]
+    results = []
+    for shards in (1, 2):
+        with server_pool.get(Configuration(shards=shards, workers=shards)).client() as client:
+            results.append((client.pipeline(commands), ask(client, "DEBUG", "DIGEST")))
+    assert results[0] == results[1]
+
+
 def test_a_large_madd_in_the_open_bucket_is_applied(client):
     run(client, f"TS.ADD {SOURCE} 0 1; TS.CREATE {FAR}")
     run(client, f"TS.CREATERULE {SOURCE} {FAR} AGGREGATION count 9000")

@@ -2,7 +2,8 @@
 
 Such an append may also write to the rule's destination key, which can be on another shard. It
 therefore needs a transaction. A batch lets many appends share the cost of one, along with the
-EXPIRE that often follows each. Small reads of linked keys, such as TS.GET LATEST, form batches too.
+EXPIRE that often follows each. Reads of linked keys, such as TS.GET LATEST, and changes of rules
+form batches of their own.
 
 A rule's source and destination are called *linked* keys (protocol/links.pxd).
 """
@@ -16,14 +17,20 @@ from functools import partial
 from itertools import groupby
 from typing import Final
 
-from protocol.commands import Command
+from protocol.commands import Command, F
 from protocol.errors import OUT_OF_MEMORY
-from protocol.links import appends, moving_keys
+from protocol.links import appends, moving_keys, needs_plan
 from router.worker.dispatch.appends import peek_appends, skip_appends
 from router.worker.transactions.merge import is_error
 from router.worker.transactions.needs import Needs, NeedsMore
 from router.worker.transactions.scope import Services, Shards
-from router.worker.transactions.series_rules import Call, run_appends, run_reads, single_key_calls
+from router.worker.transactions.series_rules import (
+    Call,
+    run_appends,
+    run_reads,
+    run_rule_changes,
+    single_key_calls,
+)
 from router.worker.transactions.shard_client import ShardAbsent
 from sessions.core.session import Session
 from sessions.host.barriers import Rejected
@@ -37,8 +44,19 @@ HINT_BYTES_MAX: Final = 8 << 20
 PEERS_HINTED_MAX: Final = 8
 NAME_BYTES: Final = 64
 """The estimated memory overhead of each key name counted against HINT_BYTES_MAX."""
-READS: Final = frozenset({"TS.GET", "TS.INFO"})
-"""The reads that are batched. A range is not, because a batch holds all of its replies at once."""
+RANGE_BYTES_MAX: Final = 2 << 20
+"""For the replies to one batch of ranges, which it holds all at once, going by recent ones."""
+RANGES_MAX: Final = 256
+APPEND, READ, RANGE = "append", "read", "range"
+KINDS: Final = {
+    "TS.GET": READ,
+    "TS.INFO": READ,
+    "TS.RANGE": RANGE,
+    "TS.REVRANGE": RANGE,
+    "TS.CREATERULE": "create",
+    "TS.DELETERULE": "delete",
+}
+"""Commands of one kind can share a batch. Appends are recognized by their flags."""
 REFRESHES: Final = frozenset({"EXPIRE", "PEXPIRE"})
 
 
@@ -63,8 +81,9 @@ class LinkedAppends:
         self._services = services
         self._host = services.host
         # The groups that still accept members, by (database, RESP version, user, NO-TOUCH,
-        # whether they read).
-        self._open: dict[tuple[int, ...], Group] = {}
+        # kind of command).
+        self._open: dict[tuple[object, ...], Group] = {}
+        self._range_bytes = RANGE_BYTES_MAX // 8  # the expected size of a range's reply
         self.count = 0  # samples appended, for `shards auto`
         self.elapsed_ns = 0  # the time that their batches took, likewise
         # Each key's last known destinations or source. Locking them up front saves a retry.
@@ -78,13 +97,12 @@ class LinkedAppends:
         If so, the client gets its reply when the batch has run. If not, the caller must run the
         command.
         """
-        table = self._services.native_table
-        is_read = command.name in READS
-        if not (is_read or appends(table, command.id)) or session.tracks or session.pinned >= 0:
+        what = self._kind_of(command, args)
+        if what is None or session.tracks or session.pinned >= 0:
             return False
-        kind = session.database, session.resp, session.permissions.number, session.no_touch, is_read
+        kind = session.database, session.resp, session.permissions.number, session.no_touch, what
         group = self._open.get(kind)
-        if group is None or len(group) == CALLS_MAX:
+        if group is None or len(group) >= self._calls_max(command):
             group = self._open[kind] = []
             self._latest = self._host.spawn(self._run_in_turn(kind, group, self._latest))
             self._services.barriers.add(self._latest)
@@ -92,8 +110,24 @@ class LinkedAppends:
         group.append(Member(session, [(command, args)]))
         return True
 
+    def _kind_of(self, command: Command, args: list[bytes]) -> str | None:
+        """Return the kind of batch that a command can join now, or None."""
+        table, coordinator = self._services.native_table, self._services.context.coordinator
+        kind = KINDS.get(command.name)
+        if kind is None:
+            return APPEND if appends(table, command.id) else None
+        if F.WRITE in command.flags and (coordinator.replicated or coordinator.orders_events):
+            return None
+        # This leaves out ranges without LATEST, and marks the keys of a rule as linked.
+        return kind if kind == READ or needs_plan(table, command.id, args) else None
+
+    def _calls_max(self, command: Command) -> int:
+        if KINDS.get(command.name) != RANGE:
+            return CALLS_MAX
+        return min(max(RANGE_BYTES_MAX // self._range_bytes, 1), RANGES_MAX)
+
     async def _run_in_turn(
-        self, kind: tuple[int, ...], group: Group, previous: asyncio.Task[None] | None
+        self, kind: tuple[object, ...], group: Group, previous: asyncio.Task[None] | None
     ) -> None:
         try:
             try:
@@ -108,21 +142,25 @@ class LinkedAppends:
                 self._host.resubmit(member.session, member.calls[0][1])
             return
         del previous
+        command, args = group[0].calls[0]
+        if (what := self._kind_of(command, args)) is None:  # a replica has attached, for example
+            for member in group:
+                self._host.resubmit(member.session, member.calls[0][1])
+            return
         for member in group:
-            self._add_followers(member, CALLS_MAX // len(group) - 1)
+            self._add_followers(member, what, self._calls_max(command) // len(group) - 1)
         await self._run(group)
 
-    def _add_followers(self, member: Member, count_max: int) -> None:
-        table, calls = self._services.native_table, member.calls
-        by_id, is_read = table.table.by_id, calls[0][0].name in READS
-        may_refresh = not (is_read or self._services.context.coordinator.orders_events)
+    def _add_followers(self, member: Member, kind: str, count_max: int) -> None:
+        by_id, calls = self._services.native_table.table.by_id, member.calls
+        may_refresh = kind == APPEND and not self._services.context.coordinator.orders_events
 
         def take(id: int, args: list[bytes]) -> bool:
             command = by_id[id]
             if command.name in REFRESHES:  # of the previous key, and with a TTL that keeps it
                 fits = may_refresh and args[1] == calls[-1][1][1] and b"1" <= args[2][:1] <= b"9"
             else:
-                fits = command.name in READS if is_read else appends(table, id)
+                fits = self._kind_of(command, args) == kind
             if fits:
                 calls.append((command, args))
             return fits
@@ -156,10 +194,13 @@ class LinkedAppends:
 
     async def _transact(self, session: Session, calls: list[Call]) -> list[bytes]:
         shards, needs = Shards(self._services, session), Needs()
-        if calls[0][0].name in READS:
+        command = calls[0][0]
+        if F.WRITE not in command.flags:
             return await self._read(shards, calls)
-        if shards.dispatcher.is_full:
+        if F.DENYOOM in command.flags and shards.dispatcher.is_full:
             raise Rejected(OUT_OF_MEMORY)
+        if command.name in KINDS:
+            return await _change_rules(shards, calls)
         adds = [call for call in calls if not _is_refresh(call)]
         needs.announced = moving_keys(self._services.native_table, adds)
         keys = [args[1] for call in adds for args in single_key_calls(*call)]
@@ -194,6 +235,8 @@ class LinkedAppends:
         needs = Needs({name: False for key, names in peers.items() for name in (key, *names)})
         replies = await shards.transact(needs, partial(run_reads, shards, calls, peers))
         self._remember(peers)
+        if KINDS[calls[0][0].name] == RANGE:
+            self._range_bytes = max(self._range_bytes // 4, *map(len, replies))
         return replies
 
     def _remember(self, destinations: dict[bytes, list[bytes]]) -> None:
@@ -203,6 +246,19 @@ class LinkedAppends:
                 self._hint_bytes += len(key) + sum(map(len, names)) + NAME_BYTES * (2 + len(names))
         if self._hint_bytes > HINT_BYTES_MAX:
             self._destinations, self._hint_bytes = {}, 0
+
+
+async def _change_rules(shards: Shards, calls: list[Call]) -> list[bytes]:
+    needs = Needs({key: True for _, args in calls for key in args[1:3]})
+    needs.announced = set(needs.keys)
+
+    async def attempt() -> list[bytes]:
+        shards.transaction.begin_undo()
+        replies = await run_rule_changes(shards, calls)
+        await shards.transaction.commit()
+        return replies
+
+    return await shards.transact(needs, attempt)
 
 
 def _is_refresh(call: Call) -> bool:

@@ -123,25 +123,64 @@ async def run_reads(shards: Shards, calls: Sequence[Call], peers: dict[bytes, Ar
     `peers` has the keys whose links each series is expected to need, and gets any that it lacks.
     Raises NeedsMore if one of those keys is not locked.
     """
+    return await _run_with_links(shards, READ, [args for _, args in calls], peers)
+
+
+async def run_rule_changes(shards: Shards, calls: Sequence[Call]) -> list[bytes]:
+    """Run commands such as TS.CREATERULE in a few round trips, and return their raw replies.
+
+    A command only changes the link between its two keys, so those without a common key commute.
+    They form a wave, and each wave sees the results of the earlier ones. This reorders them, so it
+    is not for a server with replicas or keyspace events.
+    """
+    waves: list[list[int]] = []
+    depths: dict[bytes, int] = {}  # by key: the number of waves up to the last one that has it
+    for at, (_, args) in enumerate(calls):
+        depth = max(depths.get(args[1], 0), depths.get(args[2], 0))
+        depths[args[1]] = depths[args[2]] = depth + 1
+        if depth == len(waves):
+            waves.append([])
+        waves[depth].append(at)
+    replies: dict[int, bytes] = {}
+    peers: dict[bytes, Args] = {}
+    for wave in waves:
+        commands = [calls[at][1] for at in wave]
+        for args in commands:
+            peers[args[1]] = [*peers.get(args[1], ()), args[2]]
+        found = await _run_with_links(shards, WRITE, commands, peers)
+        replies.update(zip(wave, found, strict=True))
+    return [replies[at] for at in range(len(calls))]
+
+
+async def _run_with_links(
+    shards: Shards, wrapper: bytes, commands: list[Args], peers: dict[bytes, Args]
+) -> list[bytes]:
+    """Run independent commands inside READ or WRITE, each with the links that it asks for."""
+    run = shards.transaction.write if wrapper == WRITE else shards.transaction.run
     links: dict[bytes, bytes] = {}
-    replies = [b""] * len(calls)
-    await shards.locate(args[1] for _, args in calls)
-    while pending := [(at, args) for at, (_, args) in enumerate(calls) if not replies[at]]:
+    replies = [b""] * len(commands)
+    outputs: Args = []
+    await shards.locate(args[1] for args in commands)
+    while pending := [(at, args) for at, args in enumerate(commands) if not replies[at]]:
         wanted = {peer for _, args in pending for peer in peers.get(args[1], ())} - links.keys()
         if wanted:
-            shards.needs.require(dict.fromkeys(wanted, False))
+            shards.needs.require(dict.fromkeys(wanted, wrapper == WRITE))
             await shards.locate(wanted)
             steps = [(shards.of(peer), [b"SHARDIS.LINKS", peer]) for peer in wanted]
             links.update(zip(wanted, map(bulk, await shards.transaction.look(steps)), strict=True))
         steps = []
         for _, args in pending:
-            names = peers.get(args[1], ())
+            key, names = args[1], peers.get(args[1], ())
             given = [word for name in names for word in (name, links[name])]
-            steps.append((shards.of(args[1]), [READ, args[1], b"%d" % len(names), *given, *args]))
-        for (at, args), answer in zip(pending, await shards.transaction.run(steps), strict=True):
+            steps.append((shards.of(key), [wrapper, key, b"%d" % len(names), *given, *args]))
+        for (at, args), answer in zip(pending, await run(steps), strict=True):
             replies[at], more = _parse(answer)
-            if more:
+            if replies[at]:
+                outputs += more
+            else:
                 peers[args[1]] = list(dict.fromkeys([*peers.get(args[1], ()), *more]))
+    if outputs:
+        await shards.transaction.write(await _deliveries(shards, outputs))
     return replies
 
 
