@@ -10,7 +10,7 @@ may run in any process. strategy_rules.py checks that each command fits its stra
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -257,6 +257,22 @@ class Survey:
 
 
 @dataclass(frozen=True, slots=True)
+class LongRead:
+    """An option that lets a `FanOut` command run in slices (shards/execution/batch/long_reads).
+
+    Each shard then replies with a stream of bytes, which the worker merges as it frees them.
+    """
+
+    when: Predicate
+    """Whether a call with these arguments may take long. A wrong answer only costs time."""
+    merge: Callable[[Args, int, list[Iterator[bytes]], Callable[[bytes], None]], bytes]
+    """Takes the arguments, the RESP version, each shard's stream, and a function that writes.
+
+    It writes the reply's elements, and returns the header that goes before them.
+    """
+
+
+@dataclass(frozen=True, slots=True)
 class FanOut:
     """The strategy for a keyless command that runs on every shard, such as DBSIZE.
 
@@ -278,6 +294,7 @@ class FanOut:
     rounds: Rounds | None = None
     """If set, the exchange and `merge` may yield to the event loop (see protocol/checkpoints)."""
     survey: Survey | None = None
+    long: LongRead | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from persistence.directory import Names, stored_dataset
 from persistence.files.identity import use_dataset
 from persistence.files.layout import LayoutError
 from persistence.files.unloaded import RDB
+from protocol.label_weights import renew_weights
 from protocol.links import renew_marks
 from router.acl.users import Acl
 from router.common.log import logger
@@ -61,6 +62,7 @@ async def serve(config: Config, program: Program, acl: Acl, startup: Startup) ->
         await sharing.open(is_upgrade=startup.predecessor.lives)
     use_dataset(stored_dataset(startup.place.path, Path(config["dir"]), Names.of(config.values)))
     renew_marks()  # the launching process may have started other servers
+    renew_weights()
     server = Assembly(config, program, acl, startup, renames, sharing)
     _handle_signals(server.shutdown)
     for number in startup.early_signals:

@@ -1,4 +1,4 @@
-"""KEYS and flushes on a dataset that is large enough for them to run in the background."""
+"""KEYS, flushes and time series queries on enough data for them to run in the background."""
 
 from __future__ import annotations
 
@@ -84,3 +84,67 @@ def test_a_large_flush_of_one_shard_is_durable_and_replicated(own_server, aof):
         assert durable.digest(replica) == durable.digest(primary)
         assert client.call("DEBUG", *(["LOADAOF"] if aof == "yes" else ["RELOAD", "NOSAVE"])) == OK
         assert client.call("DBSIZE") == b":%d\r\n" % (aof == "yes")
+
+
+def test_a_very_large_reply_arrives_whole_and_in_its_place(server):
+    values = [bytes([65 + n]) * 1_000_003 for n in range(35)]
+    with server.client(timeout=30) as client:
+        client.pipeline([("RPUSH", "list", value) for value in values])
+        replies = client.pipeline([("LLEN", "list"), ("LRANGE", "list", 0, -1), ("DEL", "list")])
+    assert replies == [b":35\r\n", encode(*values), b":1\r\n"]
+
+
+@pytest.fixture(params=[1, 3], ids=["one-shard", "three-shards"])
+def series(request, server_pool):
+    server = server_pool.get(Configuration(shards=request.param, workers=1))
+    with server.client() as client:
+        adds = [
+            ("TS.ADD", f"s{n}", n % 5, n, "LABELS", "all", 1, "mod", n % 7) for n in range(3000)
+        ]
+        for at in range(0, len(adds), 500):
+            client.pipeline(adds[at : at + 500])
+    return server
+
+
+@pytest.mark.parametrize("resp", [2, 3])
+def test_queries_of_many_series_answer_as_inside_a_transaction(series, resp):
+    queries = [
+        "TS.QUERYINDEX all=1 mod!=2",
+        "TS.MGET LATEST WITHLABELS FILTER all=1",
+        "TS.MREVRANGE 1 3 WITHLABELS EXCLUDEEMPTY FILTER all=1",
+        "TS.MRANGE - + COUNT 2 FILTER all=1 GROUPBY mod REDUCE avg",
+        "TS.MRANGE - + FILTER all=1 GROUPBY missing REDUCE avg",
+        "TS.MRANGE - x FILTER all=1",
+    ]
+    calls = [query.split() for query in queries]
+    with series.client() as client:
+        client.call("HELLO", resp)
+        whole = client.pipeline([["MULTI"], *calls, ["EXEC"]])[-1]
+        *sliced, _ = client.pipeline([*calls, ["FLUSHALL"]])
+        assert client.call(*calls[0]) in (b"*0\r\n", b"~0\r\n")
+    assert b"*%d\r\n" % len(calls) + b"".join(sliced) == whole
+
+
+def test_a_query_of_many_series_needs_read_permission(series):
+    with series.client() as client, series.client() as user:
+        client.call("ACL", "SETUSER", "some", "reset", "on", "nopass", "+@timeseries", "~s299?")
+        assert user.call("AUTH", "some", "any") == OK
+        assert len(keys_in(user.call("TS.QUERYINDEX", "all=1"))) == 10
+        assert user.call("TS.MGET", "FILTER", "all=1").startswith(b"-NOPERM")
+        client.call("ACL", "DELUSER", "some")
+
+
+def test_others_are_served_during_a_query_which_ends_with_its_client(series):
+    query = "TS.MRANGE - + AGGREGATION max 1 EMPTY FILTER all=1 GROUPBY all REDUCE sum"
+    with series.client() as reader, series.client() as other:
+        other.call("TS.MADD", *(word for n in range(3000) for word in (f"s{n}", 5000, 1)))
+        other.call("CONFIG", "RESETSTAT")
+        number = int(reader.call("CLIENT", "ID")[1:])
+        reader.send(encode(*query.split()) * 3)
+        for _ in range(2):
+            assert other.call("TS.ADD", "s1", "*", 1, "ON_DUPLICATE", "LAST").startswith(b":")
+            assert len(parse(other.call("TS.MGET", "FILTER", "mod=1")).value) == 429
+        assert other.call("CLIENT", "KILL", "ID", number) == b":1\r\n"
+        assert reader.read_to_end() == b""
+        assert len(keys_in(other.call("TS.QUERYINDEX", "all=1"))) == 3000
+        assert "cmdstat_ts.mrange" not in replicas.info(series, "commandstats")

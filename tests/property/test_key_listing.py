@@ -13,7 +13,7 @@ from tests.support.shard import Shard, call_in, run
 from tests.support.slots import SLOTS, slot
 
 INTERNAL_TRANSACTION = 4 | 16  # RUN_INTERNAL and RUN_TRANSACTION
-ONE_PHASE = INTERNAL_TRANSACTION | LOCKS | COMMIT | RELEASE
+LONG_READ = INTERNAL_TRANSACTION | LOCKS | COMMIT | RELEASE | 4096  # with RUN_WAIT
 READER = 7
 KEYS = 24_000  # enough for slices
 
@@ -24,7 +24,7 @@ def filled(name):
     return shard
 
 
-def begin(shard, pattern, flags=ONE_PHASE):
+def begin(shard, pattern, flags=LONG_READ):
     shard.send(
         run([["KEYS", pattern]], flags=flags, client=READER, transaction=(1, 0, 0)), worker=1
     )

@@ -31,6 +31,7 @@ from tests.serializability.workloads import (
     Registers,
     Rings,
     Scripts,
+    SeriesTogether,
     Transfers,
     Workload,
 )
@@ -75,8 +76,19 @@ def test_keys_in_slices_sees_one_instant_also_during_a_resize(
 ) -> None:
     knobs = "listing-step-keys=1,large-dataset-keys=0,foreground-flush-bytes=0"
     monkeypatch.setenv("SHARDIS_KNOBS", knobs)
-    server = own_server(shards=shards)
-    workload = ManyOrNothing(shards=3, seed=SEED, transactions=True)
+    run_beside_a_resize(ManyOrNothing(shards=3, seed=SEED), own_server(shards=shards))
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_series_query_in_slices_sees_one_instant_also_during_a_resize(
+    shards: int, own_server: Callable[..., Shardis], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    knobs = "long-query-series=0,query-step-rows=8,foreground-flush-bytes=0"
+    monkeypatch.setenv("SHARDIS_KNOBS", knobs)
+    run_beside_a_resize(SeriesTogether(shards=3, seed=SEED), own_server(shards=shards))
+
+
+def run_beside_a_resize(workload: Workload, server: Shardis) -> None:
     with server.client() as client:
         resize = threading.Timer(SECONDS, client.call, ("CONFIG", "SET", "shards", 2))
         resize.start()

@@ -481,6 +481,50 @@ class AllOrNothing(Workload):
                 self.say(f"{twice if joined else call} is answered {replies[-1]!r}")
 
 
+class SeriesTogether(Workload):
+    """Time series get their samples, lose them and expire together, so they must all look alike."""
+
+    def prepare(self) -> None:
+        self.keys = spread(self.shards, 12, "series")
+
+    def client(self, number: int, draw: random.Random) -> Client:
+        options = "ON_DUPLICATE", "SUM", "LABELS", "kind", "alike"
+        looks: list[Call] = [
+            ("TS.MGET", "FILTER", "kind=alike"),
+            ("TS.MRANGE", "-", "+", "FILTER", "kind=alike"),
+            (
+                "TS.MREVRANGE",
+                "-",
+                "+",
+                "FILTER",
+                "kind=alike",
+                "GROUPBY",
+                "kind",
+                "REDUCE",
+                "range",
+            ),
+        ]
+        while self.under_way():
+            at, deadline_ms = draw.randrange(4), int(time.time() * 1000) + draw.randrange(200)
+            add = in_multi([("TS.ADD", key, at, number, *options) for key in self.keys])
+            expire = in_multi([("PEXPIREAT", key, deadline_ms) for key in self.keys])
+            end = draw.choice([expire, [("DEL", *self.keys)], [("FLUSHALL",)], [("SWAPDB", 0, 1)]])
+            look = [draw.choice(looks)]
+            calls = draw.choice([add, add, add, end, look, look, look])
+            replies = yield calls
+            self.done += 1
+            if calls is look and not self.is_alike(look[0], parse(replies[0])):
+                self.say(f"{look[0]} is answered {replies[0]!r}")
+
+    def is_alike(self, call: Call, reply: Node) -> bool:
+        if reply.kind != "*":
+            return False
+        found = [series.value[2] for series in reply.value]
+        if "GROUPBY" in call:  # the range of equal values is 0
+            return all(row.value[1].value == b"0" for rows in found for row in rows.value)
+        return not found or found == [found[0]] * len(self.keys)
+
+
 def count_of(node: Node) -> int | None:
     """Return an integer reply's value, or the number of non-null items in an array reply.
 

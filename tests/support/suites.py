@@ -60,6 +60,7 @@ LONG_SWEEPS = [
     *files("property", "damaged_* journal lua_decoders protocol_table undo_large"),
     "property/test_blocking.py::test_a_million_deadlines_*",
     *files("serializability", "checkers"),
+    "serializability/test_serializability.py::test_a_series_query_*",
     "sim/test_transactions.py::test_recovery_that_forgets_a_commit_is_noticed*",
     "sim/test_pipelined_calls.py::test_a_kill_at_every_hop_*",
     "unit/shards/keyspace/test_keyspace.py::test_a_slot_grows_and_shrinks_past_*",

@@ -38,8 +38,9 @@ Contract
     these.
 12. All parts run at one time: with locks, that of the last grant. A shard that has TTLs therefore
     only prepares locked reads, and executes them at COMMIT (docs/decisions/one-clock.md).
-13. KEYS on a large dataset is a *long read* (shards/execution/batch/long_reads). Long reads have a
-    limit of their own instead of `reply_bytes_max`, so that other transactions do not wait.
+13. KEYS on a large dataset is a *long read* (shards/execution/batch/long_reads), and so is a query
+    of many time series. Long reads have a limit of their own instead of `reply_bytes_max`, so that
+    other transactions do not wait.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t

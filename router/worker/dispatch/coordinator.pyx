@@ -43,6 +43,7 @@ from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.keyless cimport (
     BY_KEY, LOCAL, Item, Plan, Planner, Slice, item_count_of, items_of,
 )
+from router.worker.dispatch.long_replies cimport LongReply
 from router.worker.dispatch.short_ttls cimport sets_ttl, ttl_syntaxes
 from router.worker.dispatch.stream_reads cimport (
     add_stream_read, count_streams, list_streams, match_streams,
@@ -212,7 +213,7 @@ cdef class Transaction:
     cdef uint8_t is_planned         # it has keyless commands, so all of `plan` is set
     cdef uint8_t is_merging         # all shards have answered, and a task will finish it
     cdef uint8_t is_summarized      # `merged` is the reply, and the shards count the lookups
-    cdef uint8_t is_long            # contract 13. Its arrays are concatenated without copying.
+    cdef uint8_t is_long            # contract 13. `merged` is a LongReply, or None for KEYS.
     cdef uint16_t command
     cdef bytes error                # why it cannot complete, or None
     cdef object merged              # owns the replies that no shard has sent as they are
@@ -275,7 +276,7 @@ cdef class Transaction:
         self.journaled = self.watch_failed = self.is_planned = self.is_oversize = False
         self.is_summarized = self.is_long = False
         self.watched_until_ms = INT64_MAX
-        self.error = self.slow = None
+        self.error = self.slow = self.merged = None
         self.executed_ns = 0
         describe_client(&self.run, session)
         self.run.client = self.slot
@@ -516,6 +517,7 @@ cdef class Transaction:
             flags = RUN_LOCKS | RUN_KEYS | RUN_WAIT | (RUN_PREPARE if self.writes else 0)
         elif has_commands(self.policy) or self.writes:
             self.run.flags |= RUN_TRANSACTION | RUN_AT_ONCE
+            flags = RUN_WAIT if self.is_long else 0
             if self.policy != POLICY_FAN_OUT and self.count > 1:
                 self.label.number = coordinator._next_number(self.count)
         for participant in self.participants[:self.count]:
@@ -612,7 +614,7 @@ cdef class Transaction:
         if participant.awaited or participant.blocks:
             return 0
         if self.phase != PHASE_RELEASE and unlikely(self.is_long):
-            self.strip_header(&participant.output)
+            self.take_long(&participant.output)
         elif self.phase != PHASE_RELEASE:
             self.parse(participant)
             if unlikely(self.run.flags & RUN_FOR_CLIENT) and not self.is_planned:
@@ -620,13 +622,14 @@ cdef class Transaction:
         participant.pending = False
         return self.advance()
 
-    cdef int strip_header(self, Output *output) except -1:
-        """Leave only the elements of a long read's array, and add their number to `total`."""
+    cdef int take_long(self, Output *output) except -1:
+        """Note a long read's error. For KEYS, leave only the elements, counted in `total`."""
         cdef bint is_apart = output.first != NULL and output.first.next != NULL
         cdef Slice rest = Slice(output.first.data, output.first.size) if is_apart else flatten(
             output, False)
         if is_error(rest):
             self.error = rest.data[1:rest.size - 2]
+        if is_error(rest) or self.merged is not None:
             return 0
         self.total += read_number(&rest, c"*")
         if not is_apart:
@@ -781,7 +784,7 @@ cdef class Transaction:
                 if participant.prepared:
                     participant.output.tail.used = 0
                     self.send(participant, RUN_COMMIT, self.commit_command(participant))
-        elif not is_merged(self.policy) or self.error is not None or self.is_long or (
+        elif not is_merged(self.policy) or self.error is not None or (
                 self.merge_fan_out() if self.policy == POLICY_FAN_OUT else self.merge_summaries()):
             self.finish()
         return 0
@@ -791,9 +794,14 @@ cdef class Transaction:
         cdef Planner planner = self.coordinator.planner
         cdef Participant *participant
         cdef size_t size = 0
+        if unlikely(self.is_long) and self.merged is None:
+            return True
         for participant in self.participants[:self.count]:
-            size += participant.reply.size
-        if (planner.strategies[self.command].rounds is not None
+            if unlikely(self.is_long):
+                size += (<LongReply>self.merged).add(&participant.output)
+            else:
+                size += participant.reply.size
+        if ((self.is_long or planner.strategies[self.command].rounds is not None)
                 and self.batches.host.services.long_merges.is_long(size)):
             self.is_merging = True
             self.started_ns = max(self.started_ns, self.coordinator.ended_ns)
@@ -807,7 +815,11 @@ cdef class Transaction:
 
     cdef object merge_command(self):
         cdef int64_t began_ns = clock_ns(CLOCK_MONOTONIC)
-        merged = self.coordinator.planner.merge_command(&self.plan, self.request.data)
+        if unlikely(self.is_long):
+            merged = self.merged
+            self.error = (<LongReply>merged).merge(split_command(self.request.data), self.run.resp)
+        else:
+            merged = self.coordinator.planner.merge_command(&self.plan, self.request.data)
         self.executed_ns += clock_ns(CLOCK_MONOTONIC) - began_ns
         return merged
 
@@ -998,6 +1010,8 @@ cdef class Transaction:
             reply_error(&output.tail, self.error, len(self.error))
         elif self.watch_failed:
             reply_null_array(&output.tail, self.run.resp)
+        elif unlikely(self.is_long) and self.merged is not None:
+            (<LongReply>self.merged).move_to(output)
         elif unlikely(self.is_long):
             reply_header(&output.tail, c"*", self.total)
             for participant in self.participants[:self.count]:
@@ -1095,14 +1109,18 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
             session.state |= STATE_SHARD_FULL
             return WAIT
     strategy = coordinator.planner.strategies[spec.id]
-    if strategy.rounds is not None and strategy.rounds.when(split_command(raw)):
+    cdef list args = None
+    if strategy.rounds is not None or strategy.survey is not None or strategy.long is not None:
+        args = split_command(raw)
+    cdef bint is_long = (coordinator.orders_all or batches.shard_count == 1) and (
+        strategy.long.when(args) if strategy.long is not None
+        else spec.id == batches.table.find(b"KEYS", 4) and is_large(batches.page, session.database))
+    # Rounds fetch what other shards know, which a long read on a single shard does not need.
+    if (strategy.rounds is not None and not (is_long and batches.shard_count == 1)
+            and strategy.rounds.when(args)):
         return HOLD
-    if strategy.survey is not None and strategy.survey.when(split_command(raw)):
+    if strategy.survey is not None and strategy.survey.when(args):
         return HOLD
-    cdef bint is_long = (
-        spec.id == batches.table.find(b"KEYS", 4)
-        and (coordinator.orders_all or batches.shard_count == 1)
-        and is_large(batches.page, session.database))
     if is_long and len(coordinator.long_reads) >= LONG_READS_MAX:
         session.state |= STATE_SHARD_FULL
         coordinator.long_waiting.append(session)
@@ -1112,6 +1130,8 @@ cdef int begin_fan_out(Coordinator coordinator, Session session, const CommandSp
         return WAIT
     transaction.reset(session, POLICY_FAN_OUT, spec.id, spec.flags, 0)
     transaction.is_long = is_long
+    if is_long and strategy.long is not None:
+        transaction.merged = LongReply(strategy.long)
     coordinator.planner.plan_command(
         &transaction.plan, session, spec.id, raw, length, coordinator.orders_all)
     transaction.adopt_plan()
@@ -1332,10 +1352,12 @@ cdef class Coordinator:
         return 0
 
     def cancel_long_reads(self):
-        """Abort those whose client has gone."""
+        """Abort those whose client has gone. A merge notices that by itself."""
         cdef Transaction transaction
         for transaction in list(self.long_reads):
-            if transaction.is_open and transaction.phase == PHASE_ONLY and (
+            if transaction.is_merging or not transaction.is_open:
+                continue
+            if transaction.phase == PHASE_ONLY and (
                     <Session>self.batches.slots[transaction.client]).state & STATE_CLOSED:
                 transaction.abort(b"ERR the client has disconnected")
         self.wake()

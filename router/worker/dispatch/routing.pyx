@@ -6,6 +6,7 @@ from protocol.errors import LOADING
 from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memchr
 
+from protocol.cross cimport CROSS_FAN_OUT
 from protocol.envelope cimport CommandHeader
 from protocol.link_windows cimport has_windows
 from protocol.links cimport is_append, needs_links
@@ -18,6 +19,7 @@ from router.worker.dispatch.batches cimport Batches, some_are_busy
 from router.worker.dispatch.bulk cimport BULK_BYTES
 from router.worker.dispatch.dataset cimport is_large
 from router.worker.dispatch.state cimport WorkerState
+from sessions.buffers.queue cimport split_command
 from sessions.buffers.ring cimport Pending, ring_at, ring_count, ring_is_empty, ring_last
 from sessions.core.session cimport (
     ANY_PUBLISHER, ATTENTION_MULTI, ATTENTION_SCRIPT, ATTENTION_SUBSCRIBED, NO_PUBLISHER, Session,
@@ -52,9 +54,13 @@ cdef inline bint may_await_index(WorkerState worker, const CommandSpec *spec) ex
 cdef bint takes_long(WorkerState worker, Session session, const CommandSpec *spec,
                      const char *raw) except -1:
     """Whether a fan-out should take the cross-shard path, on which only its client waits for it."""
-    name = worker.table.table.by_id[spec.id].name
-    if name not in LONG_COMMANDS or session.attention & ATTENTION_MULTI:
+    if session.attention & ATTENTION_MULTI:
         return False
+    command = worker.table.table.by_id[spec.id]
+    name = command.name
+    if name not in LONG_COMMANDS:
+        long = command.cross.long if spec.strategy == CROSS_FAN_OUT else None
+        return long is not None and long.when(split_command(raw))
     cdef const Span *mode = &worker.scan.spans[worker.scan.argc - 1]
     if name != "KEYS" and mode.length == 5 and raw[mode.offset:mode.offset + 5].upper() == b"ASYNC":
         return False

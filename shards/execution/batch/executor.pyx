@@ -309,6 +309,11 @@ cdef class Executor:
         return len(self.parked.long_reads.readers) + sum(
             [sum(map(len, (<Peer>peer).runs.values())) for peer in self.answers.peers])
 
+    @property
+    def readers(self):
+        """Those of the long reads in progress, for tests."""
+        return list(self.parked.long_reads.readers)
+
     # -- commands that wait
 
     def expire_waiters(self):

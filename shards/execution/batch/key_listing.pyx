@@ -19,13 +19,10 @@ from shards.execution.call.runner cimport Runner
 from shards.keyspace.entry cimport FLAG_EXPIRES, Entry, entry_expire_ms, entry_key
 from shards.keyspace.hidden cimport is_hidden
 from shards.keyspace.keyspace cimport Keyspace
-from shards.keyspace.reaper cimport let_database_go
-from shards.keyspace.store cimport LISTEN_BEFORE, LISTEN_LENT, Database, Key, Store, store_hash
+from shards.keyspace.store cimport Database, Key, Store, store_hash
 from shards.keyspace.table cimport (
     EntryList, Table, bucket_entry, entries_push, reverse_bits, table_buckets, table_scan,
 )
-from shards.lane.effects cimport Consumer, effects_attach, effects_detach
-from shards.lane.events cimport Event
 
 cdef enum:
     WHOLE_BUCKETS_MAX = 1024    # a smaller table is read in one go
@@ -39,14 +36,15 @@ cdef Knob STEP_KEYS = knob("listing-step-keys", 4096, lowest=1)
 cdef Knob NOTED_KEYS_MAX = knob("listing-noted-keys", 1 << 20, lowest=4)
 
 
-def start_listing(Runner runner not None, uint32_t database, list args not None):
+def start_listing(Runner runner not None, list args not None):
     """Return the Reader for a KEYS, or None if that should run in one piece."""
     cdef Store *store = runner.shard.store
-    cdef const Database *found = store.databases[store.physical[database]]
+    cdef uint32_t number = store.physical[runner.context.database]
+    cdef const Database *found = store.databases[number]
     # Relinking waits for listings, so a loop of them must not starve it.
     if found == NULL or not exceeds(found.size // STEPS_MIN, STEP_KEYS) or is_relinking():
         return None
-    return KeyListing(runner.keyspace, store.physical[database], args[1])
+    return KeyListing(runner.keyspace, number, args[1])
 
 
 cdef void before_change(void *owner, Store *store, const Key *key, Entry *entry) noexcept nogil:
@@ -56,25 +54,12 @@ cdef void before_change(void *owner, Store *store, const Key *key, Entry *entry)
             (<KeyListing>owner).note(key, entry)
 
 
-cdef void ignore_node(void *owner, const void *structure, const void *node) noexcept nogil:
-    """Having this hook keeps entries in their slots: see shards/keyspace/relinking."""
-
-
-cdef void ignore_change(void *owner, Store *store, const Key *key, Event event,
-                        int64_t count) noexcept nogil:
-    pass
-
-
 @cython.final
 @cython.no_gc_clear
 cdef class KeyListing(Reader):
-    cdef Keyspace keyspace
-    cdef Database *database         # held; NULL once closed
-    cdef Consumer consumer
     cdef bytes pattern
     cdef const char *pattern_data
     cdef size_t pattern_length
-    cdef int64_t now_ms
     cdef uint8_t pending[SLOTS]     # the slot had visible keys, and the walk has not finished it
     cdef uint32_t slot
     cdef uint64_t home              # table_scan's cursor in `slot`
@@ -84,32 +69,13 @@ cdef class KeyListing(Reader):
 
     def __cinit__(self, Keyspace keyspace not None, uint32_t number, bytes pattern not None):
         cdef uint32_t slot
-        self.keyspace = keyspace
-        self.database = keyspace.store.databases[number]
-        self.database.holders += 1
+        self.observe(keyspace, number, before_change)
         self.pattern = pattern
         self.pattern_data, self.pattern_length = self.pattern, len(pattern)
-        self.now_ms = keyspace.store.now_ms
         self.noted = {}
         for slot in range(<uint32_t>SLOTS):
             self.pending[slot] = self.database.keys[slot] != NULL and not is_hidden(
                 self.database.keys_tree, slot)
-        self.consumer.owner = <void *>self
-        self.consumer.wants = LISTEN_BEFORE | LISTEN_LENT   # a slot may move away meanwhile
-        self.consumer.before_change = before_change
-        self.consumer.before_node = ignore_node
-        self.consumer.changed = ignore_change
-        effects_attach(keyspace.store, &self.consumer)
-
-    def __dealloc__(self):
-        self.close()
-
-    cdef void close(self) noexcept:
-        if self.database != NULL:
-            if self.keyspace.store.hooks.effects != NULL:
-                effects_detach(self.keyspace.store, &self.consumer)
-            let_database_go(self.keyspace.reaper, self.database)
-            self.database = NULL
 
     cdef inline bint is_ahead(self, const Store *store, const Key *key) noexcept nogil:
         return store.databases[key.database] == self.database and self.pending[key.slot] and (

@@ -5,28 +5,59 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from protocol.buffer cimport buffer_append, buffer_free
-from protocol.envelope cimport PART_DONE, RUN_INTERNAL, RUN_MULTI, RunHeader
+from protocol.envelope cimport PART_DONE, RUN_NO_TOUCH, RUN_WAIT, RunHeader
 from protocol.native cimport ticks
 from sessions.buffers.queue cimport split_command
 from shards.execution.batch.answers cimport Answers, append_owned, peer_of
 from shards.execution.call.runner cimport GUARD_LAST_USE, Call, Runner
 from shards.execution.state.waiting cimport headers_of
+from shards.keyspace.keyspace cimport Keyspace
+from shards.keyspace.reaper cimport let_database_go
+from shards.keyspace.store cimport LISTEN_BEFORE, LISTEN_LENT, Key, Store
+from shards.lane.effects cimport effects_attach, effects_detach
+from shards.lane.events cimport Event
 
 cdef enum:
     SLICE_MS_MAX = 10
     STEPS_PER_MS = 3
 
 
+cdef void ignore_node(void *owner, const void *structure, const void *node) noexcept nogil:
+    """Having this hook keeps entries in their slots: see shards/keyspace/relinking."""
+
+
+cdef void ignore_change(void *owner, Store *store, const Key *key, Event event,
+                        int64_t count) noexcept nogil:
+    pass
+
+
+@cython.no_gc_clear
 cdef class Reader:
     def __dealloc__(self):
+        Reader.close(self)
         buffer_free(&self.head)
         buffer_free(&self.body)
+
+    cdef void observe(self, Keyspace keyspace, uint32_t number, ChangeHook before_change) noexcept:
+        self.keyspace, self.now_ms = keyspace, keyspace.store.now_ms
+        self.database = keyspace.store.databases[number]
+        self.database.holders += 1
+        self.consumer.owner = <void *>self
+        self.consumer.wants = LISTEN_BEFORE | LISTEN_LENT   # a slot may move away meanwhile
+        self.consumer.before_change = before_change
+        self.consumer.before_node = ignore_node
+        self.consumer.changed = ignore_change
+        effects_attach(keyspace.store, &self.consumer)
 
     cdef bint step(self) except -1:
         raise NotImplementedError
 
     cdef void close(self) noexcept:
-        pass
+        if self.database != NULL:
+            if self.keyspace.store.hooks.effects != NULL:
+                effects_detach(self.keyspace.store, &self.consumer)
+            let_database_go(self.keyspace.reaper, self.database)
+            self.database = NULL
 
 
 cdef int answer(Answers answers, Reader reader) except -1:
@@ -52,13 +83,14 @@ cdef class LongReads:
     cdef bint begin(self, const RunHeader *run, const char *raw) except -1:
         cdef Runner runner = self.answers.runner
         cdef Call call
-        if (run.flags & (RUN_INTERNAL | RUN_MULTI) != RUN_INTERNAL or run.commands != 1
-                or headers_of(run).key_offset or headers_of(run).id not in self.starters):
+        if not run.flags & RUN_WAIT:
             return False
         if runner.begun >= runner.next_ms_ticks:
             runner.tick(runner.begun)
-        cdef Reader reader = self.starters[headers_of(run).id](
-            runner, run.database, split_command(raw))
+        runner.user, runner.shard.resp = run.user, run.resp
+        runner.context.database, runner.context.cluster = run.database, runner.gate is not None
+        runner.shard.store.no_touch = run.flags & RUN_NO_TOUCH != 0
+        cdef Reader reader = self.starters[headers_of(run).id](runner, split_command(raw))
         if reader is None:
             return False
         reader.run = run[0]
@@ -86,7 +118,12 @@ cdef class LongReads:
 
     cdef int run_slice(self) except -1:
         cdef Runner runner = self.answers.runner
-        cdef Reader reader = self.readers[0]
+        cdef Reader reader
+        for reader in self.readers:
+            if reader.spent == 0:
+                break
+        else:
+            reader = self.readers[0]
         cdef int64_t began_ms = runner.system_ms()
         cdef int64_t share_ms = min(max(began_ms - self.paused_ms, 0), <int64_t>SLICE_MS_MAX)
         cdef uint64_t began = ticks()
@@ -95,9 +132,9 @@ cdef class LongReads:
             is_done = is_done or reader.step()
             if is_done or runner.system_ms() - began_ms > share_ms:
                 break
-        reader.spent += ticks() - began
+        reader.spent += max(ticks() - began, <uint64_t>1)
         if is_done:
-            del self.readers[0]
+            self.readers.remove(reader)
             reader.close()
             if reader.peer.link is not None:
                 answer(self.answers, reader)

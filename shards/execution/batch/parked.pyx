@@ -4,6 +4,7 @@ from collections import deque
 
 from protocol.commands import F
 from shards.execution.batch.key_listing import start_listing
+from shards.execution.batch.series_reading import SERIES_STARTERS
 
 cimport cython
 from libc.stdint cimport INT64_MAX, int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -737,7 +738,7 @@ cdef class ParkedRuns:
         self.serving = answers.serving
         self.locks = self.serving.locks
         self.transactions = self.serving.transactions
-        self.long_reads = LongReads(answers, {"KEYS": start_listing})
+        self.long_reads = LongReads(answers, {"KEYS": start_listing, **SERIES_STARTERS})
         self.spare = []
         self.deferred = deque()
         table = self.runner.table.table

@@ -1,9 +1,10 @@
 """See labels.pxd."""
 
 cimport cython
-from libc.stdint cimport uint32_t
+from libc.stdint cimport int64_t, uint32_t
 from libc.string cimport memcmp
 
+from protocol.label_weights cimport add_weight
 from protocol.native cimport load32
 
 cdef extern from *:
@@ -82,6 +83,8 @@ cdef Stub *issue_ticket(bytes key, bytes labels) except NULL:
     cdef Ticket ticket = Ticket.__new__(Ticket)
     purge(PURGED_PER_TICKET)
     ticket.key, ticket.labels, ticket.stub.ticket = key, labels, <void *>ticket
+    ticket.stub.labels, ticket.stub.label_bytes = ticket.labels, len(labels)
+    add_weight(labels, len(labels), 1, 0)
     for pair in pairs_of(labels):
         found = postings.setdefault(pair, ticket)
         if type(found) is set:
@@ -91,7 +94,13 @@ cdef Stub *issue_ticket(bytes key, bytes labels) except NULL:
     return &ticket.stub
 
 
+cdef void weigh_ticket(Stub *stub, int64_t samples) noexcept nogil:
+    add_weight(stub.labels, stub.label_bytes, 0, samples - stub.samples)
+    stub.samples = samples
+
+
 cdef void cancel_ticket(Stub *stub) noexcept nogil:
+    add_weight(stub.labels, stub.label_bytes, -1, -stub.samples)
     stub.next = NULL
     while not replace(&cancelled, &stub.next, stub):
         pass
@@ -111,11 +120,16 @@ cdef bint has_label(bytes labels, bytes name, frozenset values) except -1:
     return False
 
 
-cdef list find_tickets(list matchers):
-    """O(series that pass the most selective matcher)"""
+cdef bint passes(Ticket ticket, list matchers) except -1:
+    for name, values, is_wanted in matchers:
+        if has_label(ticket.labels, name, values) != is_wanted:
+            return False
+    return True
+
+
+cdef set find_candidates(list matchers, list others):
     cdef list best = None, groups
     cdef Py_ssize_t size, least = 0
-    cdef Ticket ticket
     purge(PURGED_PER_QUERY)
     for matcher in matchers:
         name, values, is_wanted = matcher
@@ -130,10 +144,5 @@ cdef list find_tickets(list matchers):
     if best is None:
         chosen = None
         best = [(found,) if type(found) is Ticket else found for found in postings.values()]
-    cdef list tickets = list(best[0] if len(best) == 1 else set().union(*best))
-    for matcher in matchers:
-        if matcher is not chosen:
-            name, values, is_wanted = matcher
-            tickets = [
-                ticket for ticket in tickets if has_label(ticket.labels, name, values) == is_wanted]
-    return tickets
+    others += [matcher for matcher in matchers if matcher is not chosen]
+    return set().union(*best)

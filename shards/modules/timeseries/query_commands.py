@@ -1,6 +1,7 @@
 """Implements the commands that select time series by their labels, such as TS.MRANGE.
 
-All shards answer, and the worker that holds the client's connection merges their replies.
+All shards answer, and the worker that holds the client's connection merges their replies. A query
+that may take long runs in shards/execution/batch/series_reading instead of these handlers.
 """
 
 from __future__ import annotations
@@ -13,40 +14,59 @@ from typing import TYPE_CHECKING, Any, Final
 
 from protocol.commands import F, Place, command
 from protocol.errors import CommandError
-from protocol.reply import Reply
+from protocol.label_weights import reads_much, selects_many
 from protocol.search_settings import SEARCH
-from protocol.strategies import Exchange, FanOut, Request, Rounds
+from protocol.strategies import Exchange, FanOut, LongRead, Request, Rounds
 from shards.modules.search.index.access import ON_ONE_NODE, is_at_shard_port
-from shards.modules.search.index.acl import ALL_KEYS, READ, permitted_keys
+from shards.modules.search.index.acl import ALL_KEYS, READ, KeyPatterns, permitted_keys
 from shards.modules.timeseries import peers, selection
-from shards.modules.timeseries.commands import write_pairs
-from shards.modules.timeseries.model import AGGREGATORS, error
+from shards.modules.timeseries.merging import LISTINGS, Part, merge_parts, merge_streams
+from shards.modules.timeseries.model import error
 
 if TYPE_CHECKING:
+    from protocol.reply import Reply
     from shards.lane.context import Context
 
-Part = tuple[int, int, list[Any]]
-"""A shard's result: the client's RESP version, the query's COUNT, and a list of matches.
-
-The list holds keys or labels for the commands in LISTINGS, and otherwise what `reads.read_all`
-returns.
-"""
-
 INTERNAL: Final[dict[str, Any]] = {"flags": F.READONLY | F.INTERNAL, "place": Place.FANOUT}
-LISTINGS: Final = (b"ts.queryindex", b"ts.querylabels")
 NO_ACCESS: Final = (
     b"NOPERM TSDB: current user doesn't have read permission to one or more keys that match the "
     b"specified filter"
 )
+LONG_IF: Final = {
+    "TS.QUERYINDEX": selects_many,
+    "TS.MGET": selects_many,
+    "TS.MRANGE": reads_much,
+    "TS.MREVRANGE": reads_much,
+}
 AT_SHARD_PORT: Final = b"ERR TSDB: a filter needs all shards: use the server's main port"
 
 
 @cache
-def _reads() -> Any:
+def _results() -> Any:
     """Import the native code on first use. An import in each call would slow small queries."""
-    from shards.modules.timeseries import reads
+    from shards.modules.timeseries import results
 
-    return reads
+    return results
+
+
+def parse(name: bytes, args: list[bytes]) -> tuple[selection.Request, int]:
+    """Return the request in the arguments after `name`, and its COUNT. Raises CommandError."""
+    request, count = selection.parse_request(name, args), 0
+    if request.range is not None:
+        count, aggregators, _ = _results().check_range(request.range)
+        if len(aggregators) > 1 and request.grouped_by is not None:
+            raise error(b"GROUPBY is not allowed when multiple aggregators are specified")
+    return request, count
+
+
+def admit(ctx: Context, name: bytes) -> KeyPatterns:
+    """Return the keys that the query `name` may read. Raises CommandError if it cannot run here."""
+    if is_at_shard_port(ctx):
+        raise CommandError(AT_SHARD_PORT)
+    gate = ctx.runner.gate
+    if gate is not None and SEARCH.cluster_queries != "LOCAL" and gate.refresh().view.is_shared():
+        raise CommandError(ON_ONE_NODE)
+    return permitted_keys(ctx, READ, (name.upper().decode(),))
 
 
 def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes]:
@@ -55,13 +75,8 @@ def _select(ctx: Context, name: bytes, request: selection.Request) -> list[bytes
     `name` is the running command. If ACLs forbid reading a matching series, TS.QUERYINDEX and
     TS.QUERYLABELS omit that series, and other commands raise CommandError.
     """
-    if is_at_shard_port(ctx):
-        raise CommandError(AT_SHARD_PORT)
-    gate = ctx.runner.gate
-    if gate is not None and SEARCH.cluster_queries != "LOCAL" and gate.refresh().view.is_shared():
-        raise CommandError(ON_ONE_NODE)
-    keys: list[bytes] = _reads().matching_keys(ctx, request.matchers)
-    may_read = permitted_keys(ctx, READ, (name.upper().decode(),))
+    may_read = admit(ctx, name)
+    keys: list[bytes] = _results().matching_keys(ctx, request)
     if may_read is ALL_KEYS:
         return keys
     if name not in LISTINGS and not all(map(may_read, keys)):
@@ -82,78 +97,21 @@ def _labels_of(ctx: Context, keys: list[bytes], label: bytes | None) -> set[byte
 
 
 def _query(
-    ctx: Context, name: bytes, args: list[bytes], resp: int, links_of: Callable[[bytes], bytes]
+    ctx: Context, name: bytes, args: list[bytes], resp: int, links: dict[bytes, bytes] | None = None
 ) -> Part:
-    request, count = selection.parse_request(name, args), 0
-    if request.range is not None:
-        count, aggregators, _ = _reads().check_range(request.range)
-        if len(aggregators) > 1 and request.grouped_by is not None:
-            raise error(b"GROUPBY is not allowed when multiple aggregators are specified")
+    """Return this shard's results. `links` has those of the sources, unless they are all here."""
+    request, count = parse(name, args)
     keys = _select(ctx, name, request)
     if name == b"ts.queryindex" or not keys:
         return resp, count, keys
     if name == b"ts.querylabels":
         return resp, count, list(_labels_of(ctx, keys, request.listed_label))
-    found = _reads().read_all(ctx, keys, request, resp, links_of if request.wants_latest else None)
-    if request.excludes_empty:
-        found = [one for one in found if (one[2] if len(one) == 3 else one[1][-4:] != b"*0\r\n")]
+    links_of = None
+    if request.wants_latest:
+        links_of = partial(peers.local_links, ctx) if links is None else links.get
+    found = _results().read_all(ctx, keys, request, resp, links_of)
     found.sort()  # presorted lists make the worker's sort a cheap merge
     return resp, count, found
-
-
-def _write_group(
-    reply: Reply, request: selection.Request, value: bytes, keys: list[bytes], rows: bytes
-) -> None:
-    label, reducer = request.grouped_by or b"", AGGREGATORS[request.reducer]
-    known = {label: value, b"__reducer__": reducer, b"__source__": b",".join(keys)}
-    shown = request.selected_labels
-    if request.shows_labels:
-        shown = list(known) if reply.resp == 2 else [label]
-    if reply.resp == 2:
-        reply.array(3)
-    reply.bulk(b"%b=%b" % (label, value))
-    if reply.resp == 3:
-        reply.array(4)
-    write_pairs(reply, [(name, known.get(name)) for name in shown])
-    if reply.resp == 3:
-        for name, words in ((b"reducers", [reducer]), (b"sources", keys)):
-            reply.map(1)
-            reply.bulk(name)
-            reply.bulks(words)
-    reply.raw(rows)
-
-
-def _merge_groups(request: selection.Request, resp: int, count: int, found: list[Any]) -> bytes:
-    from shards.modules.timeseries.rows import reduce_rows
-
-    groups: dict[bytes, dict[bytes, bytes]] = {}
-    for key, value, rows in found:
-        groups.setdefault(value, {})[key] = rows
-    reply = Reply(resp)
-    (reply.array if resp == 2 else reply.map)(len(groups))
-    for value, series in sorted(groups.items()):
-        rows = reduce_rows(list(series.values()), request.reducer, request.is_reversed, count, resp)
-        _write_group(reply, request, value, list(series), rows)
-    return reply.take()
-
-
-def _merge_parts(name: bytes, args: list[bytes], parts: list[Part]) -> bytes:
-    """Merge the shards' results into the reply of the command `name`.
-
-    Series are sorted by key, so that the reply does not depend on the number of shards.
-    """
-    resp, count, _ = parts[0]
-    found = sorted(chain.from_iterable(part[2] for part in parts))
-    if name in LISTINGS:
-        reply, words = Reply(resp), dict.fromkeys(found)
-        reply.set(len(words))
-        for word in words:
-            reply.bulk(word)
-        return reply.take()
-    if found and len(found[0]) == 3:
-        return _merge_groups(selection.parse_request(name, args), resp, count, found)
-    header = b"%c%d\r\n" % (b"*" if resp == 2 else b"%", len(found))
-    return b"".join([header, *[entry for _, entry in found]])
 
 
 def _load(reply: bytes) -> Any:
@@ -161,7 +119,7 @@ def _load(reply: bytes) -> Any:
 
 
 def _merge(name: bytes, args: list[bytes], replies: list[bytes]) -> bytes:
-    return _merge_parts(name, args[1:], list(map(_load, replies)))
+    return merge_parts(name, args[1:], list(map(_load, replies)))
 
 
 def _wants_latest(args: list[bytes]) -> bool:
@@ -187,7 +145,10 @@ def _with_latest(name: bytes, args: list[bytes], resp: int) -> Exchange:
 def _everywhere(name: str) -> FanOut:
     lower = name.lower().encode()
     rounds = Rounds(_wants_latest, partial(_with_latest, lower))
-    return FanOut(partial(_merge, lower), Request.DEFAULT, f"SHARDIS.{name}", rounds=rounds)
+    long = LongRead(LONG_IF[name], partial(merge_streams, lower)) if name in LONG_IF else None
+    return FanOut(
+        partial(_merge, lower), Request.DEFAULT, f"SHARDIS.{name}", rounds=rounds, long=long
+    )
 
 
 def _declare(name: str, arity: int, summary: str) -> tuple[Callable[..., None], ...]:
@@ -199,11 +160,11 @@ def _declare(name: str, arity: int, summary: str) -> tuple[Callable[..., None], 
     lower = name.lower().encode()
 
     def whole(ctx: Context, args: list[bytes], reply: Reply) -> None:
-        part = _query(ctx, lower, args[1:], reply.resp, partial(peers.local_links, ctx))
-        reply.raw(_merge_parts(lower, args[1:], [part]))
+        part = _query(ctx, lower, args[1:], reply.resp)
+        reply.raw(merge_parts(lower, args[1:], [part]))
 
     def in_part(ctx: Context, args: list[bytes], reply: Reply) -> None:
-        part = _query(ctx, lower, args[1:], reply.resp, partial(peers.local_links, ctx))
+        part = _query(ctx, lower, args[1:], reply.resp)
         reply.bulk(marshal.dumps(part))
 
     whole.__doc__ = in_part.__doc__ = summary
@@ -251,5 +212,5 @@ def latest(ctx: Context, args: list[bytes], reply: Reply) -> None:
     shards, so `args[1]` supplies them: it is the merged replies to SHARDIS.TS.PEERS.
     """
     links = marshal.loads(args[1])
-    part = _query(ctx, args[2], args[3:], reply.resp, lambda key: links.get(key, b""))
+    part = _query(ctx, args[2], args[3:], reply.resp, links)
     reply.bulk(marshal.dumps(part))

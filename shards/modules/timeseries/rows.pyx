@@ -1,5 +1,7 @@
 """See rows.pxd."""
 
+from protocol.checkpoints import checkpoint
+
 from cpython.conversion cimport PyOS_double_to_string
 from cpython.mem cimport PyMem_Free
 from libc.math cimport NAN, fabs, isinf, isnan
@@ -11,6 +13,7 @@ from protocol.buffer cimport Buffer, buffer_append, buffer_free, buffer_reserve
 from protocol.native cimport load64
 from protocol.numbers cimport format_double, format_int64
 from protocol.reply cimport reply_header
+from shards.memory.allocation cimport drop_pages
 from shards.modules.timeseries.aggregate cimport (
     SUM, Aggregate, accepts, add, empty_result, reset, result,
 )
@@ -21,6 +24,8 @@ cdef extern from *:
 
 cdef enum:
     NUMBER_BYTES_MAX = 136
+    RELEASED_BYTES = 4 << 20    # of consumed rows, at a time
+    STEP_ROWS = 4096            # between two checkpoints
     SCALE_MAX = 22              # a significand times ten to this power fits into 128 bits
 
 cdef struct Decimal:            # digits x 10^exponent
@@ -142,11 +147,25 @@ cdef void reply_row(Buffer *out, int resp, const char *row, size_t width) noexce
     out.used = at - out.data
 
 
-cdef void reply_rows(Buffer *out, int resp, const char *rows, size_t n, size_t width) noexcept:
-    cdef size_t i, size = 8 + 8 * width
-    reply_header(out, c"*", n // size)
-    for i in range(n // size):
-        reply_row(out, resp, rows + i * size, width)
+cdef void release_rows(Buffer *rows, size_t start, size_t end) noexcept:
+    start -= start % RELEASED_BYTES
+    end -= end % RELEASED_BYTES
+    if start < end:
+        drop_pages(rows.data + start, rows.data + end)
+
+
+cdef void reply_some_rows(Buffer *out, int resp, Buffer *rows, size_t start, size_t end,
+                          size_t width) noexcept:
+    cdef size_t size = 8 + 8 * width
+    while start < end:
+        reply_row(out, resp, rows.data + start, width)
+        release_rows(rows, start, start + size)
+        start += size
+
+
+cdef void reply_rows(Buffer *out, int resp, Buffer *rows, size_t width) noexcept:
+    reply_header(out, c"*", rows.used // (8 + 8 * width))
+    reply_some_rows(out, resp, rows, 0, rows.used, width)
 
 
 cdef inline bint precedes(const Head *one, const Head *other) noexcept nogil:
@@ -163,12 +182,12 @@ cdef void sift_down(Head *heap, size_t n, size_t at) noexcept nogil:
         at, child = child, 2 * child + 1
 
 
-cdef void reduce(Head *heap, size_t n, uint32_t kind, int64_t sign, int64_t count,
-                 Buffer *rows) noexcept nogil:
+cdef int reduce(Head *heap, size_t n, uint32_t kind, int64_t sign, int64_t count,
+                Buffer *rows) except -1:
     cdef Aggregate state
     cdef Sample sample
     cdef int64_t order
-    cdef size_t i
+    cdef size_t i, steps = 0
     for i in range(n):
         sift_down(heap, n, n - 1 - i)
     while n and count:
@@ -185,17 +204,23 @@ cdef void reduce(Head *heap, size_t n, uint32_t kind, int64_t sign, int64_t coun
                 n -= 1
                 heap[0] = heap[n]
             sift_down(heap, n, 0)
+            steps += 1
+            if steps % STEP_ROWS == 0:
+                checkpoint()
         sample.value = result(&state) if state.count else (
             NAN if kind == SUM else empty_result(kind))
         buffer_append(rows, &sample, sizeof(Sample))
         count -= 1
+    return 0
 
 
-def reduce_rows(list series not None, uint32_t kind, bint is_reversed, int64_t count, int resp):
+def reduce_rows(list series not None, uint32_t kind, bint is_reversed, int64_t count, int resp,
+                write):
     cdef Buffer heap = Buffer(NULL, 0, 0), rows = Buffer(NULL, 0, 0), out = Buffer(NULL, 0, 0)
     cdef int64_t sign = -1 if is_reversed else 1
     cdef const char *data
     cdef bytes samples
+    cdef size_t start, end = 0
     cdef Head head
     try:
         for samples in series:
@@ -205,8 +230,15 @@ def reduce_rows(list series not None, uint32_t kind, bint is_reversed, int64_t c
                             data + len(samples))
                 buffer_append(&heap, &head, sizeof(head))
         reduce(<Head *>heap.data, heap.used // sizeof(Head), kind, sign, count, &rows)
-        reply_rows(&out, resp, rows.data, rows.used, 1)
-        return out.data[:out.used]
+        series.clear()
+        reply_header(&out, c"*", rows.used // sizeof(Sample))
+        while True:
+            start, end = end, min(end + STEP_ROWS * sizeof(Sample), rows.used)
+            reply_some_rows(&out, resp, &rows, start, end, 1)
+            write(out.data[:out.used])
+            if end == rows.used:
+                break
+            out.used = 0
     finally:
         buffer_free(&heap)
         buffer_free(&rows)

@@ -24,15 +24,16 @@ EXCLUDE_EMPTY: Final = b"EXCLUDEEMPTY"
 @dataclass(slots=True)
 class Request:
     matchers: list[Matcher]
+    selected_labels: list[bytes] = field(default_factory=list)
+    excludes_empty: bool = False
     range: list[bytes] | None = None
     """The bounds and options of a range query."""
     is_reversed: bool = False
     wants_latest: bool = False
     shows_labels: bool = False
-    selected_labels: list[bytes] = field(default_factory=list)
     grouped_by: bytes | None = None
     reducer: int = 0
-    excludes_empty: bool = False
+    lists_keys: bool = False
     listed_label: bytes | None = None
     """The label whose values TS.QUERYLABELS lists. Without one, it lists names."""
 
@@ -59,9 +60,10 @@ def parse_filter(args: list[bytes]) -> list[Matcher]:
     none does, or if a filter is invalid.
     """
     matchers = list(map(_matcher, args))
-    if not any(is_wanted and values is not None for _, values, is_wanted in matchers):
-        raise error(b"please provide at least one matcher")
-    return matchers
+    for _, values, is_wanted in matchers:
+        if is_wanted and values is not None:
+            return matchers
+    raise error(b"please provide at least one matcher")
 
 
 def _take_selected(args: list[bytes], words: list[bytes]) -> list[bytes]:
@@ -69,8 +71,6 @@ def _take_selected(args: list[bytes], words: list[bytes]) -> list[bytes]:
 
     `words` is `args` in upper case, and both lists are changed.
     """
-    if b"SELECTED_LABELS" not in words:
-        return []
     at = words.index(b"SELECTED_LABELS")
     end = next((i for i in range(at + 1, len(words)) if words[i] in KEYWORDS), len(words))
     selected = args[at + 1 : end]
@@ -112,22 +112,23 @@ def parse_request(name: bytes, args: list[bytes]) -> Request:
     CommandError.
     """
     if name == b"ts.queryindex":
-        return Request(parse_filter(args))
+        return Request(parse_filter(args), lists_keys=True)
     if name == b"ts.querylabels":
         return _parse_label_query(args)
-    has_range, given = name != b"ts.mget", len(args)
-    args = [arg for arg in args if not has_range or arg.upper() != EXCLUDE_EMPTY]
-    words, excludes_empty = [arg.upper() for arg in args], len(args) < given
+    has_range, args, words = name != b"ts.mget", args.copy(), list(map(bytes.upper, args))
+    excludes_empty = has_range and EXCLUDE_EMPTY in words
+    if excludes_empty:
+        args = [arg for arg in args if arg.upper() != EXCLUDE_EMPTY]
+        words = list(map(bytes.upper, args))
     if b"FILTER" not in words:
         raise error(b"missing FILTER argument") if has_range else wrong_count(name)
-    selected = _take_selected(args, words)
+    selected = _take_selected(args, words) if b"SELECTED_LABELS" in words else []
     at, end = words.index(b"FILTER"), len(args)
     if has_range and b"GROUPBY" in words and (end := words.index(b"GROUPBY")) < at:
         raise error(b"GROUPBY should always come after filter")
     if end == at + 1:
         raise error(b"missing labels for filter argument")
-    request = Request(parse_filter(args[at + 1 : end]), selected_labels=selected)
-    request.excludes_empty = excludes_empty
+    request = Request(parse_filter(args[at + 1 : end]), selected, excludes_empty)
     if end < len(args):
         _parse_grouping(request, name, args[end:])
     options = words[:at] + words[end + 4 :]

@@ -17,7 +17,9 @@ from shards.modules.timeseries.chunk cimport (
     Chunk, Coder, Sample, as_double, chunk_append, chunk_bytes, chunk_retract,
     first_of, low_bits, read_next, words_needed, words_of,
 )
-from shards.modules.timeseries.labels cimport cancel_ticket, issue_ticket
+from shards.modules.timeseries.labels cimport (
+    UNWEIGHED_MAX, cancel_ticket, issue_ticket, weigh_ticket,
+)
 from shards.types.datatype cimport before_edit, before_part, is_observed
 
 cdef enum:
@@ -140,6 +142,16 @@ cdef Series *series_copy(Pool *pool, const Series *series) noexcept nogil:
     return copy
 
 
+cdef inline bint has_stale_weight(const Series *series) noexcept nogil:
+    return series.ticket != NULL and not (
+        -UNWEIGHED_MAX <= <int64_t>series.samples - series.ticket.samples <= UNWEIGHED_MAX)
+
+
+cdef inline void reweigh(Series *series) noexcept nogil:
+    if unlikely(has_stale_weight(series)):
+        weigh_ticket(series.ticket, series.samples)
+
+
 # Announcing changes
 
 cdef void record(const Pool *pool, const Series *series, Change change, uint32_t index,
@@ -246,6 +258,7 @@ cdef void series_revert(Pool *pool, void *value, const char *data, size_t n) noe
     else:
         change_field(pool, series, head.index, data, n - sizeof(head))
         series_publish(series)
+    reweigh(series)
 
 
 # Options and fields
@@ -276,6 +289,7 @@ cdef void series_publish(Series *series) noexcept:
         mark_linked(series.fields[<int>NAME].data, series.fields[<int>NAME].n)
     if series.ticket == NULL and series.fields[<int>LABELS].n:
         series.ticket = issue_ticket(field_bytes(series, NAME), field_bytes(series, LABELS))
+        reweigh(series)
 
 
 # Reading
@@ -408,6 +422,7 @@ cdef void series_append(Pool *pool, Series *series, Sample sample) noexcept:
             series.chunks[end - 1] = with_spare_words(
                 pool, series, chunk, words_needed(chunk.size * 8))
             series.samples += 1
+            reweigh(series)
             return
         while chunk_at(series, expired).last.time < retained_from(series):
             expired += 1
@@ -416,6 +431,7 @@ cdef void series_append(Pool *pool, Series *series, Sample sample) noexcept:
     chunk = new_chunk(pool, series, series.options.chunk_size, FIRST_WORDS)
     chunk_append(chunk, &sample)
     insert_chunk(pool, series, series.count, chunk)
+    reweigh(series)
 
 
 cdef Chunk *chunk_of(Pool *pool, Series *series, const Sample *samples, size_t n,
@@ -493,6 +509,7 @@ cdef bint series_upsert(Pool *pool, Series *series, Sample sample, uint32_t poli
         n += 1
     if is_accepted:
         rewrite(pool, series, index, samples, n, chunk.size)
+        reweigh(series)
     buffer_free(&scratch)
     return is_accepted
 
@@ -521,6 +538,7 @@ cdef uint64_t series_delete(Pool *pool, Series *series, int64_t start, int64_t e
         high -= 1
         delete_inside(pool, series, high, start, end)
     drop_chunks(pool, series, low, high - low)
+    reweigh(series)
     return before - series.samples
 
 
@@ -554,6 +572,6 @@ cdef int series_check(const Series *series) except -1:
     for i in range(<uint32_t>FIELDS):
         size += malloc_usable_size(series.fields[i].data)
     if (samples != series.samples or size + index_bytes(series) != series.bytes
-            or series.first + series.count > series.capacity):
+            or series.first + series.count > series.capacity or has_stale_weight(series)):
         raise AssertionError("the totals of a time series do not match its chunks")
     return 0
